@@ -7,8 +7,8 @@ from collections.abc import Sequence
 import click
 
 from chaos.clusters.local.packages import missing_packages
-from dynamo.process.installation import command_for_extra
-from dynamo.terminal.text import unguarded_stream
+from dynamo.process.installation import install_command_for_extra
+from dynamo.terminal.text import unescaped_stream
 
 _HELP = """\
 Usage: {name} COMMAND [ARGS]...
@@ -40,7 +40,7 @@ def run(arguments: Sequence[str], *, prog_name: str) -> None:
         commands_without_extras(arguments, prog_name=prog_name)
     if (names := missing_packages()) and "--simulated" not in arguments:
         lack = f"needs packages that are not installed ({', '.join(names)})"
-        remedy = command_for_extra("chaos")
+        remedy = install_command_for_extra("chaos")
         if arguments and {"-h", "--help"}.isdisjoint(arguments):
             sys.stderr.write(f"Error: the lab {lack}: {remedy}\n")
             raise SystemExit(2)
@@ -64,7 +64,7 @@ def run(arguments: Sequence[str], *, prog_name: str) -> None:
 def chaos(arguments: tuple[str, ...]) -> None:
     """Break a test cluster on this machine, and check its promises."""
     # The lab needs unfiltered streams for its colours, and sanitises quoted text itself.
-    sys.stdout, sys.stderr = unguarded_stream(sys.stdout), unguarded_stream(sys.stderr)
+    sys.stdout, sys.stderr = unescaped_stream(sys.stdout), unescaped_stream(sys.stderr)
     run(arguments, prog_name="dynamo chaos")
 
 

@@ -22,11 +22,11 @@ from dynamo.core.ids import PROCESSES_MAX
 from dynamo.errors import DynamoError
 from dynamo.terminal.options import (
     NODES_VARIABLE,
-    blames_variable,
     connection_advice,
+    is_error_about_variable,
     with_connection_options,
 )
-from dynamo.terminal.text import guard_terminal
+from dynamo.terminal.text import escape_terminal_output
 from dynamo.version import VERSION
 
 if TYPE_CHECKING:
@@ -121,15 +121,17 @@ class Commands(click.Group):
         try:
             return super().invoke(ctx)
         except DynamoError as error:
-            said = [str(error), *getattr(error, "__notes__", ())]
-            if blames_variable(ctx, said[0]):
-                said.append(f"The address is from {NODES_VARIABLE}; change that, or give --node.")
+            error_lines = [str(error), *getattr(error, "__notes__", ())]
+            if is_error_about_variable(ctx, error_lines[0]):
+                error_lines.append(
+                    f"The address is from {NODES_VARIABLE}; change that, or give --node."
+                )
             else:
-                said += connection_advice(said[0])
-            raise click.ClickException(with_connection_options("\n".join(said))) from error
+                error_lines += connection_advice(error_lines[0])
+            raise click.ClickException(with_connection_options("\n".join(error_lines))) from error
 
     def main(self, *args: Any, **extra: Any) -> Any:  # noqa: ANN401  as click has it
-        guard_terminal()
+        escape_terminal_output()
         warnings.formatwarning = _warning_line
         try:
             return super().main(*args, **extra)

@@ -26,7 +26,7 @@ from urllib.parse import urlsplit
 from dynamo.core.users.passwords import GENERATED_PREFIX
 from dynamo.core.users.registry import LOCAL_ADMIN
 from dynamo.errors import ConfigError, NotReady
-from dynamo.files.private_files import write_whole
+from dynamo.files.private_files import write_atomically
 from dynamo.files.text_files import NotText, read_text, text_of
 
 USER_VARIABLE: Final = "DYNAMO_USER"
@@ -64,14 +64,14 @@ class Credentials:
     headers: dict[str, str] = field(default_factory=dict, repr=False)
     tls: ssl.SSLContext | None = None
 
-    def may_go_to(self, url: str) -> bool:
+    def is_safe_to_send_to(self, url: str) -> bool:
         """Whether the password, if there is one, is safe to send to this URL: by TLS or locally."""
         parts = urlsplit(url)
-        return not self.headers or parts.scheme == "https" or is_here(parts.hostname or "")
+        return not self.headers or parts.scheme == "https" or is_this_machine(parts.hostname or "")
 
     def require_safe(self, url: str) -> None:
-        """Raise `ConfigError` unless `may_go_to`."""
-        if not self.may_go_to(url):
+        """Raise `ConfigError` unless `is_safe_to_send_to`."""
+        if not self.is_safe_to_send_to(url):
             raise ConfigError(
                 f"a password is not sent in clear to another machine: use https:// for {url}"
             )
@@ -107,10 +107,10 @@ def find_credentials(
 
 def _password_from_variable() -> str | None:
     password = os.environ.get(PASSWORD_VARIABLE)
-    return password and meant_password(password, PASSWORD_VARIABLE)
+    return password and trim_password(password, PASSWORD_VARIABLE)
 
 
-def meant_password(password: str, source: str) -> str:
+def trim_password(password: str, source: str) -> str:
     """Handle whitespace around a password, which an editor or a secrets file may have added.
 
     A generated password never contains whitespace, so it is stripped. A user-chosen password may,
@@ -119,8 +119,8 @@ def meant_password(password: str, source: str) -> str:
     if (bare := password.strip()).startswith(GENERATED_PREFIX):
         return bare
     if bare != password:
-        said = f"the password in {source} begins or ends with a blank or a line feed"
-        warnings.warn(f"{said}, which counts as part of it", stacklevel=2)
+        message = f"the password in {source} begins or ends with a blank or a line feed"
+        warnings.warn(f"{message}, which counts as part of it", stacklevel=2)
     return password
 
 
@@ -165,7 +165,7 @@ def read_login(path: File) -> tuple[str, str]:
         raise ConfigError(f"the login file {path} must have one line, user:password")
     if any(map(str.strip, further)):
         warnings.warn(f"only the first line of the login file {path} is used", stacklevel=2)
-    return user.rstrip(), meant_password(password, f"the login file {path}")
+    return user.rstrip(), trim_password(password, f"the login file {path}")
 
 
 def write_login(path: File, user: str, password: str, *, may_replace: bool = False) -> None:
@@ -176,7 +176,7 @@ def write_login(path: File, user: str, password: str, *, may_replace: bool = Fal
     """
     if os.path.lexists(path) and not may_replace:
         raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST), path)
-    write_whole(Path(path), f"{user}:{password}\n".encode())
+    write_atomically(Path(path), f"{user}:{password}\n".encode())
 
 
 def _tls_context_for(ca_file: File) -> ssl.SSLContext:
@@ -196,7 +196,7 @@ def _tls_context_for(ca_file: File) -> ssl.SSLContext:
         ) from error
 
 
-def is_here(host: str) -> bool:
+def is_this_machine(host: str) -> bool:
     """Whether a host is `localhost` or an IP address of this machine.
 
     Other host names do not count, since what they resolve to can change.

@@ -137,7 +137,7 @@ class CommitFailed(StorageError):
     """A batch did not reach the disk. Nothing of it was acknowledged."""
 
 
-class NoRoom(CommitFailed):
+class NoDiskSpace(CommitFailed):
     """A batch exceeded the free disk space, a quota or LMDB's map size. Later batches may fit.
 
     Only the store that made the batch knows whether its content went anywhere else (`if_unused`).
@@ -152,9 +152,9 @@ class NoRoom(CommitFailed):
 
 def if_unused(error: StorageError | None) -> StorageError | None:
     """The outcome of a commit whose content nothing else has used: lack of space is definite."""
-    if type(error) is not NoRoom or error.may_be_logged:
+    if type(error) is not NoDiskSpace or error.may_be_logged:
         return error
-    refusal = NoRoom(*error.args)  # the batches of a group share their error
+    refusal = NoDiskSpace(*error.args)  # the batches of a group share their error
     refusal.definite = True
     return refusal
 
@@ -290,19 +290,19 @@ class ChunksMissing(NotReady):
         self.ids = ids
 
 
-class PlacementPassed(RequestError):
+class StaleEpoch(RequestError):
     """The key's replicas have changed since the placement that the request was made with."""
 
     definite = True
 
 
-class PlacementAhead(RequestError):
+class UnknownEpoch(RequestError):
     """The request was made with a placement that the asked node does not know yet."""
 
     definite = True
 
 
-class Outranked(RequestError):
+class BallotTooLow(RequestError):
     """A replica has promised a higher ballot than that of a read or write.
 
     Attributes:
@@ -384,3 +384,10 @@ class DeadlineExceeded(RequestError):
 
 class OutcomeUnknown(RequestError):
     """The write may be done or not: its coordinator was lost, or could not finish it."""
+
+
+# The names that these errors had up to release 0.5.0.
+NoRoom = NoDiskSpace
+Outranked = BallotTooLow
+PlacementPassed = StaleEpoch
+PlacementAhead = UnknownEpoch

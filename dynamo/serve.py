@@ -22,20 +22,20 @@ from dynamo.api.api import Api
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import DynamoError, NodeRemoved, StartupError
-from dynamo.files.private_files import is_exposed
+from dynamo.files.private_files import is_readable_by_others
 from dynamo.http.server.server import HttpServer
 from dynamo.local.processes import REMOVED_STATUS, MachineProcess, configs_of, require_all_run
 from dynamo.net.open_files import FILES_WANTED, ClientFileBudget, client_budget, raise_limit
 from dynamo.net.ports import require_free_ports, rpc_port
 from dynamo.node.node import Node
-from dynamo.node.placement.planner import Planner
+from dynamo.node.placement.planner import PlacementPlanner
 from dynamo.node.reports.machine import process_metrics
 from dynamo.process import limits
 from dynamo.process.logs import log_to_stderr
 from dynamo.process.signals import STOP_SIGNALS, handle_signals, signal_when_parent_dies
 from dynamo.process.standard_streams import (
     call_at_end_of_input,
-    open_missing,
+    open_missing_streams,
     print_line,
     write_in_background,
 )
@@ -85,7 +85,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
         NodeRemoved: the node is no member any more.
         StartupError: the node cannot start.
     """
-    open_missing()
+    open_missing_streams()
     settings = load(path, os.environ)
     if process is not None:
         signal_when_parent_dies(signal.SIGKILL)
@@ -96,7 +96,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
         # of its input.
         signal_when_parent_dies(signal.SIGCONT)
     # Checked first, so that a node that cannot start leaves no data directory behind.
-    limits.require_enough(settings.node)
+    limits.require_sufficient_limits(settings.node)
     reserve.require_space(settings.node.map_bytes_max, settings.cluster.partitions)
     if process is None:
         require_all_run(settings.node, 1)
@@ -141,11 +141,11 @@ def _warn_of_settings(settings: Settings) -> None:
     for sentence in (
         *about_settings,
         *advice.warnings_about_open_ports(settings.node),
-        *limits.warnings(settings.node),
-        *variables.warnings(os.environ),
+        *limits.limit_warnings(settings.node),
+        *variables.variable_warnings(os.environ),
     ):
         log.warning(sentence)
-    if given := variables.given(os.environ):
+    if given := variables.given_variables(os.environ):
         log.info("settings from the environment", extra={"variables": ",".join(given)})
 
 
@@ -160,10 +160,10 @@ def _warn_of_network(store: Path) -> None:
 
 
 def _warn_of_exposure(config: NodeConfig, store: Path) -> None:
-    if is_exposed(store):
+    if is_readable_by_others(store):
         remedy = f"chmod 700 {store.parent}"
         log.warning("every account of this machine can read the data", extra={"remedy": remedy})
-    for key in filter(is_exposed, (files.key for files in files_of(config).values())):
+    for key in filter(is_readable_by_others, (files.key for files in files_of(config).values())):
         remedy = f"chmod 600 {key}"
         log.warning("every account of this machine can read a key", extra={"remedy": remedy})
 
@@ -217,7 +217,7 @@ async def _run(
                 f" peers on {config.rpc_address}"
                 + (f", Redis on {config.redis_address}" if config.redis_port else "")
             )
-            await node.until_unfit()
+            await node.wait_until_removed()
             print_line(f"node {config.node_id} holds nothing any more and has left the cluster")
     except asyncio.CancelledError:
         log.info("stopped")
@@ -248,14 +248,14 @@ async def _serving(
         planning = ThreadPoolExecutor(1, "planning")
         put_away.callback(planning.shutdown, wait=False, cancel_futures=True)
         node = await _node(
-            settings, directory, wire, region_wire(config, certificates), Planner(planning)
+            settings, directory, wire, region_wire(config, certificates), PlacementPlanner(planning)
         )
         put_away.push_async_callback(node.stop)
         put_away.enter_context(_raise_node_removed(node))
         try:
             await node.start()
         except OSError as error:
-            raise rpc_port(config).explain(error) from error
+            raise rpc_port(config).explain_listen_error(error) from error
         api = Api(
             node, local_password=_new_local_password(directory.path), certificates=certificates
         )
@@ -277,7 +277,7 @@ async def _serving(
             await server.start()
         await _joined(node)
         _warn_of_size(node)
-        reserve.keep(directory.engine_path, settings.cluster.partitions)
+        reserve.write_reserve_file(directory.engine_path, settings.cluster.partitions)
         yield node
 
 
@@ -304,9 +304,9 @@ async def _node(
     directory: DataDirectory,
     wire: TcpWire,
     to_regions: RegionWire,
-    planner: Planner,
+    planner: PlacementPlanner,
 ) -> Node:
-    reserve.release(directory.engine_path)
+    reserve.delete_reserve_file(directory.engine_path)
     engine = LmdbEngine(
         directory.engine_path,
         durability=settings.node.durability,
@@ -355,23 +355,23 @@ async def _joined(node: Node) -> None:
     while True:
         try:
             async with asyncio.timeout(JOIN_WARNING_S):
-                return await node.joined()
+                return await node.wait_until_joined()
         except TimeoutError:
-            await explain_wait(node)
+            await log_why_not_joined(node)
 
 
-async def explain_wait(node: Node) -> None:
+async def log_why_not_joined(node: Node) -> None:
     """Log why a node has not joined: whether each seed answers, and which must start first."""
     me = node.config.node_id
     seeds = sorted({seed.node_id for seed in node.config.seeds})
-    said = await asyncio.gather(*(_try_seed(node, seed) for seed in seeds if seed != me))
+    answers = await asyncio.gather(*(_try_seed(node, seed) for seed in seeds if seed != me))
     message = "still waiting to join the cluster"
     if node.view.ring.placement is None and seeds and seeds[0] != me:
         message += (
             f": start a seed or correct [node] seeds; a new cluster needs {seeds[0]}, since the"
             " seed with the lowest id founds it"
         )
-    log.warning(message, extra={"seeds": "; ".join(said)})
+    log.warning(message, extra={"seeds": "; ".join(answers)})
 
 
 async def _try_seed(node: Node, seed: NodeId) -> str:
@@ -384,7 +384,7 @@ async def _try_seed(node: Node, seed: NodeId) -> str:
 
 def _warn_of_size(node: Node) -> None:
     nodes = {node.view.me, *node.view.peers(), *(seed.node_id for seed in node.config.seeds)}
-    defaults = node.view.properties.of((DEFAULT_BUCKET_TYPE, b""))
+    defaults = node.view.properties.properties_of((DEFAULT_BUCKET_TYPE, b""))
     assert defaults is not None, "the default type always exists"
     for sentence in advice.warnings_about_size(len(nodes), defaults):
         log.warning(sentence)

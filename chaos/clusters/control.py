@@ -35,7 +35,7 @@ from dynamo.credentials import NO_LOGIN
 from dynamo.errors import DynamoError, StartupError
 from dynamo.local.cluster_directory import NODES_DEFAULT
 from dynamo.local.node_process import NodeProcess, ProcessState
-from dynamo.local.readiness import ask_removed
+from dynamo.local.readiness import ask_for_removed_nodes
 
 _LOCK_WAIT_S_MAX: Final = 60.0
 _HISTORY_MAX: Final = 50
@@ -244,7 +244,7 @@ class ClusterControl:
                 )
             before = len(self.nodes)
             try:
-                [node] = await self._local.add()
+                [node] = await self._local.add_nodes()
             finally:
                 self._added += len(self.nodes) - before
             await self._wait_for_move()
@@ -283,7 +283,7 @@ class ClusterControl:
     async def _wait_for_move(self) -> None:
         ON_CHANGE_APPLIED.get()()
         try:
-            await self._local.settled()
+            await self._local.wait_until_settled()
         except StartupError as error:
             raise ClusterError(f"the change has begun and goes on, but {error}") from error
         await self._cluster.wait_until_noticed()
@@ -307,7 +307,7 @@ class ClusterControl:
         try:
             await self._require_proxies()
             if asks_nodes:  # `dynamo remove` may have changed the members meanwhile
-                await self._local.drop(await ask_removed(self._serving))
+                await self._local.stop_removed_nodes(await ask_for_removed_nodes(self._serving))
             yield
         finally:
             self._lock.release()

@@ -149,7 +149,7 @@ class SimulatedCluster(Cluster):
         ]
 
     async def _ask_hint_targets(self, node: str) -> Collection[str]:
-        return list(self._world.node(node).stores.hints.targets())
+        return list(self._world.node(node).stores.hints.counts_by_target())
 
     async def _why_replicas_differ(self) -> str:
         world = self._world

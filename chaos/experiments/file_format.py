@@ -12,7 +12,7 @@ from chaos.checkers.recordings.modes import STRICT, Conflicts, ConsistencyMode, 
 from chaos.errors import SettingError
 from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import FaultScope
-from dynamo.core.support.typos import suspected_name
+from dynamo.core.support.typos import probably_meant_name
 
 TEMPLATE: Final = """\
 # An experiment for `dynamo chaos run`. The nodes are n1, n2, ...
@@ -336,7 +336,7 @@ def _value(kind: Any, value: object, where: str, key: str) -> object:  # noqa: A
 def _unknown_key_hint(key: str, cls: type[Struct]) -> str:
     known = cls.__struct_fields__
     for other, place in _PLACES.items():
-        if key in other.__struct_fields__ and not suspected_name(key, known):
+        if key in other.__struct_fields__ and not probably_meant_name(key, known):
             return f"it belongs {place}"
-    meant = suspected_name(key[:40], known)
+    meant = probably_meant_name(key[:40], known)
     return f"did you mean {meant!r}?" if meant else f"the keys here are {', '.join(known)}"

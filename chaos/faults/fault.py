@@ -17,7 +17,7 @@ from chaos.faults import links
 from chaos.faults.kinds import KINDS, OPTIONS, FaultKind, FaultScope
 from chaos.faults.links import CutKind, Direction, Link, Stream, Toxic, TrafficKind
 from dynamo.core.reports.wording import list_nodes, subject_and_verb
-from dynamo.core.support.typos import suspected_name
+from dynamo.core.support.typos import probably_meant_name
 
 Group = tuple[str, ...]
 
@@ -244,7 +244,7 @@ def _phrases(fault: Fault) -> dict[str, str]:
 def find_kind(name: str) -> FaultKind:
     """The row of a kind of fault. Raises `SettingError` if there is none."""
     if name not in KINDS:
-        meant = suspected_name(name[:40], KINDS)
+        meant = probably_meant_name(name[:40], KINDS)
         hint = f"did you mean {meant!r}?" if meant else f"the faults are {', '.join(KINDS)}"
         raise SettingError(f"there is no fault {name!r:.40}; {hint}")
     return KINDS[name]

@@ -27,7 +27,7 @@ from dynamo.core.users.permissions import Permission
 from dynamo.errors import DynamoError
 from dynamo.http.paths import DATA_PATHS
 from dynamo.resp.commands.catalogue import keys_in
-from dynamo.resp.commands.table import find
+from dynamo.resp.commands.table import find_command
 from dynamo.resp.parser import CommandLimits, MalformedCommand, Parser
 
 NO_REPLY: Final = "no reply"
@@ -228,8 +228,10 @@ class _HttpTap(RequestTap):
 
     def _on_answer(self, _url: bytes, body: bytes) -> None:
         if (status := self._answers.get_status_code()) >= 200:
-            said = {300: "siblings", 404: "not found"}.get(status) or _shown(body, status >= 400)
-            self._answered(f"{status} {said}".rstrip(), is_answered=status < 500)
+            description = {300: "siblings", 404: "not found"}.get(status) or _shown(
+                body, status >= 400
+            )
+            self._answered(f"{status} {description}".rstrip(), is_answered=status < 500)
 
 
 class _RedisTap(RequestTap):
@@ -242,7 +244,7 @@ class _RedisTap(RequestTap):
     def sent(self, data: bytes) -> None:
         self._commands.feed(data)
         with suppress(MalformedCommand):
-            while words := self._commands.take(_NO_COMMAND_LIMITS):
+            while words := self._commands.next_command(_NO_COMMAND_LIMITS):
                 self._on_command(words)
 
     def _on_command(self, words: list[bytes]) -> None:
@@ -253,7 +255,7 @@ class _RedisTap(RequestTap):
             return
         keys, is_write = list[bytes](), False
         with suppress(Failure, IndexError):
-            row = find(words)
+            row = find_command(words)
             keys, is_write = [*keys_in(row, words)], not {*(row.needs or ())} <= {Permission.GET}
         key = Key(REDIS_TYPE, self._database, keys[0]) if len(keys) == 1 else None
         text = " ".join(_shown(word) or "..." for word in words[:4]) + " ..." * (len(words) > 4)
@@ -268,11 +270,11 @@ class _RedisTap(RequestTap):
         self._unread += data
         with suppress(ValueError):  # the reply is incomplete; wait for more bytes
             while self._unread:
-                said, end = _reply_at(self._unread, 0)
+                reply_text, end = _reply_at(self._unread, 0)
                 kind, self._unread = self._unread[:1], self._unread[end:]
                 # RESP3 pushes (`>`) are not replies, except for those that confirm a subscription.
-                if kind != b">" or b"subscribe" in said:
-                    self._answered(_shown(said, kind == b"-"), is_answered=kind != b"-")
+                if kind != b">" or b"subscribe" in reply_text:
+                    self._answered(_shown(reply_text, kind == b"-"), is_answered=kind != b"-")
 
 
 def _parse_amount(text: bytes) -> float:

@@ -31,11 +31,11 @@ from dynamo.api.api import Api
 from dynamo.core.cluster.backups import Backup
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.levels import LEVEL_MAX
-from dynamo.core.cluster.placement import SeatState
+from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import StartupError
 from dynamo.node.node import Node
-from dynamo.node.placement.planner import Planner
+from dynamo.node.placement.planner import PlacementPlanner
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
 from dynamo.rpc.wire import Wire
@@ -101,7 +101,7 @@ def with_slow_heartbeats(options: Options) -> Options:
     return replace(options, settings=settings)
 
 
-class _SlowPlanner(Planner):
+class _SlowPlanner(PlacementPlanner):
     """Takes virtual time, as a thread takes real time."""
 
     def __init__(self, takes_s: float) -> None:
@@ -170,7 +170,7 @@ class Machine:
     @property
     def serving(self) -> bool:
         """Whether its node would take a client's request now."""
-        return self.node is not None and self.node.serving
+        return self.node is not None and self.node.is_serving
 
     @property
     def is_paused(self) -> bool:
@@ -317,8 +317,8 @@ class World:
         node = machine.node
         assert node is not None
         try:
-            await node.joined()
-            await node.until_unfit()
+            await node.wait_until_joined()
+            await node.wait_until_removed()
         except StartupError as error:
             machine.gave_up = str(error)
 
@@ -351,7 +351,7 @@ class World:
         try:
             async with asyncio.timeout(within_s):
                 for node in self.running():
-                    await self.call(node.view.me, lambda node: node.joined())
+                    await self.call(node.view.me, lambda node: node.wait_until_joined())
                 await until(lambda: not self.disagreements(), within_s=within_s)
         except TimeoutError as error:
             raise TimeoutError("; ".join(["not all is well", *self.disagreements()])) from error
@@ -364,7 +364,7 @@ class World:
         self.note_fault(name, f"{name} {'loses power' if silent else 'is killed'}")
         self.network.kill(name, silent=silent)
         machine.process.kill()
-        machine.engine.crash(self._crashes.randint(0, machine.engine.under_way))
+        machine.engine.crash(self._crashes.randint(0, machine.engine.pending_commit_count))
         if silent and machine.lies:
             self.lose_tail(name)
         if machine.node is not None:
@@ -410,14 +410,14 @@ class World:
         """From now on the machine's next power cut takes away all that was stored meanwhile."""
         machine = self.machines[NodeId(name)]
         self.trace.note(f"the disk of {name} lies")
-        machine.disk.lie()
+        machine.disk.start_losing_fsyncs()
         machine.lies = True
 
     def lose_tail(self, name: str) -> None:
         """Take away what a disk that lies has stored since it began to."""
         machine = self.machines[NodeId(name)]
         self.trace.note(f"{machine.name} loses the tail of its disk")
-        machine.disk.lose_tail()
+        machine.disk.lose_unsynced_commits()
         machine.lies = False
         machine.lost_s = self.loop.time()
 
@@ -550,7 +550,7 @@ class World:
 
     def peer_status(self, name: str, of: str) -> str:
         """What a node thinks of another: up, suspect or down."""
-        return self.node(name).links.heartbeats.opinion(NodeId(of))
+        return self.node(name).links.heartbeats.peer_status(NodeId(of))
 
     def disagreements(self) -> list[str]:
         """What nodes think and know of each other that is not so."""
@@ -559,7 +559,7 @@ class World:
             f"{node.view.me} thinks that {name} is {opinion}"
             for node in self.running()
             for name in running
-            if (opinion := node.links.heartbeats.opinion(name)) != "up"
+            if (opinion := node.links.heartbeats.peer_status(name)) != "up"
         ]
         if len(self.view_hashes()) > 1:
             found.append("the nodes know different facts")
@@ -572,15 +572,15 @@ class World:
         for node in self.running():
             placement = node.ring.placement
             if placement is None or not running.issuperset(
-                placement.nodes - node.view.removed_members()
+                placement.replica_nodes - node.view.removed_members()
             ):
                 continue
             seat = placement.members.get(node.view.me)
-            if seat is None or seat.state is not SeatState.STAYS:
+            if seat is None or seat.state is not PlacementRole.STAYS:
                 found.append(f"{node.view.me} is not taken in, or has not left yet")
-            if node.view.removed_members() or node.elasticity.voter.is_undecided:
+            if node.view.removed_members() or node.rebalancing.voter.is_undecided:
                 found.append(f"{node.view.me} waits for the next placement")
-            if node.view.overrides.is_changing:
+            if node.view.replica_count_overrides.is_changing:
                 found.append(f"{node.view.me} knows of an n_val that is not placed yet")
             if placement.targets:
                 found.append(f"{node.view.me} knows of {len(placement.targets)} moving partitions")

@@ -24,7 +24,7 @@ from chaos.testing.runs.stage import Stage
 from chaos.testing.search import report
 from chaos.testing.search.search import Coverage, Search
 from chaos.testing.search.settings import SearchSettings
-from dynamo.terminal.text import escaped
+from dynamo.terminal.text import escape_control_characters
 
 _OUTPUT_BYTES_MAX: Final = 4000
 """How much of the end of a failing run's output is shown."""
@@ -154,6 +154,6 @@ def search_commands(
         finding, search.coverage, format_command(finding.run.replay_string)
     )
     if output := str(finding.run.outcome.display or "").strip():
-        lines = "\n".join(f"    {escaped(line)}" for line in output.splitlines())
+        lines = "\n".join(f"    {escape_control_characters(line)}" for line in output.splitlines())
         text = f"The output of the failing run ends with:\n\n{lines}\n\n{text}"
     return CommandVerdict(text, finding.run)

@@ -13,18 +13,25 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
-from dynamo.api.buckets import Buckets
-from dynamo.api.contexts import Contexts
+from dynamo.api.buckets import BucketService
+from dynamo.api.contexts import ContextBinder
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.reports.divergence import Comparison, comparison_of
-from dynamo.core.reports.gossip import Gossip
+from dynamo.core.reports.gossip import GossipReport
 from dynamo.core.reports.key_clocks import KeyClocks, siblings_and_clock_of
 from dynamo.core.reports.key_copies import KeyCopies
-from dynamo.core.reports.local_copies import Held, Hints, held_of
-from dynamo.core.reports.members import Holder, Member, MemberList, Place, RingTable, ring_table_of
+from dynamo.core.reports.local_copies import Hints, LocalCopyReport, report_local_copy
+from dynamo.core.reports.members import (
+    Holder,
+    KeyLocation,
+    Member,
+    MemberList,
+    RingTable,
+    ring_table_of,
+)
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.verdict import Health
 from dynamo.errors import DynamoError
@@ -51,7 +58,7 @@ Hints and tombstones are not cached, because scripts wait for them to be gone.
 COMPARISON_S_MAX: Final = 20.0
 
 
-class Admin:
+class AdminReports:
     """The reports of one node.
 
     Attributes:
@@ -59,19 +66,21 @@ class Admin:
         cluster_reports: by name, the functions that make the reports about the whole cluster.
     """
 
-    def __init__(self, node: Node, buckets: Buckets, certificates: Certificates | None) -> None:
+    def __init__(
+        self, node: Node, buckets: BucketService, certificates: Certificates | None
+    ) -> None:
         self._certificates = certificates
         self._node = node
         self._view = node.view
         self._buckets = buckets
-        self._bind_context = Contexts(node).bound
+        self._bind_context = ContextBinder(node).bind_to_key
         reports, ask = node.reports, node.reports.report_requests.ask
         self.statistics = node.statistics
         self.resident_bytes = resident_bytes
         self.gossip = reports.gossip
         self.hints = reports.own.hints
         self.tombstones = reports.own.tombstones
-        self.wait_for_hints = node.maintenance.handoff.wait
+        self.wait_for_hints = node.maintenance.handoff.wait_for_delivery
         self.divergence = node.divergence
         self.cluster_reports: dict[str, Callable[[], Awaitable[Any]]] = {
             "health": reports.health,
@@ -82,13 +91,13 @@ class Admin:
             "comparison": self._compare_replicas,
             "partitions": reports.partitions,
             "each/stats": partial(ask, "stats", dict[str, Any]),
-            "each/gossip": partial(ask, "gossip", Gossip),
+            "each/gossip": partial(ask, "gossip", GossipReport),
             "each/hints": partial(ask, "hints", Hints),
             "each/tombstones": partial(ask, "tombstones", Tombstones),
         }
         for name, fresh_s in FRESH_S.items():
             self.cluster_reports[name] = SingleFlight(
-                self.cluster_reports[name], fresh_s, reports.stamp
+                self.cluster_reports[name], fresh_s, reports.cache_key
             ).get
 
     def why_not_ready(self) -> str:
@@ -100,19 +109,19 @@ class Admin:
 
     def why_not_serving(self) -> str:
         """Why the node takes no clients at all, or "" if it does."""
-        is_serving = self._node.serving and not self._node.is_withdrawn
+        is_serving = self._node.is_serving and not self._node.is_withdrawn
         return "" if is_serving else "the node is starting or stopping"
 
     def _handicap(self) -> str:
         if self._node.stores.refill.nodes_left:
             return "the node lost its disk, and is still being refilled from the other replicas"
-        if self._view.me in self._view.avoided():
+        if self._view.me in self._view.avoided_nodes():
             return "the node lags: its disk or network is far slower than those of the others"
         return self._certificates.why_invalid() if self._certificates else ""
 
     async def health_if_known(self) -> Health | None:
         """The cluster's health; None while this node is not serving or is too busy to report."""
-        if self._node.serving:
+        if self._node.is_serving:
             with suppress(DynamoError):
                 return cast("Health", await self.cluster_reports["health"]())
         return None
@@ -122,7 +131,7 @@ class Admin:
         view, links = self._view, self._node.links
         owned = Counter(view.ring.owners())
         seats = placement.members if (placement := view.ring.placement) else {}
-        duplicates = self._node.reports.own.duplicates()
+        duplicates = self._node.reports.own.duplicate_node_ids()
         members = [
             Member(
                 node=record.node_id,
@@ -138,13 +147,13 @@ class Admin:
                 phi=round(links.heartbeats.phi(record.node_id), 2),
                 duplicate=duplicates.get(record.node_id),
             )
-            for record in view.membership.all()
+            for record in view.membership.all_members()
         ]
         name = self._node.cluster.name
         return MemberList(node=view.me, cluster=name, level=view.level, members=members)
 
     def _liveness_of(self, node: NodeId) -> str:
-        return str(self._node.links.heartbeats.opinion(node))
+        return str(self._node.links.heartbeats.peer_status(node))
 
     def ring(self) -> RingTable:
         """The owner of each partition, and each node's share of the default bucket type."""
@@ -161,7 +170,7 @@ class Admin:
             moving=len(placement.targets),
             members={
                 record.node_id: str(record.http)
-                for record in self._view.membership.present()
+                for record in self._view.membership.present_members()
                 if record.node_id in placement.members
             },
         )
@@ -173,12 +182,12 @@ class Admin:
     # -- one key; all but `local_copy` raise `UnknownBucketType`
     # -----------------------------------------
 
-    async def locate(self, key: Key) -> Place:
+    async def locate_key(self, key: Key) -> KeyLocation:
         """The preference list of a key, and its coordinator."""
         n = self._buckets.properties(key.bucket_type, key.bucket).n_val
         preferred = self._view.preference_list(encode_key(key), n)
         term, coordinator = await self._coordinator_of(key)
-        return Place(
+        return KeyLocation(
             partition=self._view.ring.partition_of(encode_key(key)),
             n_val=n,
             primaries=[*map(self._describe_holder, preferred.primaries)],
@@ -205,17 +214,19 @@ class Admin:
         properties = self._buckets.properties(key.bucket_type, key.bucket)
         ring, encoded = self._view.ring, encode_key(key)
         up = {node for node in ring.nodes if self._liveness_of(node) == "up"}
-        slots = self._view.preference_list(encoded, properties.n_val).slots_among(up)
+        slots = self._view.preference_list(encoded, properties.n_val).sloppy_slots_among(up)
         usable = [slot for slot in slots if properties.sloppy_quorum or not slot.stands_in_for]
         return ring.partition_of(encoded), usable
 
-    async def local_copy(self, key: Key) -> Held:
+    async def local_copy(self, key: Key) -> LocalCopyReport:
         """This node's own copy of a key, and its hints for it."""
         stores = self._node.stores
-        held = held_of(
-            *await stores.engine.steps.run(stores.of, self._view.generations.encode(key)),
+        held = report_local_copy(
+            *await stores.engine.steps.run(
+                stores.copy_and_hints_of, self._view.generations.encode_key(key)
+            ),
             self._node.cluster_ms(),
-            self._node.reports.origins(),
+            self._node.reports.actor_owners(),
         )
         hints = [
             replace(hint, context=self._bind_context(key, hint.context)) for hint in held.hints
@@ -225,13 +236,13 @@ class Admin:
     async def copies(self, key: Key) -> KeyCopies:
         """What each node holds for a key. Unlike a read, this repairs nothing."""
         properties = self._buckets.properties(key.bucket_type, key.bucket)
-        copies = await self._node.reports.copies(self._view.generations.encode(key), properties)
+        copies = await self._node.reports.copies(self._view.generations.encode_key(key), properties)
         return replace(copies, context=self._bind_context(key, copies.context))
 
     def clocks(self, key: Key, read: ObjectView) -> KeyClocks:
         """The dots and the vector clock that a read of a key has seen."""
         conflicts = self._buckets.properties(key.bucket_type, key.bucket).conflicts
-        origins, now_ms = self._node.reports.origins(), read.now_ms or self._node.cluster_ms()
+        origins, now_ms = self._node.reports.actor_owners(), read.now_ms or self._node.cluster_ms()
         siblings, hidden, clock = siblings_and_clock_of(read.state, conflicts, origins, now_ms)
         return KeyClocks(
             siblings=siblings,

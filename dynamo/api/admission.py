@@ -42,7 +42,7 @@ _LAG_WINDOW_S: Final = 0.4
 _RATE_WINDOW_S: Final = 1.0
 
 
-class Admission:
+class AdmissionControl:
     """Counts the requests in flight, and adapts the limit on their number.
 
     Attributes:
@@ -89,7 +89,7 @@ class Admission:
         """Whether there is no load, so that `limit` needs no update until the next request."""
         return not self.in_flight and self._late_s <= LATE_S and self._done_per_s * BEAT_S < 1
 
-    def begin(self, requests: int = 1) -> None:
+    def count_started(self, requests: int = 1) -> None:
         """Count requests that were admitted."""
         self.in_flight += requests
         if self.in_flight > self._peak_in_flight:
@@ -97,7 +97,7 @@ class Admission:
             if self.on_request is not None:
                 self.on_request()
 
-    def end(self, requests: int = 1) -> None:
+    def count_ended(self, requests: int = 1) -> None:
         """Count the end of admitted requests, whether they succeeded or not."""
         self.in_flight -= requests
         self._finished_count += requests

@@ -1,6 +1,6 @@
 """The memory that one connection holds for answers which are made of many reads."""
 
-from dynamo.api.large_answers import LARGE_BYTES, LargeAnswers
+from dynamo.api.large_answers import LARGE_BYTES, LargeAnswerBudget
 from dynamo.errors import BadRequest
 
 
@@ -13,7 +13,7 @@ class AnswerMemory:
         size_bytes: the bytes held. Up to `LARGE_BYTES` need no reservation.
     """
 
-    def __init__(self, large_answers: LargeAnswers, bytes_max: int) -> None:
+    def __init__(self, large_answers: LargeAnswerBudget, bytes_max: int) -> None:
         self.size_bytes = 0
         self._large_answers = large_answers
         self._bytes_max = bytes_max
@@ -43,7 +43,9 @@ class AnswerMemory:
                 raise BadRequest(
                     f"the answers would exceed {self._bytes_max} bytes; ask for less at once"
                 )
-            self._large_answers.grow(self._reserved_bytes, total_bytes, may_exceed=self._may_exceed)
+            self._large_answers.grow_reservation(
+                self._reserved_bytes, total_bytes, may_exceed=self._may_exceed
+            )
             self._reserved_bytes = total_bytes
         self.size_bytes = total_bytes
 

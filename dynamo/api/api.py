@@ -8,26 +8,26 @@ import secrets
 from collections.abc import Callable
 from typing import Final
 
-from dynamo.api.admin import Admin
-from dynamo.api.admission import BEAT_S, Admission
+from dynamo.api.admin import AdminReports
+from dynamo.api.admission import BEAT_S, AdmissionControl
 from dynamo.api.answer_memory import AnswerMemory
-from dynamo.api.buckets import Buckets
+from dynamo.api.buckets import BucketService
 from dynamo.api.bulk import BulkRequests
-from dynamo.api.cluster import Cluster
-from dynamo.api.databases import Databases
-from dynamo.api.datatypes import Datatypes
-from dynamo.api.dumps import Dumps
-from dynamo.api.keys import Keys
-from dynamo.api.large_answers import LargeAnswers
-from dynamo.api.logins import Logins
-from dynamo.api.objects import Objects
-from dynamo.api.operations import Operations
-from dynamo.api.password_checks import PasswordChecks
-from dynamo.api.pops import Pops
+from dynamo.api.cluster import ClusterService
+from dynamo.api.databases import DatabaseService
+from dynamo.api.datatypes import DatatypeService
+from dynamo.api.dumps import DumpService
+from dynamo.api.keys import MultiKeyRunner
+from dynamo.api.large_answers import LargeAnswerBudget
+from dynamo.api.logins import LoginChecker
+from dynamo.api.objects import ObjectService
+from dynamo.api.operations import OperationRunner
+from dynamo.api.password_checks import PasswordChecker
+from dynamo.api.pops import PopRunner
 from dynamo.api.pubsub import PubSub
-from dynamo.api.queries import Queries
-from dynamo.api.readiness import Readiness
-from dynamo.api.scripts import Scripts
+from dynamo.api.queries import QueryService
+from dynamo.api.readiness import ReadinessCheck
+from dynamo.api.scripts import ScriptStore
 from dynamo.api.users import UserAdmin
 from dynamo.node.node import Node
 from dynamo.process.ticks import until_tick_s
@@ -93,44 +93,44 @@ class Api:
         self.tls = (lambda: certificates.contexts.for_clients) if certificates else None
         self.random_bits = node.rng.getrandbits
         self.stopwatch_s = node.stopwatch_s
-        self.buckets = Buckets(node)
-        self.queries = Queries(node, self.buckets)
-        self.admission = Admission(
+        self.buckets = BucketService(node)
+        self.queries = QueryService(node, self.buckets)
+        self.admission = AdmissionControl(
             in_flight_max=config.requests_in_flight_max, queue_s_max=config.queue_s_max
         )
-        self.keys = keys = Keys(self.admission)
-        self.objects = Objects(node, self.buckets)
+        self.keys = keys = MultiKeyRunner(self.admission)
+        self.objects = ObjectService(node, self.buckets)
         self.bulk = BulkRequests(self.objects, self.buckets, keys)
-        self.datatypes = Datatypes(node, self.buckets, self.objects)
+        self.datatypes = DatatypeService(node, self.buckets, self.objects)
         self.run_with_request_id = node.request_log.run_with_request_id
-        self.cluster = Cluster(node)
+        self.cluster = ClusterService(node)
         self.regions = node.regions.commands
-        self.admin = Admin(node, self.buckets, certificates)
-        self.dumps = Dumps(node)
-        self._passwords = PasswordChecks(secret_bytes)
+        self.admin = AdminReports(node, self.buckets, certificates)
+        self.dumps = DumpService(node)
+        self._passwords = PasswordChecker(secret_bytes)
         self.users = UserAdmin(node, self._passwords, secret_bytes)
-        self.logins = Logins(
+        self.logins = LoginChecker(
             config.logins, node.view.users, self._passwords, local_password.encode()
         )
         node.statistics.add(self.logins.metrics())
         self.memory_bytes_max = max(
             config.queued_bytes_max, _LARGEST_AT_ONCE_MIN * config.object_bytes_max
         )
-        self.large_answers = LargeAnswers(self.memory_bytes_max)
-        self.operations = Operations(self.objects, self.datatypes, keys, self.admission)
+        self.large_answers = LargeAnswerBudget(self.memory_bytes_max)
+        self.operations = OperationRunner(self.objects, self.datatypes, keys, self.admission)
         # A separate instance, so that internal reads do not count as clients' hits or misses.
-        uncounted = Operations(self.objects, self.datatypes, keys, self.admission)
-        self.databases = Databases(node, uncounted, self.answer_memory)
-        self.pops = Pops(node, self.databases)
-        self.scripts = Scripts(node, self.databases)
+        uncounted = OperationRunner(self.objects, self.datatypes, keys, self.admission)
+        self.databases = DatabaseService(node, uncounted, self.answer_memory)
+        self.pops = PopRunner(node, self.databases)
+        self.scripts = ScriptStore(node, self.databases)
         self.pubsub = PubSub(node, self.logins)
-        self.readiness = Readiness(node, self.databases, self.admin)
+        self.readiness = ReadinessCheck(node, self.databases, self.admin)
         self._tick_timer: asyncio.TimerHandle | None = None
 
     @property
-    def serving(self) -> bool:
+    def is_serving(self) -> bool:
         """Whether the node accepts requests for data."""
-        return self._node.serving
+        return self._node.is_serving
 
     @property
     def epoch(self) -> int:

@@ -8,7 +8,7 @@ from dynamo.errors import UnknownBucketType
 from dynamo.node.node import Node
 
 
-class Buckets:
+class BucketService:
     """Requests about buckets. A bucket with an empty name stands for its type.
 
     The methods that list or count keys take a set `unsure`. To that set they add each partition for
@@ -29,7 +29,7 @@ class Buckets:
 
     def exists(self, bucket: Bucket) -> bool:
         """Whether the type of a bucket is active."""
-        return self._registry.of(bucket) is not None
+        return self._registry.properties_of(bucket) is not None
 
     def properties(self, bucket_type: bytes, bucket: bytes) -> Properties:
         """The properties of a bucket.
@@ -37,19 +37,21 @@ class Buckets:
         Raises:
             UnknownBucketType: its type is not active.
         """
-        properties = self._registry.of((bucket_type, bucket))
+        properties = self._registry.properties_of((bucket_type, bucket))
         if properties is None:
             raise UnknownBucketType(bucket_type)
         return properties
 
-    async def change(self, bucket: Bucket, changes: Mapping[str, object]) -> Mapping[str, object]:
+    async def change_properties(
+        self, bucket: Bucket, changes: Mapping[str, object]
+    ) -> Mapping[str, object]:
         """Change all of these properties, or none. Returns a reason for each refused property."""
-        reasons = self._registry.refused(bucket, changes)
+        reasons = self._registry.validate_changes(bucket, changes)
         if not reasons:
             await self._changes.change(bucket, changes)
         return reasons
 
-    async def reset(self, bucket: Bucket) -> None:
+    async def reset_properties(self, bucket: Bucket) -> None:
         """Give a bucket the properties of its type again."""
         await self._changes.reset(bucket)
 
@@ -58,12 +60,14 @@ class Buckets:
         self.properties(*bucket)
         await self._flusher.flush([bucket])
 
-    async def count(self, bucket: Bucket, timeout_s: float, unsure: set[int] | None = None) -> int:
+    async def count_keys(
+        self, bucket: Bucket, timeout_s: float, unsure: set[int] | None = None
+    ) -> int:
         """The number of keys of a bucket. `timeout_s` is for each page."""
-        self._regions.check_serves(encode_bucket(bucket))
+        self._regions.check_bucket_is_served(encode_bucket(bucket))
         return await self._counter.count(bucket, self.properties(*bucket), timeout_s, unsure)
 
-    def keys(
+    def list_keys(
         self,
         bucket: Bucket,
         timeout_s: float,
@@ -77,18 +81,18 @@ class Buckets:
             BadRequest: the bucket's name is too long; at once, not with the first page.
         """
         properties = self.properties(*bucket)
-        self._regions.check_serves(encode_bucket(bucket))
+        self._regions.check_bucket_is_served(encode_bucket(bucket))
         quorum = properties.read_quorum(asked)
-        return self._key_lister.keys(
+        return self._key_lister.list_keys(
             bucket, quorum, properties.conflicts, timeout_s=timeout_s, prefix=prefix, unsure=unsure
         )
 
-    def names(
+    def list_buckets(
         self, bucket_type: bytes, timeout_s: float, unsure: set[int] | None = None
     ) -> AsyncIterator[list[bytes]]:
         """The buckets of a type that have keys, in pages."""
         properties = self.properties(bucket_type, b"")
         quorum = properties.read_quorum()
-        return self._key_lister.buckets(
+        return self._key_lister.list_buckets(
             bucket_type, quorum, properties.conflicts, timeout_s=timeout_s, unsure=unsure
         )

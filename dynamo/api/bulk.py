@@ -9,9 +9,9 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import structs
 
-from dynamo.api.buckets import Buckets
-from dynamo.api.keys import KeyRequest, Keys, Work
-from dynamo.api.objects import DeleteResult, Objects, PutResult
+from dynamo.api.buckets import BucketService
+from dynamo.api.keys import KeyRequest, MultiKeyRunner, Work
+from dynamo.api.objects import DeleteResult, ObjectService, PutResult
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.bulk.bulk import BYTES_MAX
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER
@@ -44,9 +44,14 @@ class ObjectDelete(NamedTuple):
 
 
 class BulkRequests:
-    """Requests for several objects. They take the arguments and raise the errors of `Objects`."""
+    """Requests for several objects.
 
-    def __init__(self, objects: Objects, buckets: Buckets, keys: Keys) -> None:
+    They take the arguments and raise the errors of `ObjectService`.
+    """
+
+    def __init__(
+        self, objects: ObjectService, buckets: BucketService, keys: MultiKeyRunner
+    ) -> None:
         self._objects = objects
         self._properties = buckets.properties
         self._keys = keys
@@ -78,7 +83,9 @@ class BulkRequests:
                 Key(*bucket, names[at]), asked, left_s, make_result, queries=(EVERY_MEMBER,)
             )
 
-        views = await self._keys.many(names, get, timeout_s, admitted=1, is_read=lambda _: True)
+        views = await self._keys.run_requests(
+            names, get, timeout_s, admitted=1, is_read=lambda _: True
+        )
         left_bytes = BYTES_MAX  # count again, now in request order and including repeated keys
         for at, name in enumerate(names):
             try:
@@ -102,7 +109,9 @@ class BulkRequests:
             return self._objects.put(Key(*bucket, name), value, context, own, left_s)
 
         names = [one.key for one in puts]
-        return await self._keys.many(names, put, timeout_s, admitted=1, at_once=BATCH_KEYS_MAX)
+        return await self._keys.run_requests(
+            names, put, timeout_s, admitted=1, at_once=BATCH_KEYS_MAX
+        )
 
     async def delete_many(
         self,
@@ -119,7 +128,9 @@ class BulkRequests:
                 Key(*bucket, deletes[at].key), deletes[at].context, asked, left_s
             )
 
-        return await self._keys.many([one.key for one in deletes], delete, timeout_s, admitted=1)
+        return await self._keys.run_requests(
+            [one.key for one in deletes], delete, timeout_s, admitted=1
+        )
 
     def _checked_properties(self, bucket: Bucket) -> Properties:
         properties = self._properties(*bucket)

@@ -1,12 +1,12 @@
 """Changes of a cluster: of its members, and of its level."""
 
-from dynamo.api.expiry import dormant_ttls
+from dynamo.api.expiry import dormant_ttl_warnings
 from dynamo.core.cluster.levels import UpgradeStatus
 from dynamo.errors import QuorumError
 from dynamo.node.node import Node
 
 
-class Cluster:
+class ClusterService:
     """The operator's requests that change the cluster.
 
     Attributes:
@@ -32,13 +32,16 @@ class Cluster:
     async def check_upgrade(self) -> UpgradeStatus:
         """Report the obstacles to an upgrade, without changing anything."""
         level, level_max = self._view.level, self._upgrade.level_max
-        obstacles = await self._upgrade.obstacles() if level < level_max else {}
+        obstacles = await self._upgrade.upgrade_blockers() if level < level_max else {}
         named = {str(node): reason for node, reason in obstacles.items()}
         return UpgradeStatus(
-            level=level, level_max=level_max, obstacles=named, warnings=dormant_ttls(self._node)
+            level=level,
+            level_max=level_max,
+            obstacles=named,
+            warnings=dormant_ttl_warnings(self._node),
         )
 
     async def upgrade(self) -> UpgradeStatus:
-        """Raise the cluster's feature level; for errors see `Upgrade.run`."""
+        """Raise the cluster's feature level; for errors see `LevelUpgrader.run`."""
         await self._upgrade.run()
         return await self.check_upgrade()

@@ -8,7 +8,7 @@ from dynamo.core.datatypes.operations import ReplaceObject
 from dynamo.core.encoding.codec import is_tombstone
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum
-from dynamo.core.versioning.conditions import ALWAYS, Condition, consistent_condition
+from dynamo.core.versioning.conditions import ALWAYS, Condition, condition_in_consistent_bucket
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import ConditionFailed
 
@@ -40,7 +40,7 @@ def replace_operation(
     if properties.consistent:
         if deletes and seen == {}:
             raise ConditionFailed(is_consistent=True)
-        condition, seen = consistent_condition(condition, seen, deletes=deletes), None
+        condition, seen = condition_in_consistent_bucket(condition, seen, deletes=deletes), None
     return ReplaceObject(
         value,
         condition,

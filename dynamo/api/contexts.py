@@ -28,13 +28,13 @@ _BINDING_FEATURE_LEVEL: Final = Feature.BOUND_CONTEXTS.level
 _pack = msgspec.msgpack.encode
 
 
-class Contexts:
+class ContextBinder:
     """Binds contexts to their keys, where the feature level of all nodes involved allows it."""
 
     def __init__(self, node: Node) -> None:
         self._view = node.view
 
-    def binding(self, key: Key) -> bytes:
+    def key_hash_to_bind(self, key: Key) -> bytes:
         """The key hash to bind contexts with; b"" while some node may not accept bound contexts."""
         regions = self._view.regions
         config = regions.region_config
@@ -43,15 +43,15 @@ class Contexts:
             and (share := config.share_of(encode_key(key)))
             and any(
                 regions.levels.get(other, 0) < _BINDING_FEATURE_LEVEL
-                for other in config.others(share)
+                for other in config.other_regions_of(share)
             )
         ):
             return b""
         return mmh3.hash_bytes(_pack(key))[:KEY_HASH_BYTES]
 
-    def bound(self, key: Key, encoded: bytes | None) -> bytes | None:
+    def bind_to_key(self, key: Key, encoded: bytes | None) -> bytes | None:
         """Bind an encoded context from a report to its key, as a read of the key would."""
-        return encoded and bind_context(encoded, self.binding(key))
+        return encoded and bind_context(encoded, self.key_hash_to_bind(key))
 
 
 def is_foreign(context: Context | None, key: Key) -> bool:

@@ -7,16 +7,16 @@ from typing import Final
 
 from dynamo.api.answer_memory import AnswerMemory
 from dynamo.api.keys import AT_ONCE_MAX
-from dynamo.api.operations import Operations, Step, failure_of
-from dynamo.api.renames import Rename
+from dynamo.api.operations import OperationRunner, Step, combined_error_of
+from dynamo.api.renames import RenameCommand
 from dynamo.core.buckets import property_settings
-from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.features import Feature
-from dynamo.core.datatypes.operations import LOOK, Delete, Outcome
+from dynamo.core.datatypes.operations import READ_KEY, Delete, Outcome
 from dynamo.core.ids import Bucket, Key, encode_bucket
-from dynamo.core.quorums.quorum import reads_all_writes
+from dynamo.core.quorums.quorum import do_quorums_overlap
 from dynamo.core.reports.keyspace import KeyCount
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.node import Node
@@ -28,7 +28,7 @@ DATABASES: Final = property_settings.DATABASES
 _NAME_BYTES: Final = 48  # memory overhead of each name in a list
 
 
-class Databases:
+class DatabaseService:
     """Requests on whole databases (scan, count, flush), and RENAME. Only a flush is atomic.
 
     Listings take time in proportion to the number of keys, up to `request_timeout_s`.
@@ -38,14 +38,14 @@ class Databases:
     """
 
     def __init__(
-        self, node: Node, operations: Operations, new_memory: Callable[[], AnswerMemory]
+        self, node: Node, operations: OperationRunner, new_memory: Callable[[], AnswerMemory]
     ) -> None:
         self._node = node
         self._operations = operations
         self._new_memory = new_memory
         self._timeout_s = node.config.request_timeout_s
         self._clock_s = asyncio.get_running_loop().time
-        self._counts = SingleFlight(node.reports.keyspace, keyspace.FRESH_S, node.reports.stamp)
+        self._counts = SingleFlight(node.reports.keyspace, keyspace.FRESH_S, node.reports.cache_key)
         self.counts: dict[Bucket, KeyCount | None] = {}
 
     def require_usable(self) -> None:
@@ -57,11 +57,11 @@ class Databases:
             BadRequest: the cluster has made a type of this name for something else.
         """
         node = self._node
-        if not node.serving:
+        if not node.is_serving:
             raise NotReady("this node is starting or stopping")
-        node.view.require(Feature.REDIS)
+        node.view.require_feature(Feature.REDIS)
         if not node.properties.is_built_in(REDIS_TYPE):
-            own = node.properties.of((REDIS_TYPE, b""))
+            own = node.properties.properties_of((REDIS_TYPE, b""))
             if own is None or own.sloppy_quorum:
                 raise BadRequest(
                     "this cluster has a bucket type redis of its own; to give its buckets 0 to 15"
@@ -70,7 +70,7 @@ class Databases:
 
     async def rename(self, old: Key, new: Key, timeout_s: float, memory: AnswerMemory) -> None:
         """Move the content and expiry of `old` to `new`. Raises `NotPresent` for a missing key."""
-        await Rename(self._node, self._operations, timeout_s, memory).run(old, new)
+        await RenameCommand(self._node, self._operations, timeout_s, memory).run(old, new)
 
     async def scan(
         self,
@@ -109,32 +109,35 @@ class Databases:
         found = []
         for start in range(0, len(names), AT_ONCE_MAX):
             some = names[start : start + AT_ONCE_MAX]
-            steps = [(Key(*database, name), [LOOK]) for name in some]
+            steps = [(Key(*database, name), [READ_KEY]) for name in some]
             try:
-                seen = await self.run_all(steps, deadline_s, memory)
+                seen = await self.run_steps(steps, deadline_s, memory)
             finally:
                 memory.release()
             kinds = [one.found and one.found.kind for one in seen]
             found += [name for name, its in zip(some, kinds, strict=True) if its == kind]
         return found
 
-    async def size(self, database: Bucket) -> int:
+    async def count_keys(self, database: Bucket) -> int:
         """The number of keys. The timeout applies to each page, not to the whole count."""
         properties = self._usable_properties(database)
         return await self._node.key_counter.count(database, properties, self._timeout_s)
 
-    async def count(self) -> None:
-        """Bring `counts` up to date. Unlike `size`, this costs the same at any number of keys."""
+    async def refresh_key_counts(self) -> None:
+        """Bring `counts` up to date.
+
+        Unlike `count_keys`, this costs the same at any number of keys.
+        """
         counts = {}
         with suppress(DynamoError):
             self.require_usable()
             counts = await self._counts.get()
         self.counts = counts
 
-    def eviction(self, database: Bucket) -> Eviction:
+    def eviction_policy(self, database: Bucket) -> EvictionPolicy:
         """The eviction policy of a database; `NONE` while the database cannot be used."""
-        properties = self._node.properties.of(database)
-        return properties.eviction if properties else Eviction.NONE
+        properties = self._node.properties.properties_of(database)
+        return properties.eviction if properties else EvictionPolicy.NONE
 
     def removal_counts(self) -> tuple[int, int]:
         """This node's counts of collected expired keys and of evicted keys, over all buckets."""
@@ -170,14 +173,14 @@ class Databases:
         is_shared = (
             self._node.view.regions.region_config.share_of(encode_bucket(database)) is not None
         )
-        return is_shared or not reads_all_writes(
+        return is_shared or not do_quorums_overlap(
             properties.read_quorum(), properties.write_quorum()
         )
 
     def _usable_properties(self, database: Bucket) -> Properties:
-        properties = self._node.properties.of(database)
+        properties = self._node.properties.properties_of(database)
         assert properties is not None, "require_usable has checked it"
-        self._node.view.regions.check_serves(encode_bucket(database))
+        self._node.view.regions.check_bucket_is_served(encode_bucket(database))
         return properties
 
     async def _delete_listed(self, databases: Sequence[Bucket]) -> None:
@@ -187,7 +190,7 @@ class Databases:
                 async with aclosing(self._key_pages(database, deadline_s)) as pages:
                     async for page in pages:
                         steps = [(Key(*database, name), [Delete()]) for name in page]
-                        deleted += len(await self.run_all(steps, deadline_s))
+                        deleted += len(await self.run_steps(steps, deadline_s))
         except DynamoError as error:
             if not deleted:
                 raise
@@ -201,7 +204,7 @@ class Databases:
         prefix: bytes = b"",
     ) -> AsyncGenerator[list[bytes], None]:
         properties = self._usable_properties(database)
-        return self._node.key_lister.keys(
+        return self._node.key_lister.list_keys(
             database,
             properties.read_quorum(),
             properties.conflicts,
@@ -210,7 +213,7 @@ class Databases:
             prefix=prefix or None,
         )
 
-    async def run_all(
+    async def run_steps(
         self, steps: Sequence[Step], deadline_s: float, memory: AnswerMemory | None = None
     ) -> list[Outcome]:
         """Run the steps, and return the outcome of each step's first operation.
@@ -218,6 +221,6 @@ class Databases:
         Raises if any step fails.
         """
         done = await self._operations.run(steps, deadline_s - self._clock_s(), memory)
-        if (failure := failure_of(steps, done)) is not None:
+        if (failure := combined_error_of(steps, done)) is not None:
             raise failure
         return [one[0] for one in done if not isinstance(one, DynamoError)]

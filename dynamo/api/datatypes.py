@@ -6,33 +6,33 @@ from itertools import repeat
 from operator import attrgetter
 from typing import NamedTuple
 
-from dynamo.api.buckets import Buckets
-from dynamo.api.contexts import Contexts, context_for_key
+from dynamo.api.buckets import BucketService
+from dynamo.api.contexts import ContextBinder, context_for_key
 from dynamo.api.expiry import expires_at_ms
-from dynamo.api.objects import Objects, Trace
+from dynamo.api.objects import ObjectService, Trace
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.cluster.features import Feature
-from dynamo.core.commands.scripts import require_few_scripts
+from dynamo.core.commands.scripts import require_script_count_within_limit
 from dynamo.core.datatypes.content import Content
-from dynamo.core.datatypes.join import object_in
+from dynamo.core.datatypes.join import plain_object_placeholder
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery, MemberQueryResult
-from dynamo.core.datatypes.members.selector import select
+from dynamo.core.datatypes.members.selector import select_members
 from dynamo.core.datatypes.operations import (
     NEEDS_ORDER,
-    Look,
     Operation,
+    ReadKey,
     Refusal,
     Update,
+    feature_needing_order,
     feature_of_level_3,
-    names_an_instant,
-    only_overwrites,
-    ordered_feature,
+    has_absolute_expiry,
+    is_plain_set,
     touch_from_now,
 )
 from dynamo.core.encoding.codec import bind_context, encode_context
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
-from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, reads_all_writes
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, do_quorums_overlap
 from dynamo.core.versioning.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
 from dynamo.node.extensions.updates.coordinator import AppliedUpdate
@@ -71,21 +71,21 @@ class DatatypeView(NamedTuple):
         root = self.content.root
         if self.selected is not None and len(self.selected.members) < self.selected.size:
             return self.seen
-        actors = {entry.actor for node in (root, *root.below()) for entry in node.entries}
+        actors = {entry.actor for node in (root, *root.descendants()) for entry in node.entries}
         return {actor: counter for actor, counter in self.seen.items() if actor in actors}
 
 
-class Datatypes:
+class DatatypeService:
     """Requests for single keys of data types.
 
     All raise `LevelTooLow`, `UnknownBucketType`, `QuorumTooLarge`, and what `Coordinator` raises.
     """
 
-    def __init__(self, node: Node, buckets: Buckets, objects: Objects) -> None:
+    def __init__(self, node: Node, buckets: BucketService, objects: ObjectService) -> None:
         self._node = node
         self._properties = buckets.properties
         self._objects = objects
-        self._key_hash_for = Contexts(node).binding
+        self._key_hash_for = ContextBinder(node).key_hash_to_bind
 
     def encoded_context(self, key: Key, found: DatatypeView) -> bytes:
         """The encoded context of `found`, bound to `key`, as it is sent to the client."""
@@ -101,14 +101,14 @@ class Datatypes:
         query: MemberQuery = EVERY_MEMBER,
     ) -> DatatypeView:
         """Read members of a key. A key that holds only plain objects has the kind `OBJECT`."""
-        self._node.view.require(Feature.DATA_TYPES)
+        self._node.view.require_feature(Feature.DATA_TYPES)
         view = await self._objects.get(key, asked, timeout_s, trace, session, query)
         content, selected = view.content, view.selected
         if content is not None and selected is None and query is not EVERY_MEMBER:
-            selected = select(content.root, content.kind, query)
+            selected = select_members(content.root, content.kind, query)
             content = selected.as_part_of(content)
         if content is None and view.exists:
-            content = object_in([value for _, value in view.values], view.now_ms)
+            content = plain_object_placeholder([value for _, value in view.values], view.now_ms)
         at_ms = None if content is None else content.expires_at_ms
         return DatatypeView(
             content,
@@ -118,14 +118,14 @@ class Datatypes:
             selected,
         )
 
-    def orders_reads(self, key: Key) -> bool:
+    def has_linearizable_reads(self, key: Key) -> bool:
         """Whether a key's database has `linearizable_reads`, so reads run as ordered updates."""
         linearizable = self._node.modes.linearizable
         return bool(linearizable) and key[:2] in linearizable
 
-    def require_strict(self, key: Key) -> None:
+    def require_strict_quorums(self, key: Key) -> None:
         """Raise unless the cluster's level and the key's database allow linearizable reads."""
-        self._node.view.require(Feature.ORDERING, "linearizable_reads")
+        self._node.view.require_feature(Feature.ORDERING, "linearizable_reads")
         if key[:2] not in self._node.modes.ordered:
             raise BadRequest(f"linearizable_reads {NEEDS_ORDER}; set that property to false")
 
@@ -140,36 +140,36 @@ class Datatypes:
         """
         view = self._node.view
         if len(update.operations) > 1:
-            require_few_scripts(update.operations)
+            require_script_count_within_limit(update.operations)
         for operation in update.operations if view.level < Feature.ORDERING.level else ():
-            view.require(Feature.DATA_TYPES)
-            if feature := ordered_feature(operation):
-                view.require(Feature.ORDERING, feature)
+            view.require_feature(Feature.DATA_TYPES)
+            if feature := feature_needing_order(operation):
+                view.require_feature(Feature.ORDERING, feature)
             if feature := feature_of_level_3(operation):
-                view.require(Feature.SORTED_SETS, feature)
+                view.require_feature(Feature.SORTED_SETS, feature)
         read, write = _update_quorums(self._properties(key.bucket_type, key.bucket), asked)
         # In an ordered (linearizable) Redis database, the coordinator itself decides whether the
         # update must go through the key's first primary.
         needs_first_primary = False
         if asked is not NO_OPTIONS or key[:2] not in self._node.modes.ordered:
             overwrites = all(map(_only_overwrites, update.operations, repeat(view.level)))
-            needs_first_primary = not (overwrites and reads_all_writes(read, write))
+            needs_first_primary = not (overwrites and do_quorums_overlap(read, write))
         request: AnyUpdateRequest = self._node.coordinator.update(
             key, update, read, write, timeout_s=timeout_s, needs_first_primary=needs_first_primary
         )
         request.make_result = _RESULTS
         return request
 
-    def pipeline(
+    def combine_updates(
         self, first: AnyUpdateRequest, later: Iterable[AnyUpdateRequest]
     ) -> AnyUpdateRequest:
         """Combine `first` and `later` updates of its key into one write, up to a group's limits.
 
-        Starts none of the updates. See `UpdateGroups.pipeline`.
+        Starts none of the updates. See `UpdateGrouper.combine_updates`.
         """
-        return self._node.coordinator.groups.pipeline(first, later)
+        return self._node.coordinator.groups.combine_updates(first, later)
 
-    async def change(
+    async def apply_operations(
         self,
         key: Key,
         update: Update,
@@ -187,16 +187,16 @@ class Datatypes:
             BadRequest: another operation is refused, or the key would grow beyond a limit.
         """
         node, properties = self._node, self._properties(key.bucket_type, key.bucket)
-        node.view.require(Feature.DATA_TYPES)
+        node.view.require_feature(Feature.DATA_TYPES)
         at_ms, operations = expires_at_ms(node, properties, asked), update.operations
         if return_content:
-            operations += (Look(EVERY_MEMBER),)
+            operations += (ReadKey(EVERY_MEMBER),)
         if is_touched := at_ms is not None or asked.ttl_s == 0:
             operations += (touch_from_now(at_ms, node.cluster_ms()),)
         known = (
             {}
             if session is None
-            else session.covering_context(node.view.generations.encode(key), {})
+            else session.covering_context(node.view.generations.encode_key(key), {})
         )
         context = None if update.context is None else dict(context_for_key(key, update.context))
         request = node.coordinator.update(
@@ -215,8 +215,8 @@ class Datatypes:
         _raise_refusal(applied, by_stand_ins)
         if not return_content:
             return DatatypeView(None, {}, self._left_ms(at_ms), by_stand_ins)
-        looked, seen = applied.results[len(update.operations)], applied.seen()
-        content, selected = looked.found, looked.answer_to(EVERY_MEMBER)
+        looked, seen = applied.results[len(update.operations)], applied.version_vector()
+        content, selected = looked.found, looked.selected_members(EVERY_MEMBER)
         if content is not None and selected is not None:
             content = selected.as_part_of(content)
         if content is not None and not is_touched:
@@ -248,8 +248,8 @@ def _update_quorums(
             " and its last_write_wins to false"
         )
     read, write = properties.read_quorum(asked), properties.write_quorum(asked)
-    if asked.r is None and read.r > write.needed:
-        read = replace(read, r=write.needed)
+    if asked.r is None and read.r > write.required_acks:
+        read = replace(read, r=write.required_acks)
     if asked.pr is None and read.pr > write.pw:
         read = replace(read, pr=write.pw)
     return read, write
@@ -260,8 +260,8 @@ def _only_overwrites(operation: Operation, level: int) -> bool:
 
     At level 2 a concurrent update can drop an expiry, so setting an expiry does not qualify.
     """
-    return only_overwrites(operation) and (
-        level >= Feature.MERGED_EXPIRY.level or not names_an_instant(operation)
+    return is_plain_set(operation) and (
+        level >= Feature.MERGED_EXPIRY.level or not has_absolute_expiry(operation)
     )
 
 

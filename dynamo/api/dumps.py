@@ -7,22 +7,22 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from dynamo.api.work_budget import WorkBudget
-from dynamo.core.buckets.property_rules import complete_type
+from dynamo.core.buckets.property_rules import with_type_defaults
 from dynamo.core.cluster.features import Feature
-from dynamo.core.dumps.buckets import entries_of, plan
+from dynamo.core.dumps.buckets import bucket_entries_of, plan_restore
 from dynamo.core.dumps.contents import (
     DumpHeader,
     DumpOrigin,
     DumpPage,
+    DumpPageRequest,
     DumpStart,
-    PageGiven,
-    PageWanted,
-    Preparation,
+    KeySelection,
     RestoreNotes,
-    Selection,
+    RestorePageRequest,
+    RestorePreparation,
 )
 from dynamo.core.dumps.restoring import Outcome
-from dynamo.core.dumps.states import each_checked
+from dynamo.core.dumps.states import iter_validated_states
 from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import BadRequest, OutcomeUnknown, Overloaded, UnknownBucketType
@@ -31,17 +31,17 @@ from dynamo.node.node import Node
 AT_WORK_MAX: Final = 8
 """The most concurrent dump and restore requests at a node.
 
-Each request holds a page in memory. A `dynamo dump` or `restore` sends one request at a time.
+Each request holds a page in memory. A `dynamo dump` or `restore_page` sends one request at a time.
 """
 
 
-class Dumps:
+class DumpService:
     """The requests of `dynamo dump` and `dynamo restore`. Each can be repeated after an error."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._view = node.view
-        self._n_val = cast("int", complete_type(node.cluster.type_defaults)["n_val"])
+        self._n_val = cast("int", with_type_defaults(node.cluster.type_defaults)["n_val"])
         self._running_count = 0
 
     @property
@@ -58,18 +58,18 @@ class Dumps:
         finally:
             self._running_count -= 1
 
-    async def begin(self, selection: Selection) -> DumpStart:
+    async def begin_dump(self, selection: KeySelection) -> DumpStart:
         """Begin a dump. Its pages contain every write that was acknowledged before this call.
 
         Raises:
             BadRequest: the selection is not valid, or its type is not active.
         """
-        wanted = selection.encoded()
-        for prefix in self._view.regions.region_config.closed:
+        wanted = selection.encoded_prefixes()
+        for prefix in self._view.regions.region_config.closed_prefixes:
             # If this region does not serve the bucket now, its dump would be incomplete.
             if prefixes_overlap(prefix, wanted):
-                self._view.regions.check_serves(prefix)
-        if not (entries := entries_of(self._view.properties, selection)):
+                self._view.regions.check_bucket_is_served(prefix)
+        if not (entries := bucket_entries_of(self._view.properties, selection)):
             raise UnknownBucketType(selection.bucket_type)
         header = DumpHeader(
             origin=self._origin,
@@ -81,16 +81,16 @@ class Dumps:
             buckets=entries,
         )
         with self._limit_concurrency():
-            return DumpStart(header, await self._node.dump_reader.behind())
+            return DumpStart(header, await self._node.dump_reader.wait_for_hints())
 
-    async def page(self, wanted: PageWanted) -> DumpPage:
-        """The next page of a dump; for errors see `DumpReader.page`."""
+    async def read_page(self, wanted: DumpPageRequest) -> DumpPage:
+        """The next page of a dump; for errors see `DumpReader.read_page`."""
         if wanted.origin != self._origin:
             raise BadRequest("the dump was begun in another cluster than this node's")
         with self._limit_concurrency():
-            return await self._node.dump_reader.page(wanted)
+            return await self._node.dump_reader.read_page(wanted)
 
-    async def prepare(self, asked: Preparation) -> RestoreNotes:
+    async def prepare_restore(self, asked: RestorePreparation) -> RestoreNotes:
         """Make the types and properties that the keys of a dump need.
 
         Raises:
@@ -99,10 +99,10 @@ class Dumps:
         """
         node, header = self._node, asked.header
         self._view.require_level(header.level, "this dump")
-        missing, notes, conflicts = plan(
+        missing, notes, conflicts = plan_restore(
             header,
             node.properties,
-            nodes=len(self._view.placement.staying),
+            nodes=len(self._view.placement.staying_members),
             n_val=self._n_val,
             keep_properties=asked.keep_properties,
         )
@@ -117,34 +117,37 @@ class Dumps:
             await node.bucket_properties.change(bucket, given)
         return RestoreNotes(notes, [])
 
-    async def restore(self, given: PageGiven) -> list[Outcome]:
+    async def restore_page(self, given: RestorePageRequest) -> list[Outcome]:
         """Restore a page's keys, and return their outcomes. May stop before the page ends.
 
         Raises:
             BadRequest: a key or state is not valid; nothing of the page was stored.
-            RequestError: as for `DumpRestorer.page`.
+            RequestError: as for `DumpRestorer.restore_page`.
         """
         with self._limit_concurrency():
-            states, pace = [], WorkBudget()
-            checked = each_checked(given.keys, given.states, self._view.level)
+            states, work_counter = [], WorkBudget()
+            checked = iter_validated_states(given.keys, given.states, self._view.level)
             for state, encoded in zip(checked, given.states, strict=True):
                 states.append(state)
-                pace.steps += len(encoded) // DECODED_BYTES_PER_STEP
-                if pace.is_due:
-                    await pace.pause()
+                work_counter.steps += len(encoded) // DECODED_BYTES_PER_STEP
+                if work_counter.is_due:
+                    await work_counter.pause()
             for key in given.keys if self._view.regions.fenced else ():
-                self._view.regions.check_serves(key)
+                self._view.regions.check_bucket_is_served(key)
             generations = self._view.generations
-            keys = [*map(generations.tagged, given.keys)]
+            keys = [*map(generations.add_generation_tag, given.keys)]
             for key in keys if self._view.regions.region_config.prefixes else ():
-                self._view.regions.check_serves(key)
-                self._node.regions.channels.enqueue_detached(key)
+                self._view.regions.check_bucket_is_served(key)
+                self._node.regions.channels.request_comparison_for_key(key)
             if given.pieces:
-                self._view.require(Feature.LARGE_COLLECTIONS)
+                self._view.require_feature(Feature.LARGE_COLLECTIONS)
                 await self._node.dump_reader.chunks.restore(
-                    [replace(piece, key=generations.tagged(piece.key)) for piece in given.pieces]
+                    [
+                        replace(piece, key=generations.add_generation_tag(piece.key))
+                        for piece in given.pieces
+                    ]
                 )
-            outcomes = await self._node.dump_restorer.page(
+            outcomes = await self._node.dump_restorer.restore_page(
                 dict(zip(keys, states, strict=True)),
                 is_own=given.origin == self._origin,
                 undelete=given.undelete,

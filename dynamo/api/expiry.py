@@ -20,7 +20,7 @@ def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> 
         LevelTooLow: the request has a TTL, and the cluster is at level 1.
         NotReady: there is a TTL, and the clock is not synchronised.
     """
-    ttl_s, jitter = properties.lifetime
+    ttl_s, jitter = properties.default_lifetime
     if asked.ttl_s is not None:
         ttl_s = asked.ttl_s
     elif asked.ttl_jitter is None:
@@ -30,24 +30,26 @@ def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> 
         raise BadRequest("ttl_jitter needs a ttl_s, in the request or as a property of the bucket")
     if not ttl_s:
         return None
-    node.view.require(Feature.EXPIRY)
+    node.view.require_feature(Feature.EXPIRY)
     lifetime = Lifetime(ttl_s, jitter if asked.ttl_jitter is None else asked.ttl_jitter)
-    return lifetime.expires_at_ms(node.time.sure_ms(), node.rng.random())
+    return lifetime.expires_at_ms(node.time.synchronised_now_ms(), node.rng.random())
 
 
-def dormant_ttls(node: Node) -> list[str]:
+def dormant_ttl_warnings(node: Node) -> list[str]:
     """A warning for each type or bucket whose stored TTL will take effect with level 2."""
     if node.view.level >= Feature.EXPIRY.level:
         return []
-    said = [
+    warning_lines = [
         f"values written after the upgrade will expire after {ttl_s:g} s in "
         + (f"bucket {_quoted_name(bucket)} of " if bucket else "")
         + f"type {_quoted_name(bucket_type)}: set its ttl_s to 0 first to keep them"
         for (bucket_type, bucket), ttl_s in sorted(node.properties.ttls_s().items())
     ]
-    if len(said) > WARNINGS_MAX:
-        said[WARNINGS_MAX - 1 :] = [f"and so in {len(said) - WARNINGS_MAX + 1} more buckets"]
-    return said
+    if len(warning_lines) > WARNINGS_MAX:
+        warning_lines[WARNINGS_MAX - 1 :] = [
+            f"and so in {len(warning_lines) - WARNINGS_MAX + 1} more buckets"
+        ]
+    return warning_lines
 
 
 def _quoted_name(name: bytes) -> str:

@@ -13,8 +13,8 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-from dynamo.api.admission import Admission
-from dynamo.api.pipeline_order import AnnouncementOrder, OutOfTurn
+from dynamo.api.admission import AdmissionControl
+from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
 from dynamo.api.work_budget import WorkBudget
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import DeadlineExceeded, DynamoError, Overloaded
@@ -27,7 +27,7 @@ Work: TypeAlias = KeyRequest[_T] | Coroutine[Any, Any, _T]
 """Awaitable work: a single key request, or a coroutine for work that needs a task."""
 
 Join: TypeAlias = Callable[[AnyUpdateRequest, Iterator[int], float], AnyUpdateRequest]
-"""Groups an update with the following updates of its key, as `UpdateGroups.pipeline` does.
+"""Groups an update with the following updates of its key, as `UpdateGrouper.combine_updates` does.
 
 Its arguments are the update, the key's remaining indexes from the update's own on, and the seconds
 left.
@@ -47,20 +47,20 @@ _SLOW_READS_AT_ONCE_MAX: Final = 8  # concurrent slow-path reads of one request
 _KEY_REQUEST_STEPS: Final = 16  # the `WorkBudget` cost of starting one key request
 
 
-class Keys:
+class MultiKeyRunner:
     """Runs the multi-key requests of all front ends, under admission control."""
 
-    def __init__(self, admission: Admission) -> None:
+    def __init__(self, admission: AdmissionControl) -> None:
         self._admission = admission
 
-    async def many(
+    async def run_requests(
         self,
         keys: Sequence[Hashable],
         work: Callable[[int, float], Work[_T]],
         timeout_s: float,
         *,
         is_read: Callable[[int], bool] = lambda _at: False,
-        order: AnnouncementOrder | None = None,
+        order: PipelineOrder | None = None,
         at_once: int = AT_ONCE_MAX,
         admitted: int = 0,
         join: Join | None = None,
@@ -74,8 +74,8 @@ class Keys:
             timeout_s: one timeout for all keys together. Work that has not begun in time fails
                 definitely.
             is_read: whether an index is a read. Consecutive reads of a key share one result.
-            order: required if work may raise `OutOfTurn`, by pushing or publishing too early. Such
-                work is retried once the earlier requests have ended.
+            order: required if work may raise `PipelineOrderViolation`, by pushing or publishing too
+                early. Such work is retried once the earlier requests have ended.
             at_once: how many keys may be in flight.
             admitted: how many requests the front end has already counted in admission control for
                 this call.
@@ -92,27 +92,30 @@ class Keys:
         try:
             while left:
                 more = max(min(left, at_once) - admitted, 0) - counted
-                admission.begin(more)
+                admission.count_started(more)
                 counted += more
                 ended = await run.step(at_once)
                 left -= ended
-                admission.end(ended := min(ended, counted))
+                admission.count_ended(ended := min(ended, counted))
                 counted -= ended
         finally:
-            admission.end(counted)
+            admission.count_ended(counted)
             run.cancel()
         return run.results
 
 
 class _MultiKeyRun(Generic[_T]):
-    """One call of `Keys.many`. A *lane* lists the indexes of one key's unfinished requests."""
+    """One call of `MultiKeyRunner.run_requests`.
+
+    A *lane* lists the indexes of one key's unfinished requests.
+    """
 
     def __init__(
         self,
         keys: Sequence[Hashable],
         work: Callable[[int, float], Work[_T]],
         is_read: Callable[[int], bool],
-        order: AnnouncementOrder | None,
+        order: PipelineOrder | None,
         join: Join | None,
         timeout_s: float,
     ) -> None:
@@ -138,34 +141,34 @@ class _MultiKeyRun(Generic[_T]):
 
     async def step(self, at_once: int) -> int:
         """Start ready requests and collect results. Returns how many requests have ended."""
-        count, pace = 0, self._work_budget
-        while self._ready_lanes and len(self._running) < at_once and not pace.is_due:
-            pace.steps += _KEY_REQUEST_STEPS
+        count, work_counter = 0, self._work_budget
+        while self._ready_lanes and len(self._running) < at_once and not work_counter.is_due:
+            work_counter.steps += _KEY_REQUEST_STEPS
             try:
                 self._begin(lane := self._ready_lanes.popleft())
-            except OutOfTurn:
+            except PipelineOrderViolation:
                 count += self._hold_lane(lane)
             except DynamoError as error:
                 count += self._finish(lane, error.with_traceback(None))
         if self._running and not self._ended_requests:
             self._wakeup = self._loop.create_future()
             await self._wakeup
-        while self._ended_requests and not pace.is_due:
+        while self._ended_requests and not work_counter.is_due:
             one = self._ended_requests.popleft()
             if isinstance(one, KeyRequest):
-                pace.steps += one.size_bytes // DECODED_BYTES_PER_STEP
+                work_counter.steps += one.size_bytes // DECODED_BYTES_PER_STEP
             lane = self._running.pop(one)
             if type(one) is UpdateRequest and one.members:
                 count += self._finish_group(lane, one)
                 continue
             try:
                 count += self._finish(lane, one.result())
-            except OutOfTurn:
+            except PipelineOrderViolation:
                 count += self._hold_lane(lane)
             except DynamoError as error:
                 # The traceback would keep the value in memory.
                 count += self._finish(lane, error.with_traceback(None))
-        await pace.pause()
+        await work_counter.pause()
         return count
 
     def _begin(self, lane: list[int]) -> None:
@@ -218,7 +221,7 @@ class _MultiKeyRun(Generic[_T]):
         if (order := self._order) is not None:
             is_failed_write = isinstance(result, DynamoError) and not self._is_read(first)
             for at in finished_indexes:
-                order.end(at, is_failed_write=is_failed_write)
+                order.record_end(at, is_failed_write=is_failed_write)
             self._release(order)
         return len(finished_indexes)
 
@@ -227,17 +230,17 @@ class _MultiKeyRun(Generic[_T]):
 
         Returns how many requests failed instead, because an earlier write had failed.
         """
-        assert self._order is not None, "see `Keys.many`"
+        assert self._order is not None, "see `MultiKeyRunner.run_requests`"
         try:
-            self._order.wait(lane[-1])
+            self._order.queue_for_retry(lane[-1])
         except DynamoError as error:
             return self._finish(lane, error.with_traceback(None))
         self._waiting_lanes[lane[-1]] = lane
         self._release(self._order)
         return 0
 
-    def _release(self, order: AnnouncementOrder) -> None:
-        if (at := order.next_turn()) is not None:
+    def _release(self, order: PipelineOrder) -> None:
+        if (at := order.next_to_resume()) is not None:
             self._ready_lanes.appendleft(self._waiting_lanes.pop(at))
 
     def cancel(self) -> None:

@@ -19,7 +19,7 @@ WAIT_S_MAX: Final = 5.0
 """How long an answer may wait for memory."""
 
 
-class LargeAnswers:
+class LargeAnswerBudget:
     """Reserves memory for large answers.
 
     Attributes:
@@ -43,7 +43,7 @@ class LargeAnswers:
         self.reserved_bytes += size
         return True
 
-    async def wait(self, size: int) -> None:
+    async def wait_to_reserve(self, size: int) -> None:
         """Reserve `size` bytes as soon as they fit; first come, first served.
 
         Raises:
@@ -71,7 +71,7 @@ class LargeAnswers:
         """Whether more than the limit is reserved."""
         return self.reserved_bytes > self._bytes_max
 
-    def grow(self, size: int, new_size: int, *, may_exceed: bool = False) -> None:
+    def grow_reservation(self, size: int, new_size: int, *, may_exceed: bool = False) -> None:
         """Enlarge a reservation of `size` bytes, ahead of waiting requests.
 
         With `may_exceed`, the limit is twice as high.

@@ -33,7 +33,7 @@ _KEYS_MAX: Final = 4096
 _STEP_BYTES: Final = 2**19
 
 
-class LargeReads:
+class LargeReadLimiter:
     """Remembers the keys of large values, and limits the reads of them."""
 
     def __init__(self) -> None:
@@ -71,7 +71,7 @@ class LargeReads:
             self._semaphore.release()
 
 
-async def view_in_steps(
+async def decode_view_in_steps(
     state: Siblings,
     conflicts: Conflicts,
     cluster_ms: Callable[[], int],

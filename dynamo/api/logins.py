@@ -15,10 +15,10 @@ from collections.abc import Awaitable, Sequence
 from hmac import compare_digest
 from typing import Final, NamedTuple
 
-from dynamo.api.password_checks import PasswordChecks
-from dynamo.core.support.metrics import Count, Metric
+from dynamo.api.password_checks import PasswordChecker
+from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.core.users.channels import ALL_CHANNELS, NO_CHANNELS, ChannelGrants
-from dynamo.core.users.permissions import Permission, Scope, scope_in_words
+from dynamo.core.users.permissions import Permission, Scope, describe_scope
 from dynamo.core.users.rates import RateLimiter
 from dynamo.core.users.registry import LOCAL_ADMIN, User, UserRegistry
 from dynamo.errors import (
@@ -75,7 +75,7 @@ class LoginCredentials(NamedTuple):
         return f"Credentials({self.user!r}, ...)"
 
 
-class Logins:
+class LoginChecker:
     """Checks requests against the users of the cluster.
 
     Attributes:
@@ -83,7 +83,7 @@ class Logins:
     """
 
     def __init__(
-        self, mode: Mode, registry: UserRegistry, passwords: PasswordChecks, local_password: bytes
+        self, mode: Mode, registry: UserRegistry, passwords: PasswordChecker, local_password: bytes
     ) -> None:
         """`local_password` is this node's password for `LOCAL_ADMIN`; empty if there is none."""
         self._is_on = mode != "off"
@@ -100,15 +100,15 @@ class Logins:
         """Counters of refusals, including requests that trial mode serves anyway."""
         refused = self._refusal_counts
         return [
-            Count(
+            CounterMetric(
                 "logins_refused",
                 "requests without a valid login, or without TLS",
                 lambda: refused[NotLoggedIn] + refused[InsecureConnection],
             ),
-            Count(
+            CounterMetric(
                 "permissions_denied", "requests without a grant", lambda: refused[PermissionDenied]
             ),
-            Count(
+            CounterMetric(
                 "requests_rate_limited",
                 "requests above a user's limit, or after too many wrong passwords",
                 lambda: refused[TooManyRequests],
@@ -131,7 +131,7 @@ class Logins:
         """Check the login, and that its user has the permissions `needs` (if any) on `scope`.
 
         The rate limit is charged for `keys` keys. A front end that learns their number only later
-        calls `count`.
+        calls `charge_for_keys`.
 
         Returns None if the request may go ahead now. Otherwise the result has to be awaited first.
 
@@ -157,7 +157,7 @@ class Logins:
             self._refuse(error, credentials, origin, is_enforced)
         return None
 
-    def count(
+    def charge_for_keys(
         self, credentials: LoginCredentials | None, origin: ConnectionOrigin, keys: int
     ) -> None:
         """Charge the rate limit for all keys of a request, which is served or refused as a whole.
@@ -170,7 +170,7 @@ class Logins:
         ):
             self._refuse(refusal, credentials, origin, self.is_required)
 
-    def charge(self, credentials: LoginCredentials | None) -> None:
+    def charge_after_work(self, credentials: LoginCredentials | None) -> None:
         """Charge the rate limit for work that is too late to refuse, such as a script's PUBLISH."""
         if user := self._rate_limited_user(credentials):
             name, limit = user.info.name, user.info.requests_per_s
@@ -209,7 +209,7 @@ class Logins:
             permission for permission in asked if user and user.has_permission(permission, scope)
         )
 
-    def channels(self, credentials: LoginCredentials | None) -> ChannelGrants:
+    def allowed_channels(self, credentials: LoginCredentials | None) -> ChannelGrants:
         """The channels that a caller whose login was checked may use."""
         if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
             return ALL_CHANNELS
@@ -229,16 +229,16 @@ class Logins:
         if not self._is_on:
             return
         user = credentials and self._recognised_user(credentials)
-        grants = user.channels if user else self.channels(credentials)
-        if not grants.allow(permission, name, is_prefix=is_prefix):
+        grants = user.channels if user else self.allowed_channels(credentials)
+        if not grants.allows_channel(permission, name, is_prefix=is_prefix):
             on = name[:128].decode(errors="replace") + "*" * is_prefix
             denied = PermissionDenied(
-                f"Permission denied: User '{self.name_of(credentials)}' does not have"
+                f"Permission denied: User '{self.known_user_name(credentials)}' does not have"
                 f" '{permission}' on redis '{on}'"
             )
             self._refuse(denied, credentials, origin, self.is_required)
 
-    def name_of(self, credentials: LoginCredentials | None) -> str | None:
+    def known_user_name(self, credentials: LoginCredentials | None) -> str | None:
         """The login name if such a user exists, else None.
 
         Trial mode accepts any name, which may be a password in the wrong field.
@@ -255,7 +255,7 @@ class Logins:
 
     def _recognised_user(self, credentials: LoginCredentials) -> User | None:
         user = self._users.get(credentials.user)
-        is_right = user and self._passwords.recognises(credentials.password, user.passwords)
+        is_right = user and self._passwords.is_known_match(credentials.password, user.passwords)
         return user if is_right else None
 
     def _is_local_admin(self, credentials: LoginCredentials, origin: ConnectionOrigin) -> bool:
@@ -293,7 +293,7 @@ class Logins:
             if not user.has_permission(permission, scope):
                 raise PermissionDenied(
                     f"Permission denied: User '{name}' does not have '{permission}' on"
-                    f" {scope_in_words(scope)}"
+                    f" {describe_scope(scope)}"
                 )
         if user.info.requests_per_s and (refusal := self._charge_keys(user, keys)):
             raise refusal
@@ -301,7 +301,7 @@ class Logins:
     def _charge_keys(self, user: User, keys: int) -> TooManyRequests | None:
         """Count each key as a request of a user who has a rate limit."""
         name, limit = user.info.name, user.info.requests_per_s
-        if keys and (wait_s := self._requests.take(name, limit, self._clock_s(), keys)):
+        if keys and (wait_s := self._requests.try_acquire(name, limit, self._clock_s(), keys)):
             return TooManyRequests(f"{name} may make {limit} requests a second at a node", wait_s)
         return None
 
@@ -315,7 +315,7 @@ class Logins:
         # An unknown user name is not logged: it may be a password in the wrong field.
         user = credentials.user if credentials and credentials.user in self._users else "-"
         self._refusal_counts[type(error)] += 1
-        if not self._log_rates.take((user, type(error).__name__), 1, self._clock_s()):
+        if not self._log_rates.try_acquire((user, type(error).__name__), 1, self._clock_s()):
             log.warning(
                 "a request was refused" if enforce else "a request would be refused",
                 extra={"user": user, "client": origin.host, "reason": str(error)[:300]},

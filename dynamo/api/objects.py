@@ -14,12 +14,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
-from dynamo.api.buckets import Buckets
+from dynamo.api.buckets import BucketService
 from dynamo.api.conditions import condition_for_key, replace_operation
-from dynamo.api.contexts import Contexts, context_for_key, is_foreign
+from dynamo.api.contexts import ContextBinder, context_for_key, is_foreign
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.keys import KeyRequest, Work
-from dynamo.api.large_reads import VALUE_BYTES, LargeReads, view_in_steps
+from dynamo.api.large_reads import VALUE_BYTES, LargeReadLimiter, decode_view_in_steps
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Content
@@ -76,24 +76,24 @@ class TouchResult(NamedTuple):
         return self.was_there
 
 
-class Objects:
+class ObjectService:
     """Requests for objects. Nothing happens until their results are awaited.
 
     All raise `UnknownBucketType`, `QuorumTooLarge`, and what `Coordinator` raises.
     """
 
-    def __init__(self, node: Node, buckets: Buckets) -> None:
+    def __init__(self, node: Node, buckets: BucketService) -> None:
         self._node = node
         self._counters = node.stats.counters
         self._cluster_ms = node.cluster_ms
-        self._sure_ms = node.time.sure_ms
+        self._sure_ms = node.time.synchronised_now_ms
         self._coordinator = node.coordinator
         self._object_requests = node.object_requests
         self._properties = buckets.properties
         self._stopwatch_s = node.stopwatch_s
         self._bytes_max = node.config.object_bytes_max
-        self._large_reads = LargeReads()
-        self._key_hash_for = Contexts(node).binding
+        self._large_reads = LargeReadLimiter()
+        self._key_hash_for = ContextBinder(node).key_hash_to_bind
 
     def new_trace(self) -> Trace:
         """A record of what the replicas answer, from which a receipt is made."""
@@ -106,8 +106,8 @@ class Objects:
             BadRequest: the token is malformed.
             LevelTooLow: the cluster is at level 1.
         """
-        self._node.view.require(Feature.SESSION_TOKENS)
-        return SessionState.of(tokens)
+        self._node.view.require_feature(Feature.SESSION_TOKENS)
+        return SessionState.from_token(tokens)
 
     def get(
         self,
@@ -191,9 +191,9 @@ class Objects:
         seen = request.state, request.conflicts, self._sure_ms, not request.primaries
         if request.query_results is not None or request.size_bytes <= VALUE_BYTES:
             return view_of(*seen, request.query_results, self._key_hash_for(request.key))
-        return await view_in_steps(*seen, self._key_hash_for(request.key))
+        return await decode_view_in_steps(*seen, self._key_hash_for(request.key))
 
-    def content_in(self, request: KeyRequest[Any]) -> Content | None:
+    def datatype_content_of(self, request: KeyRequest[Any]) -> Content | None:
         """The data type content that a finished `read` found, or None. Counts a hit or a miss."""
         values = values_of(request.state)
         content = (
@@ -248,7 +248,7 @@ class Objects:
         remaining_s = deadline_s - clock_s()
         if remaining_s <= 0:
             raise DeadlineExceeded(definite=True)
-        mismatch = find_mismatch(condition_for_key(key, condition), view.as_resource())
+        mismatch = find_mismatch(condition_for_key(key, condition), view.as_resource_state())
         properties = self._properties(*key[:2])
         require_match(
             mismatch, is_from_stand_ins=view.is_from_stand_ins, is_consistent=properties.consistent
@@ -345,7 +345,9 @@ class Objects:
         )
         stored = await request.with_result(partial(self._replace_result, value.expires_at_ms))
         if returns and stored.view is None:
-            raise request.unknown_outcome("the write is stored, but its key is too large to return")
+            raise request.unknown_outcome_error(
+                "the write is stored, but its key is too large to return"
+            )
         return stored
 
     def _replace_result(self, at_ms: int | None, request: AnyUpdateRequest) -> PutResult:
@@ -360,7 +362,7 @@ class Objects:
                 view = view_of(state, conflicts, self._cluster_ms, key_hash=key_hash)
             except CodecError as error:  # raising it would tell the client that nothing was stored
                 reason = "the write is stored, but the state after it makes no sense"
-                raise request.unknown_outcome(reason) from error
+                raise request.unknown_outcome_error(reason) from error
         by_stand_ins = result.is_from_stand_ins or request.is_at_stand_ins_only
         return PutResult(view, self._ttl_left_ms(at_ms), by_stand_ins)
 
@@ -389,9 +391,9 @@ class Objects:
         """
         properties = self._properties(key.bucket_type, key.bucket)
         terms = properties.read_quorum(asked), properties.write_quorum(asked), properties.conflicts
-        if asked.ttl_s is None and not properties.lifetime.ttl_s:
+        if asked.ttl_s is None and not properties.default_lifetime.ttl_s:
             raise BadRequest("a touch needs a ttl_s, in the request or as a property of the bucket")
-        self._node.view.require(Feature.EXPIRY)
+        self._node.view.require_feature(Feature.EXPIRY)
         at_ms = expires_at_ms(self._node, properties, asked)
         if properties.consistent:
             result = await self._object_requests.update(

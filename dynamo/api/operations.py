@@ -7,47 +7,47 @@ from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from dynamo.api.admission import Admission
+from dynamo.api.admission import AdmissionControl
 from dynamo.api.answer_memory import AnswerMemory
-from dynamo.api.datatypes import Datatypes
-from dynamo.api.keys import KeyRequest, Keys, Work
-from dynamo.api.objects import Objects
-from dynamo.api.pipeline_order import AnnouncementOrder, OutOfTurn
+from dynamo.api.datatypes import DatatypeService
+from dynamo.api.keys import KeyRequest, MultiKeyRunner, Work
+from dynamo.api.objects import ObjectService
+from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.bulk import extra_time_s
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.queries import MemberQuery
 from dynamo.core.datatypes.operations import (
-    LOOK,
+    READ_KEY,
     CheckVersion,
-    Look,
+    GetAndDelete,
     Operation,
     Outcome,
     Pop,
+    ReadKey,
     ReadResult,
     Refusal,
     Script,
-    Take,
     Update,
-    announces,
+    is_list_push,
 )
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 
-_ONLY_LOOK: Final = (LOOK,)
+_ONLY_READ: Final = (READ_KEY,)
 _MEMBER_BYTES: Final = 256  # memory overhead of each decoded member or field
 
 Step: TypeAlias = tuple[Key, Sequence[Operation]]
-"""One update of a key, or one read if all its operations are a `Look`."""
+"""One update of a key, or one read if all its operations are a `ReadKey`."""
 
 
 Done: TypeAlias = Sequence[Outcome] | DynamoError
 """The result of a step: an outcome for each operation, or its error."""
 
 
-class Operations:
+class OperationRunner:
     """Runs reads and updates of data types (`Step`s) for Redis commands.
 
     Each method charges the values that it reads to its argument `memory`, unless that is None.
@@ -57,7 +57,11 @@ class Operations:
     """
 
     def __init__(
-        self, objects: Objects, datatypes: Datatypes, keys: Keys, admission: Admission
+        self,
+        objects: ObjectService,
+        datatypes: DatatypeService,
+        keys: MultiKeyRunner,
+        admission: AdmissionControl,
     ) -> None:
         self._objects = objects
         self._datatypes = datatypes
@@ -70,28 +74,31 @@ class Operations:
         steps: Sequence[Step],
         timeout_s: float,
         memory: AnswerMemory | None,
-        order: AnnouncementOrder | None = None,
+        order: PipelineOrder | None = None,
     ) -> list[Done]:
-        """Run all steps as `Keys.many` does. An overloaded node begins none of them."""
-        orders = self._datatypes.orders_reads
+        """Run all steps as `MultiKeyRunner.run_requests` does.
+
+        An overloaded node begins none of them.
+        """
+        orders = self._datatypes.has_linearizable_reads
         reads = [is_read(operations) and not orders(key) for key, operations in steps]
         looks = _merge_consecutive_reads(steps, reads)
 
         def work(at: int, left_s: float) -> Work[Sequence[Outcome]]:
             key, operations = steps[at]
-            if order is not None and not order.may_announce(at):
+            if order is not None and not order.may_push_or_publish(at):
                 operations = _defer_announcements(operations)
             return self._key_request_for(key, looks.get(at, operations), left_s, memory)
 
         def later(indexes: Iterator[int], left_s: float) -> Iterator[AnyUpdateRequest]:
             first = next(indexes)
             # On an error the group ends here. `work` raises it again when that request runs.
-            with suppress(OutOfTurn, DynamoError):
+            with suppress(PipelineOrderViolation, DynamoError):
                 for count, at in enumerate(indexes, 1):
                     key, operations = steps[at]
                     if reads[at]:
                         return
-                    if order is not None and not order.may_announce_in_group(first, count, at):
+                    if order is not None and not order.may_push_in_group(first, count, at):
                         operations = _defer_announcements(operations)
                     request = self._key_request_for(key, operations, left_s, memory)
                     assert isinstance(request, UpdateRequest), "it is no read"
@@ -101,11 +108,11 @@ class Operations:
         def join(
             first: AnyUpdateRequest, indexes: Iterator[int], left_s: float
         ) -> AnyUpdateRequest:
-            return self._datatypes.pipeline(first, later(indexes, left_s))
+            return self._datatypes.combine_updates(first, later(indexes, left_s))
 
         try:
             keys = [key for key, _ in steps]
-            done = await self._keys.many(
+            done = await self._keys.run_requests(
                 keys, work, timeout_s, is_read=reads.__getitem__, order=order, join=join
             )
         except Overloaded as error:
@@ -136,14 +143,14 @@ class Operations:
         if not isinstance(work, KeyRequest):
             work.close()
         elif not self._admission.is_closed:
-            self._admission.begin()
+            self._admission.count_started()
             work.begin(on_done)
             return work
         return None
 
     def end(self, request: KeyRequest[Sequence[Outcome]]) -> Done:
         """The result of an operation from `begin`, which is cancelled if it is still running."""
-        self._admission.end()
+        self._admission.count_ended()
         if not request.is_over:
             request.cancel()
             return OutcomeUnknown("nobody waits for it")
@@ -169,11 +176,11 @@ class Operations:
         memory: AnswerMemory | None,
     ) -> Work[Sequence[Outcome]]:
         if is_read(operations):
-            if not self._datatypes.orders_reads(key):
-                queries = () if operations == _ONLY_LOOK else _queries_of(operations)
+            if not self._datatypes.has_linearizable_reads(key):
+                queries = () if operations == _ONLY_READ else _queries_of(operations)
                 make_result = partial(self._read_outcome, memory)
                 return self._objects.read(key, NO_OPTIONS, timeout_s, make_result, queries=queries)
-            self._datatypes.require_strict(key)
+            self._datatypes.require_strict_quorums(key)
         if memory is not None and Pop in map(type, operations):
             memory.admit_pop()
         timeout_s += extra_time_s(operations)
@@ -184,7 +191,7 @@ class Operations:
     def _read_outcome(
         self, memory: AnswerMemory | None, request: KeyRequest[Any]
     ) -> Sequence[Outcome]:
-        content = self._objects.content_in(request)
+        content = self._objects.datatype_content_of(request)
         seen = request.query_results or ReadResult(content)
         if memory is not None and content is not None:
             memory.add(_decoded_bytes(content, seen, request.size_bytes))
@@ -197,10 +204,10 @@ class Operations:
         request: AnyUpdateRequest,
     ) -> Sequence[Outcome]:
         if request.results and request.results[0].refusal is Refusal.TOO_EARLY:
-            raise OutOfTurn
+            raise PipelineOrderViolation
         for operation, result in zip(operations, request.results, strict=False):
-            if type(operation) is Look or getattr(
-                operation, "returns_old", type(operation) is Take
+            if type(operation) is ReadKey or getattr(
+                operation, "returns_old", type(operation) is GetAndDelete
             ):
                 is_hit = bool(result.packed or result.refusal)
                 self.hits += is_hit
@@ -218,16 +225,16 @@ class Operations:
 def is_read(operations: Sequence[Operation]) -> bool:
     """Whether a step with these operations is a read."""
     if len(operations) == 1:
-        return type(operations[0]) is Look
-    return all(type(operation) is Look for operation in operations)
+        return type(operations[0]) is ReadKey
+    return all(type(operation) is ReadKey for operation in operations)
 
 
 def _may_change(operations: Sequence[Operation]) -> bool:
-    return any(not isinstance(operation, Look | CheckVersion) for operation in operations)
+    return any(not isinstance(operation, ReadKey | CheckVersion) for operation in operations)
 
 
 def _queries_of(looks: Sequence[Operation]) -> list[MemberQuery]:
-    return [one.query for one in looks if type(one) is Look and one.query is not None]
+    return [one.query for one in looks if type(one) is ReadKey and one.query is not None]
 
 
 def _merge_consecutive_reads(
@@ -245,12 +252,12 @@ def _merge_consecutive_reads(
 
 
 def _defer_announcements(operations: Sequence[Operation]) -> Sequence[Operation]:
-    if any(map(announces, operations)):
-        raise OutOfTurn
+    if any(map(is_list_push, operations)):
+        raise PipelineOrderViolation
     return [replace(one, is_early=True) if type(one) is Script else one for one in operations]
 
 
-def failure_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | None:
+def combined_error_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | None:
     """One error for the steps that make up a client's request; None if all succeeded.
 
     The error is `definite` only if none of the steps can have had an effect.

@@ -32,7 +32,7 @@ _K = TypeVar("_K")
 _V = TypeVar("_V")
 
 
-class PasswordChecks:
+class PasswordChecker:
     """Compares passwords with their stored hashes."""
 
     def __init__(self, secret_bytes: Callable[[int], bytes]) -> None:
@@ -49,7 +49,7 @@ class PasswordChecks:
         """Cancel the queued hash computations."""
         self._thread.shutdown(wait=False, cancel_futures=True)
 
-    def recognises(self, password: bytes, stored: Sequence[bytes]) -> bool:
+    def is_known_match(self, password: bytes, stored: Sequence[bytes]) -> bool:
         """Whether a password is known to match one of the stored hashes. Computes no slow hash."""
         for form in stored:
             if form in self._recognised_hashes:
@@ -60,7 +60,9 @@ class PasswordChecks:
         return False
 
     async def verify(self, user: str, password: bytes, stored: Sequence[bytes], host: str) -> None:
-        """Check a password with the slow hash. If it is right, `recognises` accepts it from now on.
+        """Check a password with the slow hash.
+
+        If it is right, `is_known_match` accepts it from now on.
 
         Raises:
             TooManyRequests: this address has tried too many for this user.
@@ -72,7 +74,7 @@ class PasswordChecks:
         attempt = subject, keyed
         if attempt not in self._counted_attempts:
             now_s = asyncio.get_running_loop().time()
-            if wait_s := self._attempts.take(subject, ATTEMPTS_MAX, now_s):
+            if wait_s := self._attempts.try_acquire(subject, ATTEMPTS_MAX, now_s):
                 raise TooManyRequests("too many wrong passwords from this address", wait_s)
             _remember(self._counted_attempts, attempt, None)
         for form in stored:

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dynamo.errors import DynamoError, NotReady
 
 
-class OutOfTurn(Exception):
+class PipelineOrderViolation(Exception):
     """A request tried to push or publish before the earlier requests of its pipeline had ended.
 
     The attempt had no effect.
@@ -25,7 +25,7 @@ def withheld_error() -> DynamoError:
     return NotReady("an earlier write of its pipeline has failed; send both again")
 
 
-class AnnouncementOrder:
+class PipelineOrder:
     """Decides when each key request of a pipeline, given by its index, may push or publish.
 
     A key request has its turn when all earlier ones have ended, and the other key requests of its
@@ -40,23 +40,23 @@ class AnnouncementOrder:
         self._first_unfinished = self._first_running = 0
         self._first_failed_write = len(ends)
 
-    def may_announce(self, at: int) -> bool:
+    def may_push_or_publish(self, at: int) -> bool:
         """Whether the key request at index `at` may push or publish now.
 
         The requests that it must follow have ended, and none of their writes has failed.
         """
         return self._has_turn(at) and self._first_failed_write >= self._ends[at]
 
-    def may_announce_in_group(self, first: int, count: int, at: int) -> bool:
+    def may_push_in_group(self, first: int, count: int, at: int) -> bool:
         """Whether request `at` may push or publish in one update with the requests before it.
 
         The group so far has `count` requests, from index `first` on. Request `at` may join only if
         it directly follows them, since they then all succeed or fail together.
         """
-        return at == first + count and self._ends[at] == at + 1 and self.may_announce(first)
+        return at == first + count and self._ends[at] == at + 1 and self.may_push_or_publish(first)
 
-    def wait(self, at: int) -> None:
-        """Queue a request that raised `OutOfTurn`, to be retried after the earlier requests.
+    def queue_for_retry(self, at: int) -> None:
+        """Queue a request that raised `PipelineOrderViolation`, for a retry after the earlier ones.
 
         Raises `withheld_error()` if an earlier write has failed.
         """
@@ -64,14 +64,17 @@ class AnnouncementOrder:
             raise withheld_error()
         self._waiting_steps.add(at)
 
-    def end(self, at: int, *, is_failed_write: bool) -> None:
+    def record_end(self, at: int, *, is_failed_write: bool) -> None:
         """Record that a key request has ended."""
         self._ended_steps.add(at)
         if is_failed_write:
             self._first_failed_write = min(self._first_failed_write, at)
 
-    def next_turn(self) -> int | None:
-        """The index of the request that may now resume, if any. Call after `wait` and `end`."""
+    def next_to_resume(self) -> int | None:
+        """The index of the request that may now resume, if any.
+
+        Call after `queue_for_retry` and `record_end`.
+        """
         while self._first_unfinished in self._ended_steps:
             self._first_unfinished += 1
         while (

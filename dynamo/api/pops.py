@@ -9,15 +9,15 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
 from dynamo.api.answer_memory import AnswerMemory
-from dynamo.api.databases import Databases
+from dynamo.api.databases import DatabaseService
 from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.pops import PopRequest
-from dynamo.core.datatypes.operations import LOOK, Outcome, Refusal
+from dynamo.core.datatypes.operations import READ_KEY, Outcome, Refusal
 from dynamo.core.ids import Key
 from dynamo.errors import AccessRefused, BadRequest, DynamoError, NotReady
 from dynamo.node.extensions.blocking_pops.waiters import Waiter as Waiter
 from dynamo.node.node import Node
-from dynamo.node.tasks import woken
+from dynamo.node.tasks import wait_for_event
 
 RETRYING_S_MAX: Final = 5.0
 """How long a pop retries after failures that had no effect; longer than a failover takes."""
@@ -51,10 +51,10 @@ class PopClient(NamedTuple):
     probe: Callable[[], None] = lambda: None
 
 
-class Pops:
+class PopRunner:
     """Runs pops that name several keys, or block."""
 
-    def __init__(self, node: Node, databases: Databases) -> None:
+    def __init__(self, node: Node, databases: DatabaseService) -> None:
         self._node = node
         self._databases = databases
         self._clock_s = asyncio.get_running_loop().time
@@ -73,13 +73,13 @@ class Pops:
         """
         if not request.wait_s:
             return await self._pop_first_available(request, client)
-        self._node.view.require(Feature.BLOCKING_POPS)
+        self._node.view.require_feature(Feature.BLOCKING_POPS)
         until_s, waiter = self._clock_s() + request.wait_s, client.waiter
         if popped := await self._with_retries(self._pop_first_available, request, client, until_s):
             return popped
-        with self._node.waiters.waiting(waiter, request.keys, request.kind):
+        with self._node.waiters.register_waiter(waiter, request.keys, request.kind):
             while popped is None and (left_s := until_s - self._clock_s()) > 0:
-                await woken(waiter.event, min(left_s, _SLEEP_S_MAX))
+                await wait_for_event(waiter.event, min(left_s, _SLEEP_S_MAX))
                 waiter.event.clear()
                 _require_present(waiter)
                 popped = await self._with_retries(self._pop_when_woken, request, client, until_s)
@@ -117,9 +117,9 @@ class Pops:
 
     async def _existing_keys(self, keys: Sequence[Key], client: PopClient) -> list[Key]:
         """The keys that exist. Reads can run concurrently, whereas pops must run one by one."""
-        steps, deadline_s = [(key, [LOOK]) for key in keys], self._clock_s() + client.timeout_s
+        steps, deadline_s = [(key, [READ_KEY]) for key in keys], self._clock_s() + client.timeout_s
         try:
-            seen = await self._databases.run_all(steps, deadline_s, client.memory)
+            seen = await self._databases.run_steps(steps, deadline_s, client.memory)
         finally:
             client.memory.release()
         return [key for key, one in zip(keys, seen, strict=True) if one.found is not None]
@@ -145,7 +145,7 @@ class Pops:
             client.probe()
         _require_present(client.waiter)
         steps, deadline_s = [(key, [request.operation])], self._clock_s() + client.timeout_s
-        (outcome,) = await self._databases.run_all(steps, deadline_s, client.memory)
+        (outcome,) = await self._databases.run_steps(steps, deadline_s, client.memory)
         return PopResult(key, outcome) if outcome.number or outcome.refusal else None
 
 

@@ -4,14 +4,14 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from dynamo.api.logins import ConnectionOrigin, LoginCredentials, Logins
+from dynamo.api.logins import ConnectionOrigin, LoginChecker, LoginCredentials
 from dynamo.core.cluster.facts import USER, Fact
 from dynamo.core.cluster.features import Feature
-from dynamo.core.commands.channels import Topic, introspect
+from dynamo.core.commands.channels import Topic, answer_pubsub_command
 from dynamo.core.commands.command import Words
-from dynamo.core.commands.patterns import Pattern
+from dynamo.core.commands.patterns import GlobPattern
 from dynamo.core.commands.replies import Reply
-from dynamo.core.support.work_units import Steps
+from dynamo.core.support.work_units import WorkCounter
 from dynamo.core.users.channels import NO_CHANNELS, ChannelGrants
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import NotReady
@@ -36,7 +36,7 @@ class Recipient(NamedTuple):
 class PubSub:
     """The cluster's channels. The cost of matching and delivery is added to the argument `work`."""
 
-    def __init__(self, node: Node, logins: Logins) -> None:
+    def __init__(self, node: Node, logins: LoginChecker) -> None:
         self._node = node
         self._broker = node.broker
         self._matching_work = node.broker.table.work
@@ -44,22 +44,22 @@ class PubSub:
         # For each connection: its topics, and the credentials with which it subscribed to each.
         self._subscriptions: dict[Recipient, dict[Topic, LoginCredentials | None]] = {}
         self.require_capacity = node.broker.require_capacity
-        self.confirmed = node.broker.feed.confirmed
+        self.confirmed = node.broker.feed.wait_until_confirmed
         node.view.on_change.append(self._on_fact)
 
     def require_usable(self) -> None:
         """Raise `NotReady` or `LevelTooLow` unless clients may use channels."""
-        if not self._node.serving:
+        if not self._node.is_serving:
             raise NotReady("this node is starting or stopping")
-        self._broker.audience()
+        self._broker.cluster_subscriptions()
 
     def grants_for_script(self, credentials: LoginCredentials | None) -> ChannelGrants:
         """The channels that a script of this user may use."""
         is_usable = self._node.view.level >= Feature.PUBSUB.level
-        return self._logins.channels(credentials) if is_usable else NO_CHANNELS
+        return self._logins.allowed_channels(credentials) if is_usable else NO_CHANNELS
 
     def publish(
-        self, channel: bytes, message: bytes, pending: list[asyncio.Event], work: Steps
+        self, channel: bytes, message: bytes, pending: list[asyncio.Event], work: WorkCounter
     ) -> int:
         """Publish a message whose grant was checked. Returns the number of receivers.
 
@@ -73,11 +73,15 @@ class PubSub:
             pending.append(ended)
         return receivers
 
-    def introspect(self, credentials: LoginCredentials | None, words: Words, work: Steps) -> Reply:
+    def answer_pubsub_command(
+        self, credentials: LoginCredentials | None, words: Words, work: WorkCounter
+    ) -> Reply:
         """The reply to PUBSUB. May raise a `Failure`."""
         before = self._matching_work.steps
         try:
-            return introspect(self._broker.table, self._logins.channels(credentials), words, work)
+            return answer_pubsub_command(
+                self._broker.table, self._logins.allowed_channels(credentials), words, work
+            )
         finally:
             work.steps += self._matching_work.steps - before
 
@@ -142,11 +146,11 @@ class PubSub:
                 recipient.close()
 
     def _is_granted(self, credentials: LoginCredentials, topic: Topic) -> bool:
-        grants = self._logins.channels(credentials)
-        return grants.allow(
+        grants = self._logins.allowed_channels(credentials)
+        return grants.allows_channel(
             Permission.SUBSCRIBE, _literal_prefix(topic), is_prefix=topic.is_pattern
         )
 
 
 def _literal_prefix(topic: Topic) -> bytes:
-    return Pattern(topic.name, Steps()).prefix if topic.is_pattern else topic.name
+    return GlobPattern(topic.name, WorkCounter()).prefix if topic.is_pattern else topic.name

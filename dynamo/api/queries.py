@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Final
 
-from dynamo.api.buckets import Buckets
+from dynamo.api.buckets import BucketService
 from dynamo.api.work_budget import WorkBudget
 from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Bucket
@@ -28,25 +28,25 @@ class TermFilter:
 
     async def select(self, field: bytes, rows: list[bytes]) -> list[bytes]:
         """The rows in whose terms the pattern is found."""
-        found, pace = [], self._work_budget
+        found, work_counter = [], self._work_budget
         for row in rows:
-            if self._pattern.is_in(term_in(field, row)):
+            if self._pattern.is_found_in(term_in(field, row)):
                 found.append(row)
-            pace.steps += 1 + len(row) * self._pattern.items // _MATCHED_PER_STEP
-            if pace.is_due:
-                await pace.pause()
+            work_counter.steps += 1 + len(row) * self._pattern.items // _MATCHED_PER_STEP
+            if work_counter.is_due:
+                await work_counter.pause()
         return found
 
 
-class Queries:
+class QueryService:
     """Runs queries with the quorum of their bucket."""
 
-    def __init__(self, node: Node, buckets: Buckets) -> None:
+    def __init__(self, node: Node, buckets: BucketService) -> None:
         self._view = node.view
         self._key_lister = node.key_lister
         self._buckets = buckets
 
-    def rows(
+    def find_rows(
         self,
         bucket: Bucket,
         query: RangeQuery,
@@ -54,20 +54,20 @@ class Queries:
         wanted: int | None = None,
         term_regex: bytes | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
-        """The first `wanted` rows or all, in order and in pages (`KeyLister.rows`).
+        """The first `wanted` rows or all, in order and in pages (`KeyLister.find_rows`).
 
         Raises:
             LevelTooLow: the cluster is below level 3. All errors here precede the first page.
             UnknownBucketType: the bucket's type is not active.
             BadRequest: `term_regex` is not valid, or the terms are integers.
         """
-        self._view.require(Feature.QUERIES)
+        self._view.require_feature(Feature.QUERIES)
         properties = self._buckets.properties(*bucket)
-        self._view.regions.check_serves(query.bucket)
+        self._view.regions.check_bucket_is_served(query.bucket)
         terms = None if term_regex is None else TermFilter(term_regex)
         if terms and query.field.endswith(b"_int"):
             raise BadRequest("Can not use term regular expressions on integer queries")
-        pages = self._key_lister.rows(
+        pages = self._key_lister.find_rows(
             query,
             properties.read_quorum(),
             properties.conflicts,

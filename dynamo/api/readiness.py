@@ -17,12 +17,12 @@ import enum
 from collections.abc import Iterable
 from typing import Final
 
-from dynamo.api.admin import Admin
-from dynamo.api.databases import DATABASES, Databases
+from dynamo.api.admin import AdminReports
+from dynamo.api.databases import DATABASES, DatabaseService
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Address, Bucket, NodeId, encode_bucket, type_prefix
 from dynamo.core.reports.node_health import Quorums
-from dynamo.core.reports.quorum_rules import partitions_served
+from dynamo.core.reports.quorum_rules import count_served_partitions
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.node import Node
 from dynamo.node.reports.single_flight import SingleFlight
@@ -42,7 +42,7 @@ PEERS_S_MAX: Final = 0.5
 """How long a node with a handicap waits for the verdicts of its peers, and then relies on them."""
 
 
-class Readiness:
+class ReadinessCheck:
     """Decides whether this node's HTTP or Redis port should get clients now, and if not, why.
 
     Attributes:
@@ -50,7 +50,7 @@ class Readiness:
             about to stop.
     """
 
-    def __init__(self, node: Node, databases: Databases, admin: Admin) -> None:
+    def __init__(self, node: Node, databases: DatabaseService, admin: AdminReports) -> None:
         self._view = node.view
         self.on_withdrawal = node.redis_addresses.on_withdrawal
         self._has_redis_port = bool(node.config.redis_port)
@@ -62,7 +62,7 @@ class Readiness:
         self._reports.offers["readiness"] = lambda _: [
             front_end for front_end in FrontEnd if not self.why_not_ready(front_end)
         ]
-        self._served_by_peers = SingleFlight(self._ask_peers, PEERS_S_MAX, node.reports.stamp)
+        self._served_by_peers = SingleFlight(self._ask_peers, PEERS_S_MAX, node.reports.cache_key)
 
     async def require_ready(self, front_end: FrontEnd | None) -> None:
         """Raise `NotReady` if clients should use other nodes.
@@ -86,7 +86,7 @@ class Readiness:
     async def _ask_peers(self) -> set[str]:
         """The front ends for which a peer is ready. One that does not say is taken to be ready."""
         verdicts = await self._reports.ask("readiness", list[str], timeout_s=PEERS_S_MAX)
-        peers = self._view.storing_in_reach() - {self._view.me}
+        peers = self._view.reachable_storage_nodes() - {self._view.me}
         return {
             front_end
             for node, ready_for in verdicts.items()
@@ -125,8 +125,10 @@ class Readiness:
 
         If all have a handicap, each names itself.
         """
-        addresses, avoided = self._redis_addresses, self._view.avoided()
-        ready = {node: at for node, at in addresses.ready().items() if node not in avoided}
+        addresses, avoided = self._redis_addresses, self._view.avoided_nodes()
+        ready = {
+            node: at for node, at in addresses.ready_addresses().items() if node not in avoided
+        }
         if not ready and addresses.own and self._serves_redis():
             return {self._view.me: addresses.own}
         return ready
@@ -134,7 +136,7 @@ class Readiness:
     def databases_to_leave(self) -> set[Bucket]:
         """The Redis databases whose clients should switch nodes: this one lags or has no quorum."""
         me = self._view.me
-        if me in self._view.avoided() and self.redis_nodes().keys() - {me}:
+        if me in self._view.avoided_nodes() and self.redis_nodes().keys() - {me}:
             return set(DATABASES)
         return self.databases_without_quorum()
 
@@ -151,12 +153,12 @@ class Readiness:
     def _lack_of_quorum(self, bucket: Bucket) -> str:
         """Why most keys of a bucket lack a quorum, or "". An empty name means the whole type."""
         view = self._view
-        properties = view.properties.of(bucket)
+        properties = view.properties.properties_of(bucket)
         prefix = encode_bucket(bucket) if bucket.bucket else type_prefix(bucket.bucket_type)
         assert properties is not None, "the type of a usable front end is active"
-        served = partitions_served(
+        served = count_served_partitions(
             view.ring,
-            view.overrides.of(prefix, properties.n_val),
+            view.replica_count_overrides.override_for(prefix, properties.n_val),
             Quorums(properties.read_quorum(), properties.write_quorum()),
             frozenset(view.reachable),
         )

@@ -17,18 +17,18 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from dynamo.api.answer_memory import AnswerMemory
-from dynamo.api.operations import Operations, failure_of
+from dynamo.api.operations import OperationRunner, combined_error_of
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Content, Kind
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, TOO_MANY
 from dynamo.core.datatypes.operations import (
-    LOOK,
+    READ_KEY,
     CheckVersion,
     Delete,
-    Hold,
-    Look,
     Operation,
     Outcome,
+    ReadKey,
+    RenameLock,
     Restore,
 )
 from dynamo.core.ids import Key
@@ -36,11 +36,11 @@ from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown
 from dynamo.node.node import Node
 
 
-class Rename:
+class RenameCommand:
     """Runs one RENAME command, with one deadline for all its steps."""
 
     def __init__(
-        self, node: Node, operations: Operations, timeout_s: float, memory: AnswerMemory
+        self, node: Node, operations: OperationRunner, timeout_s: float, memory: AnswerMemory
     ) -> None:
         self._node = node
         self._operations = operations
@@ -55,14 +55,14 @@ class Rename:
         node = self._node
         try:
             if old == new:
-                _require_found(*await self._apply(old, LOOK))
+                _require_found(*await self._apply(old, READ_KEY))
             elif (
                 old[:2] in node.modes.ordered
                 and node.view.level >= Feature.RENAME_CHECKS_SOURCE.level
             ):
                 await self._run_ordered(old, new, holder=node.ctx.rng.getrandbits(62))
             else:
-                [seen] = await self._apply(old, Look(EVERY_MEMBER))
+                [seen] = await self._apply(old, ReadKey(EVERY_MEMBER))
                 await self._apply(new, Restore(_content_to_copy(seen)))
                 self._copy_version = 0
                 await self._apply(old, Delete())
@@ -73,14 +73,14 @@ class Rename:
 
     async def _run_ordered(self, old: Key, new: Key, holder: int) -> None:
         generations = self._node.view.generations
-        encoded = generations.encode(old)
+        encoded = generations.encode_key(old)
         while True:
-            version, seen = await self._apply(old, Hold(None, holder), Look(EVERY_MEMBER))
+            version, seen = await self._apply(old, RenameLock(None, holder), ReadKey(EVERY_MEMBER))
             if self._copy_version is None and not generations.is_current(encoded):
                 # A FLUSHDB has run, and the read may be from before or after it: read again.
-                encoded = generations.encode(old)
+                encoded = generations.encode_key(old)
                 continue
-            found, release = _require_found(seen), Hold(version.number, holder)
+            found, release = _require_found(seen), RenameLock(version.number, holder)
             try:
                 await self._copy(new, _content_to_copy(seen), encoded)
             except DynamoError:
@@ -92,8 +92,8 @@ class Rename:
             _, deleted = await self._apply(old, release, Delete())
             if deleted.refusal is None or not generations.is_current(encoded):
                 return
-            if found.end_ms <= self._node.time.now_ms():
-                _, left = await self._apply(old, CheckVersion(), LOOK)
+            if found.expiry_ms <= self._node.time.now_ms():
+                _, left = await self._apply(old, CheckVersion(), READ_KEY)
                 if left.found is None:  # both keys have expired
                     return
             self._memory.release()
@@ -111,7 +111,7 @@ class Rename:
         steps, left_s = [(key, operations)], self._deadline_s - self._clock_s()
         [done] = await self._operations.run(steps, left_s, self._memory)
         if isinstance(done, DynamoError):
-            raise failure_of(steps, [done]) or done
+            raise combined_error_of(steps, [done]) or done
         return done
 
 
@@ -122,7 +122,7 @@ def _require_found(seen: Outcome) -> Content:
 
 
 def _content_to_copy(seen: Outcome) -> Content:
-    found, selected = _require_found(seen), seen.answer_to(EVERY_MEMBER)
+    found, selected = _require_found(seen), seen.selected_members(EVERY_MEMBER)
     if found.kind is Kind.OBJECT:
         raise BadRequest("the key holds a plain object, which cannot be renamed")
     if selected is not None and selected.is_too_large:

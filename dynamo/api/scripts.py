@@ -11,17 +11,17 @@ from collections import OrderedDict
 from collections.abc import Collection
 from typing import Final
 
-from dynamo.api.databases import Databases
+from dynamo.api.databases import DatabaseService
 from dynamo.core.buckets.property_settings import SCRIPTS_BUCKET
 from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.scripts import SOURCE_BYTES_MAX, sha_of
 from dynamo.core.datatypes import content
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.draft import Draft
-from dynamo.core.datatypes.operations import LOOK, Assign, Delete, Remove, Result, Script
-from dynamo.core.datatypes.update_context import Moment
+from dynamo.core.datatypes.operations import READ_KEY, Assign, Delete, Remove, Result, Script
+from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.ids import Actor, Dot, Key
-from dynamo.core.support.work_units import Steps
+from dynamo.core.support.work_units import WorkCounter
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
 
@@ -34,10 +34,10 @@ _ENTRY_BYTES: Final = 256  # overhead counted for each script
 _SHA: Final = re.compile(rb"[0-9a-f]{40}")
 
 
-class Scripts:
+class ScriptStore:
     """Stores and finds scripts. A script on a key is run as an operation of an update."""
 
-    def __init__(self, node: Node, databases: Databases) -> None:
+    def __init__(self, node: Node, databases: DatabaseService) -> None:
         self._node = node
         self._databases = databases
         self._cache = OrderedDict[bytes, bytes]()
@@ -46,7 +46,7 @@ class Scripts:
 
     def require_usable(self) -> None:
         """Raise `LevelTooLow` unless the cluster's feature level supports scripts."""
-        self._node.view.require(Feature.SCRIPTS)
+        self._node.view.require_feature(Feature.SCRIPTS)
 
     def cached_source(self, sha: bytes) -> bytes | None:
         """The source of a script, if it is in this node's cache."""
@@ -69,7 +69,7 @@ class Scripts:
         """Load these scripts from the cluster into the cache. Unknown scripts are skipped."""
         deadline_s = self._clock_s() + timeout_s
         wanted = {sha for sha in shas if _SHA.fullmatch(sha) and sha not in self._cache}
-        for key in sorted(set(map(key_of, wanted))):
+        for key in sorted(set(map(script_storage_key, wanted))):
             for sha, field in (await self._read(key, deadline_s)).items():
                 if sha in wanted and sha not in self._cache and sha_of(field.text) == sha:
                     self._cache_source(sha, field.text)
@@ -78,7 +78,7 @@ class Scripts:
         """Store a script in the cluster. Raises a `Failure` if it does not compile."""
         sha, deadline_s = _checked_sha(source), self._clock_s() + timeout_s
         self._node.script_runner.compile(source)
-        fields = await self._read(key := key_of(sha), deadline_s)
+        fields = await self._read(key := script_storage_key(sha), deadline_s)
         size_bytes, dropped = len(source) + _ENTRY_BYTES, [sha]
         for name in reversed(fields):  # newest first, since a hash keeps insertion order
             size_bytes += 0 if name == sha else len(fields[name].text) + _ENTRY_BYTES
@@ -86,23 +86,23 @@ class Scripts:
                 dropped.append(name)
         # Write the script even if the read found it: it may be on only one replica.
         operations = Remove(Kind.HASH, tuple(dropped)), Assign(Kind.HASH, {sha: source})
-        (removed,) = await self._databases.run_all([(key, operations)], deadline_s)
+        (removed,) = await self._databases.run_steps([(key, operations)], deadline_s)
         if removed.refusal is not None:
             raise BadRequest("the bucket redis/scripts holds other values; send SCRIPT FLUSH")
 
     async def flush(self, timeout_s: float) -> None:
         """Delete all stored scripts. Other nodes may go on running those that they have cached."""
         steps = [(_key(number), [Delete()]) for number in range(HASHES)]
-        await self._databases.run_all(steps, self._clock_s() + timeout_s)
+        await self._databases.run_steps(steps, self._clock_s() + timeout_s)
         self._cache.clear()
         self._cache_bytes = 0
 
-    def run_without_key(self, script: Script, work: Steps) -> Result:
+    def run_without_key(self, script: Script, work: WorkCounter) -> Result:
         """Run a script without keys on this node. Raises `Overloaded`."""
-        node, own, now_ms = self._node, Steps(), self._node.cluster_ms()
+        node, own, now_ms = self._node, WorkCounter(), self._node.cluster_ms()
         dot = Dot(Actor(b""), node.rng.getrandbits(32))  # seeds `math.random`
         result = node.script_runner.run(
-            script, Draft(None, [], dot, Moment(now_ms, now_ms, 0, 3)), own
+            script, Draft(None, [], dot, UpdateContext(now_ms, now_ms, 0, 3)), own
         )
         work.steps += own.steps
         if result.messages:
@@ -110,7 +110,7 @@ class Scripts:
         return result
 
     async def _read(self, key: Key, deadline_s: float) -> dict[bytes, content.ContentNode]:
-        (seen,) = await self._databases.run_all([(key, [LOOK])], deadline_s)
+        (seen,) = await self._databases.run_steps([(key, [READ_KEY])], deadline_s)
         return {} if seen.found is None else dict(seen.found.root.children)
 
     def _cache_source(self, sha: bytes, source: bytes) -> None:
@@ -126,7 +126,7 @@ def _checked_sha(source: bytes) -> bytes:
     return sha_of(source)
 
 
-def key_of(sha: bytes) -> Key:
+def script_storage_key(sha: bytes) -> Key:
     """The key of the Redis hash in which the script with this SHA-1 is stored."""
     return _key(int(sha[:2], 16) % HASHES)
 

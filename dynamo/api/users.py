@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from dynamo.api.password_checks import PasswordChecks
+from dynamo.api.password_checks import PasswordChecker
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.features import Feature
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
@@ -26,7 +26,7 @@ class UserAdmin:
     """Requests of administrators. They raise what `UserRegistry` and `UserPublisher` raise."""
 
     def __init__(
-        self, node: Node, passwords: PasswordChecks, secret_bytes: Callable[[int], bytes]
+        self, node: Node, passwords: PasswordChecker, secret_bytes: Callable[[int], bytes]
     ) -> None:
         self._view = node.view
         self._registry = node.view.users
@@ -35,18 +35,18 @@ class UserAdmin:
         self._passwords = passwords
         self._secret_bytes = secret_bytes
 
-    def all(self) -> UserList:
+    def list_users(self) -> UserList:
         """All users."""
         return UserList(users=[user.info for _, user in sorted(self._registry.users.items())])
 
-    def one(self, name: str) -> UserInfo:
+    def get_user(self, name: str) -> UserInfo:
         """One user."""
         return self._registry.user(name).info
 
     async def create(self, name: str, change: UserChange) -> UserChanged:
         """Make a user. It gets a generated password unless `change` has one."""
         shown, stored = await self._new_password(change)
-        fact = self._registry.creation(name, self._secret_bytes(_NONCE_BYTES), change, stored)
+        fact = self._registry.creation_fact(name, self._secret_bytes(_NONCE_BYTES), change, stored)
         return await self._publish(name, fact, change, shown)
 
     async def change(self, name: str, change: UserChange) -> UserChanged:
@@ -55,11 +55,13 @@ class UserAdmin:
             raise BadRequest("the request names no change")
         is_wanted = change.generate_password or change.password is not None
         shown, stored = await self._new_password(change) if is_wanted else (None, None)
-        return await self._publish(name, self._registry.change(name, change, stored), change, shown)
+        return await self._publish(
+            name, self._registry.change_fact(name, change, stored), change, shown
+        )
 
     async def remove(self, name: str) -> UserChanged:
         """Remove a user with its passwords and grants."""
-        return await self._publish(name, self._registry.removal(name), UserChange(), None)
+        return await self._publish(name, self._registry.removal_fact(name), UserChange(), None)
 
     async def _new_password(self, change: UserChange) -> tuple[str | None, bytes]:
         """Returns (the generated password, or None if `change` gives one; the hash to store)."""
@@ -79,14 +81,16 @@ class UserAdmin:
         for grant in change.grant:
             if grant.permission in (Permission.SCRIPT, Permission.INDEX):
                 # Release 0.2.0 would keep this grant, but could neither show nor revoke it.
-                self._view.require(Feature.SCRIPTS, f"a grant of {grant.permission}")
+                self._view.require_feature(Feature.SCRIPTS, f"a grant of {grant.permission}")
             if grant.permission in OF_CHANNELS:
-                self._view.require(Feature.PUBSUB, f"a grant of {grant.permission}")
+                self._view.require_feature(Feature.PUBSUB, f"a grant of {grant.permission}")
         unaware = await self._publisher.publish(fact)
         user = self._registry.users.get(name)
         return UserChanged(
             user=user.info if user else None,
             password=password,
             unaware=[*unaware],
-            warnings=warnings_about(change, user, self._properties.types()) if user else [],
+            warnings=warnings_about(change, user, self._properties.activity_by_type())
+            if user
+            else [],
         )

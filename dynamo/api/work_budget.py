@@ -3,13 +3,13 @@
 import asyncio
 from typing import Final
 
-from dynamo.core.support.work_units import Steps
+from dynamo.core.support.work_units import WorkCounter
 
 TURN_STEPS: Final = 2**14
 """After this many steps, a computation yields to the event loop at its next chance."""
 
 
-class WorkBudget(Steps):
+class WorkBudget(WorkCounter):
     """Counts the CPU work of one client or request, and says when to yield to the event loop.
 
     Several tasks may share one budget.

@@ -53,18 +53,18 @@ async def set_n_val(plan: BenchPlan, n_val: int) -> None:
     """
     body = json.dumps({"props": {"n_val": n_val}})
     headers = {"Content-Type": "application/json"}
-    said = "no node answered in time"
+    message = "no node answered in time"
     with suppress(TimeoutError):
         async with asyncio.timeout(ANSWERS_S):
-            said = await _set_properties(plan, body, headers)
-            if not said:
+            message = await _set_properties(plan, body, headers)
+            if not message:
                 return
-    raise ConfigError(f"n_val of bucket {plan.bucket!r} cannot be set; {said}")
+    raise ConfigError(f"n_val of bucket {plan.bucket!r} cannot be set; {message}")
 
 
 async def _set_properties(plan: BenchPlan, body: str, headers: dict[str, str]) -> str:
     """The answer of the last node that refused; "" if a node accepted."""
-    said = "no node given"
+    message = "no node given"
     async with _session(plan) as session:
         for node in plan.nodes:
             url = f"{node.url}{plan.bucket_path}/props"
@@ -74,10 +74,10 @@ async def _set_properties(plan: BenchPlan, body: str, headers: dict[str, str]) -
                 ) as response:
                     if response.status == 204:
                         return ""
-                    said = f"{node} answered {response.status}: {(await response.text())[:200]}"
+                    message = f"{node} answered {response.status}: {(await response.text())[:200]}"
             except (aiohttp.ClientError, TimeoutError) as error:
-                said = f"{node} did not answer: {error}"
-    return said
+                message = f"{node} did not answer: {error}"
+    return message
 
 
 async def keys_by_primary(plan: BenchPlan, keys: list[bytes]) -> dict[NodeAddress, list[bytes]]:

@@ -23,9 +23,9 @@ from dynamo.terminal.options import (
     STANDARD_OUTPUT,
     FiniteRange,
     OutputPath,
-    asks_nodes,
     credentials,
-    quorum_text,
+    validate_quorum,
+    with_node_options,
 )
 
 _F = TypeVar("_F", bound=Callable[..., object])
@@ -66,7 +66,7 @@ def _parse_pids(context: click.Context, option: click.Parameter, text: str) -> t
 def _quorum_options(command: _F) -> _F:
     for name, text in reversed(_QUORUMS.items()):
         flag = f"--{name.replace('_', '-')}"
-        option = click.option(flag, name, callback=quorum_text, metavar="QUORUM", help=text)
+        option = click.option(flag, name, callback=validate_quorum, metavar="QUORUM", help=text)
         command = option(command)
     return command
 
@@ -76,7 +76,7 @@ def _quorum_options(command: _F) -> _F:
     "\n  dynamo bench --node 127.0.0.1:8098,127.0.0.1:8099 --rate 2000"
     "\n  dynamo bench --read-fraction 0 --w all --duration-s 30 --json writes.json"
 )
-@partial(asks_nodes, several="share the connections")
+@partial(with_node_options, several="share the connections")
 @click.option(
     "--direct",
     is_flag=True,

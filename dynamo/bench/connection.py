@@ -11,7 +11,7 @@ from typing import cast
 
 import httptools
 
-from dynamo.bench.pool import Pool
+from dynamo.bench.pool import IdleConnectionPool
 from dynamo.bench.requests import BenchRequests
 from dynamo.bench.schedule import NextRequest, RequestSchedule, Workload
 from dynamo.bench.tally import BenchResults
@@ -35,7 +35,7 @@ class PhaseState:
     tally: BenchResults
     keys: list[bytes]
     now_s: Callable[[], float]
-    idle: "Pool[BenchConnection]" = field(default_factory=Pool)
+    idle: "IdleConnectionPool[BenchConnection]" = field(default_factory=IdleConnectionPool)
     refusal: str = ""
 
 
@@ -108,7 +108,7 @@ class BenchConnection(asyncio.Protocol):
             self._phase.tally.record_no_answer(
                 self._current_request.is_write, self._failure_reason, self._began_s, now_s
             )
-            self._phase.work.failed(self._current_request)
+            self._phase.work.record_failure(self._current_request)
             self.sent_s = None
         self.ended.set()
 
@@ -123,9 +123,9 @@ class BenchConnection(asyncio.Protocol):
         self.has_worked = True
         choice = self._current_request
         status = self._parser.get_status_code()
-        ok = self._phase.tally.ended(choice.is_write, status, self._began_s, now_s)
+        ok = self._phase.tally.record_answer(choice.is_write, status, self._began_s, now_s)
         if not ok:
-            self._phase.work.failed(choice)
+            self._phase.work.record_failure(choice)
         if self.leave or not self._parser.should_keep_alive():
             self.close()
         else:
@@ -169,10 +169,10 @@ class PreloadConnection(BenchConnection):
         self._body = (self._body + body)[:_REFUSAL_BYTES_MAX]
 
     def on_message_complete(self) -> None:
-        status, said = self._parser.get_status_code(), self._body.decode(errors="replace")
+        status, reply_text = self._parser.get_status_code(), self._body.decode(errors="replace")
         self._body = b""
         if 400 <= status < 500 and not self._phase.refusal:
-            self._phase.refusal = f"{status}: {' '.join(said.split())}"
+            self._phase.refusal = f"{status}: {' '.join(reply_text.split())}"
         super().on_message_complete()
 
 
@@ -201,7 +201,7 @@ class ContextConnection(BenchConnection):
         key = self._phase.keys[choice.key]
         # A missing key has no context, so its write is blind.
         request = (
-            self._requests.write_after(key, self._context)
+            self._requests.write_with_context(key, self._context)
             if self._context
             else self._requests.write(key)
         )

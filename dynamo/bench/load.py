@@ -58,16 +58,16 @@ class NodeSelector:
         node = min(self._order, key=lambda node: max(0.0, self._paused_until_s[node] - now_s))
         return node, max(0.0, self._paused_until_s[node] - now_s)
 
-    def failed(self, node: int, now_s: float) -> None:
+    def record_failure(self, node: int, now_s: float) -> None:
         """Pause a node that failed."""
         self._paused_until_s[node] = now_s + self._pause_s[node]
         self._pause_s[node] = min(REST_S_MAX, self._pause_s[node] * 2)
 
-    def worked(self, node: int) -> None:
+    def record_success(self, node: int) -> None:
         """Reset the pause of a node that answered."""
         self._pause_s[node] = REST_S_MIN
 
-    def should_return(self, node: int, now_s: float) -> bool:
+    def should_return_home(self, node: int, now_s: float) -> bool:
         """Whether a connection to `node` should go back to its first choice."""
         return node != self.home and now_s >= self._paused_until_s[self.home]
 
@@ -91,7 +91,7 @@ class LoadPhase:
         self._up: dict[BenchConnection, tuple[NodeSelector, int]] = {}
 
     @property
-    def busy(self) -> bool:
+    def is_busy(self) -> bool:
         """Whether any request waits for its answer."""
         return any(connection.sent_s is not None for connection in self._up)
 
@@ -113,15 +113,15 @@ class LoadPhase:
             await asyncio.sleep(wait_s)
             connection = await self._dial(node, self._phases[route.home % len(self._phases)])
             if connection is None:
-                route.failed(node, self._phase.now_s())
+                route.record_failure(node, self._phase.now_s())
                 continue
             self._up[connection] = (route, node)
             try:
                 await connection.ended.wait()
                 if connection.has_worked:
-                    route.worked(node)
+                    route.record_success(node)
                 if not connection.left:
-                    route.failed(node, self._phase.now_s())
+                    route.record_failure(node, self._phase.now_s())
             finally:
                 connection.close()
                 del self._up[connection]
@@ -152,13 +152,13 @@ class LoadPhase:
         while True:
             now_s = self._phase.now_s()
             for connection, (route, node) in self._up.items():
-                connection.leave = route.should_return(node, now_s)
+                connection.leave = route.should_return_home(node, now_s)
                 sent_s = connection.sent_s
                 if sent_s is not None and now_s - sent_s > self._plan.timeout_s:
                     connection.give_up("timeout")
                 elif connection.leave and sent_s is None:
                     connection.close()
-            self._phase.tally.fold()
+            self._phase.tally.fold_samples()
             await asyncio.sleep(self.sweep_s)
 
     async def _send_due(self) -> None:

@@ -11,7 +11,7 @@ from typing import Generic, TypeVar
 _C = TypeVar("_C")
 
 
-class Pool(Generic[_C]):
+class IdleConnectionPool(Generic[_C]):
     """The idle connections to all nodes."""
 
     def __init__(self) -> None:

@@ -15,13 +15,13 @@ from dynamo.bench.summary import BenchSummary, OperationSummary
 from dynamo.credentials import Credentials
 
 
-def interpreter() -> str:
+def describe_interpreter() -> str:
     """The Python version and build. Results from different builds are not comparable."""
-    built = optimisations(sysconfig.get_config_var("CONFIG_ARGS"))
+    built = describe_optimisations(sysconfig.get_config_var("CONFIG_ARGS"))
     return f"{platform.python_implementation()} {platform.python_version()}, {built}"
 
 
-def optimisations(configured: str | None) -> str:
+def describe_optimisations(configured: str | None) -> str:
     """What the arguments of CPython's `configure` say about optimisations."""
     if configured is None:
         return "optimisations unknown"
@@ -40,7 +40,11 @@ def to_json(plan: BenchPlan, summary: BenchSummary) -> str:
     """The parameters and the result as one JSON object."""
     parameters = asdict(replace(plan, credentials=Credentials()))
     del parameters["credentials"]
-    document = {"plan": parameters, "result": asdict(summary), "interpreter": interpreter()}
+    document = {
+        "plan": parameters,
+        "result": asdict(summary),
+        "interpreter": describe_interpreter(),
+    }
     return json.dumps(document, indent=2)
 
 
@@ -97,7 +101,7 @@ def _summary_lines(summary: BenchSummary) -> list[str]:
     if summary.rss_bytes_max:
         held = ", ".join(f"{rss / 2**20:.0f}" for rss in summary.rss_bytes_max.values())
         lines.append(f"peak memory of the nodes: {held} MiB")
-    lines.append(f"interpreter of this command: {interpreter()}")
+    lines.append(f"interpreter of this command: {describe_interpreter()}")
     return lines
 
 

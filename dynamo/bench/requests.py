@@ -41,7 +41,7 @@ class BenchRequests:
         """A blind PUT of `key`."""
         return self._write + key + self._write_end
 
-    def write_after(self, key: bytes, context: bytes) -> bytes:
+    def write_with_context(self, key: bytes, context: bytes) -> bytes:
         """A PUT of `key` that replaces what `context` covers."""
         return b"%b%b%b%b%b" % (self._write, key, self._context, context, self._context_end)
 

@@ -16,9 +16,9 @@ from dynamo.bench.connection import (
 from dynamo.bench.cpu import cpu_s, rss_bytes
 from dynamo.bench.load import LoadPhase
 from dynamo.bench.plan import BenchPlan
-from dynamo.bench.pool import Pool
+from dynamo.bench.pool import IdleConnectionPool
 from dynamo.bench.requests import key_names
-from dynamo.bench.schedule import ClosedLoop, EveryKeyOnce, OpenLoop, ReadWriteMix
+from dynamo.bench.schedule import ClosedLoop, OpenLoop, PreloadWorkload, ReadWriteMix
 from dynamo.bench.summary import BenchSummary, CpuUse, summarize
 from dynamo.bench.tally import BenchResults
 from dynamo.errors import DynamoError
@@ -78,7 +78,7 @@ async def _preload(plan: BenchPlan, env: BenchEnvironment, shares: list[list[byt
     pace = ClosedLoop(end_s=inf)
     phases = [
         PhaseState(
-            pace=pace, work=EveryKeyOnce(keys=len(keys)), tally=tally, keys=keys, now_s=env.now_s
+            pace=pace, work=PreloadWorkload(keys=len(keys)), tally=tally, keys=keys, now_s=env.now_s
         )
         for keys in shares
     ]
@@ -122,7 +122,7 @@ async def _measure(
         if plan.rate is None
         else OpenLoop(rate=plan.rate, start_s=begin_s, end_s=end_s)
     )
-    rng, idle = Random(plan.seed), Pool[BenchConnection]()
+    rng, idle = Random(plan.seed), IdleConnectionPool[BenchConnection]()
     phases = [
         PhaseState(
             pace=pace,
@@ -140,7 +140,7 @@ async def _measure(
         cpu = group.create_task(_cpu_between(start_s, end_s, env, processes))
         # Wait for the last answers, but not longer than their timeout.
         last_s = end_s + plan.timeout_s + 2 * load.sweep_s
-        while env.now_s() < end_s or (load.busy and env.now_s() < last_s):
+        while env.now_s() < end_s or (load.is_busy and env.now_s() < last_s):
             await asyncio.sleep(_PROGRESS_S)
             for pid in processes.pids:
                 rss_bytes_max[pid] = max(rss_bytes_max.get(pid, 0), rss_bytes(pid) or 0)
@@ -150,7 +150,7 @@ async def _measure(
     return summarize(
         tally,
         duration_s=plan.duration_s,
-        never_sent=pace.never_sent() if isinstance(pace, OpenLoop) else 0,
+        never_sent=pace.unsent_count() if isinstance(pace, OpenLoop) else 0,
         cpu=cpu.result(),
         rss_bytes_max=rss_bytes_max,
     )

@@ -35,7 +35,7 @@ class Workload(Protocol):
     def next(self) -> NextRequest | None:
         """The next request; None if there are no more."""
 
-    def failed(self, choice: NextRequest) -> None:
+    def record_failure(self, choice: NextRequest) -> None:
         """A request failed."""
 
 
@@ -69,7 +69,7 @@ class OpenLoop:
         self._issued_count += 1
         return min(due_s, now_s)
 
-    def never_sent(self) -> int:
+    def unsent_count(self) -> int:
         """The number of requests that were due before the end while no connection was free."""
         due = int((self._end_s - self._start_s) * self._rate + 0.5)
         return max(0, due - self._issued_count)
@@ -86,11 +86,11 @@ class ReadWriteMix:
     def next(self) -> NextRequest | None:
         return NextRequest(self._random() >= self._read_fraction, int(self._random() * self._keys))
 
-    def failed(self, choice: NextRequest) -> None:
+    def record_failure(self, choice: NextRequest) -> None:
         """Failed requests are not repeated."""
 
 
-class EveryKeyOnce:
+class PreloadWorkload:
     """One successful write of each key; failed writes are repeated."""
 
     def __init__(self, *, keys: int) -> None:
@@ -99,5 +99,5 @@ class EveryKeyOnce:
     def next(self) -> NextRequest | None:
         return NextRequest(True, self._keys_left.popleft()) if self._keys_left else None
 
-    def failed(self, choice: NextRequest) -> None:
+    def record_failure(self, choice: NextRequest) -> None:
         self._keys_left.append(choice.key)

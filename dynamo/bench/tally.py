@@ -29,14 +29,14 @@ class OperationTally:
         self.failures: Counter[str] = Counter()
         self._counts_by_latency: Counter[int] = Counter()
 
-    def fold(self) -> None:
+    def fold_samples(self) -> None:
         """Merge the raw latency samples into the histogram, to bound memory."""
         self._counts_by_latency.update(self.latencies_us)
         del self.latencies_us[:]
 
     def latency_counts(self) -> dict[int, int]:
         """The number of successful requests by latency in microseconds."""
-        self.fold()
+        self.fold_samples()
         return dict(self._counts_by_latency)
 
 
@@ -61,7 +61,7 @@ class BenchResults:
         self.dials_failed: Counter[str] = Counter()
         self._operations = (OperationTally(), OperationTally())
 
-    def ended(self, is_write: bool, status: int, began_s: float, now_s: float) -> bool:
+    def record_answer(self, is_write: bool, status: int, began_s: float, now_s: float) -> bool:
         """Record an answer. Returns whether it is a success.
 
         Reads that find nothing (404) or siblings (300) are successes too.
@@ -87,11 +87,11 @@ class BenchResults:
             self._operations[is_write].failures[reason] += 1
             self.failed_by_second[int(now_s - self.start_s)] += 1
 
-    def fold(self) -> None:
+    def fold_samples(self) -> None:
         """Limit the memory used. Must be called regularly."""
         for operation in self._operations:
             if len(operation.latencies_us) > _FOLD_AT:
-                operation.fold()
+                operation.fold_samples()
 
     def describe_failures(self) -> str:
         """A list of all failures and their numbers, as text; "" if there are none."""

@@ -94,7 +94,7 @@ def server_error(answer: Answer, *, read: bool) -> ClientError | RequestError | 
     return Unavailable(answer.status, text, acks=acks, definite=definite)
 
 
-def parse_found(
+def parse_get_result(
     answer: Answer, *, read: bool, resolve: Resolver[T] | None, codec: Codec[T] = NO_CODEC
 ) -> Found[T]:
     """The result of a read, or of a write that returns the value.
@@ -110,7 +110,7 @@ def parse_found(
             ttls_s=tuple(read_ttl_s(headers) for headers, _ in parts),
             context=read_context(answer.headers),
             etag=answer.headers.get("etag", "").strip('"') or None,
-            reached_primary=reached_primary(answer),
+            reached_primary=has_reached_primary(answer),
             resolve=resolve,
             codec=codec,
         )
@@ -119,7 +119,7 @@ def parse_found(
         raise
 
 
-def key_existed(answer: Answer) -> bool:
+def did_key_exist(answer: Answer) -> bool:
     """Whether a delete or a touch found a value.
 
     Raises:
@@ -128,7 +128,7 @@ def key_existed(answer: Answer) -> bool:
         BadAnswer: malformed.
     """
     if is_not_found(answer):
-        if not reached_primary(answer):
+        if not has_reached_primary(answer):
             raise only_stand_ins()
         return False
     expect_status(answer, 204, read=False)
@@ -153,7 +153,7 @@ def is_not_found(answer: Answer) -> bool:
     )
 
 
-def reached_primary(answer: Answer) -> bool:
+def has_reached_primary(answer: Answer) -> bool:
     """False if only stand-ins answered."""
     return answer.headers.get(PRIMARIES) != "0"
 

@@ -19,7 +19,7 @@ from dynamo.client.requests import ClientRequest
 from dynamo.client.usage_warnings import (
     warn_of_dropped_expiry,
     warn_of_idle_resolver,
-    warn_of_misspelt,
+    warn_of_misspelt_properties,
     warn_of_stand_ins,
     why_no_siblings,
 )
@@ -30,7 +30,7 @@ _CHECKED_MAX = 1000
 """The most buckets tracked for once-per-bucket warnings, since there may be one per user."""
 
 
-class WholeBucket:
+class BucketAdmin:
     """The part of `BucketClient` that needs no codec, and the warnings given once for a bucket."""
 
     def __init__(self, requests: BucketRequests) -> None:
@@ -48,7 +48,7 @@ class WholeBucket:
         """The keys that begin with `prefix`. Without a prefix, the whole bucket is read."""
         start = None if prefix is None else name_bytes(prefix)
         options = ("sloppy_quorum", sloppy_quorum), ("prefix", start)
-        async for key in self._client_parts.names(self._path, "keys", timeout_s, *options):
+        async for key in self._client_parts.stream_names(self._path, "keys", timeout_s, *options):
             # nodes before 0.3.0 ignore the prefix
             if not start or name_bytes(key).startswith(start):
                 yield key
@@ -56,10 +56,10 @@ class WholeBucket:
     async def count_keys(self, *, timeout_s: float = LISTING_S) -> int:
         """The number of keys. The nodes read the whole bucket for it."""
         request = ClientRequest(method="GET", path=f"{self._path}/count")
-        said = json_object(await self._client_parts.exchange(request, timeout_s))
-        if not isinstance(count := said.get("count"), int):
+        document = json_object(await self._client_parts.exchange(request, timeout_s))
+        if not isinstance(count := document.get("count"), int):
             raise BadAnswer("a count of keys without 'count'", definite=True)
-        if said.get("primaries") == 0:
+        if document.get("primaries") == 0:
             warn_of_stand_ins("some keys may be missing from the count")
         return count
 
@@ -108,7 +108,7 @@ class WholeBucket:
         Warns of a name that looks like a misspelt known one, unless `allow_unknown`.
         """
         if not allow_unknown:
-            warn_of_misspelt(changes)
+            warn_of_misspelt_properties(changes)
         body = json.dumps({"props": dict(changes)}).encode()
         headers = {"content-type": "application/json"}
         path = f"{self._path}/props"
@@ -134,7 +134,7 @@ class WholeBucket:
         """Read `key`, and report its siblings' dots and its vector clock, with node names."""
         full_key = self._requests.key(key)
         request = ClientRequest(method="GET", path=admin_path("clocks", full_key))
-        answer = await self._requests.ask(full_key, request, options, ReadOptions)
+        answer = await self._requests.send_request(full_key, request, options, ReadOptions)
         if answer.status == 404 and b"bucket type" not in answer.body:
             raise Unsupported("clocks cannot be shown", definite=True)
         return json_object(answer)

@@ -26,7 +26,7 @@ LISTING_S = 300.0
 
 
 @dataclass(slots=True)
-class ClientParts:
+class SharedClientState:
     """The connections, defaults and state that a client shares with its bucket clients.
 
     Attributes:
@@ -48,7 +48,7 @@ class ClientParts:
         time_s = self.timeout_s if timeout_s is None else timeout_s
         return await self.connections.exchange(request, time_s)
 
-    async def names(
+    async def stream_names(
         self, path: str, what: str, timeout_s: float, *options: Option
     ) -> AsyncIterator[str]:
         """The streamed listing of `what`, "keys" or "buckets", below `path`."""
@@ -69,7 +69,7 @@ class ClientParts:
 class BucketRequests:
     """The requests for the keys of one bucket."""
 
-    client_parts: ClientParts
+    client_parts: SharedClientState
     bucket: Bucket
     on_receipt: OnReceipt | None
 
@@ -77,7 +77,7 @@ class BucketRequests:
         """The key of this name in the bucket."""
         return Key(*self.bucket, name_bytes(name))
 
-    async def ask(
+    async def send_request(
         self, key: Key, request: ClientRequest, options: KeyOptions, kind: type[KeyOptions]
     ) -> Answer:
         """Send a request for `key`. `kind` is the TypedDict that lists the allowed `options`.

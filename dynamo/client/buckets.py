@@ -9,14 +9,14 @@ from typing import TypeVar, Unpack
 
 from dynamo.client.bucket_requests import LISTING_S as LISTING_S
 from dynamo.client.bucket_requests import OnReceipt as OnReceipt
-from dynamo.client.bulk.reads import read_pages
+from dynamo.client.bulk.reads import make_read_call
 from dynamo.client.bulk.writes import Put, delete_many, put_many
 from dynamo.client.codecs import T, decode_with, encode_with
 from dynamo.client.conditions import condition_headers
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.headers import TTL
-from dynamo.client.indexes import Indexes, entries_beside, with_indexes
+from dynamo.client.indexes import Indexes, inherited_index_entries, with_indexes
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
@@ -27,7 +27,7 @@ from dynamo.client.options import (
 )
 from dynamo.client.paths import Name
 from dynamo.client.retries import RETRY_S, UpdateRetries
-from dynamo.client.single_keys import SingleKeys
+from dynamo.client.single_keys import SingleKeyRequests
 from dynamo.client.usage_warnings import warn_of_stand_ins
 from dynamo.client.values import Context, Found
 from dynamo.core.values import Value
@@ -36,7 +36,7 @@ from dynamo.errors import DynamoError, only_stand_ins
 _Key = TypeVar("_Key", bound=Name)
 
 
-class BucketClient(SingleKeys[T]):
+class BucketClient(SingleKeyRequests[T]):
     """One bucket of a cluster, whose codec reads values as `T`. Created by `Client.bucket`.
 
     The keyword `options` of a request are in dynamo/client/options.py. Every method may raise the
@@ -53,15 +53,15 @@ class BucketClient(SingleKeys[T]):
         Raises:
             BulkError: some keys failed; it has the results of the others.
         """
-        pages = read_pages(self._requests, keys, options, self._codec, self._resolve, self.get)
+        pages = make_read_call(self._requests, keys, options, self._codec, self._resolve, self.get)
         return await pages.run()
 
     async def get_each(
         self, keys: Iterable[_Key], **options: Unpack[ReadOptions]
     ) -> AsyncIterator[tuple[_Key, Found[T] | DynamoError]]:
         """`get_many` in bounded memory: yields each key with its result or error, in no order."""
-        pages = read_pages(self._requests, keys, options, self._codec, self._resolve, self.get)
-        async for entry, result in pages.each():
+        pages = make_read_call(self._requests, keys, options, self._codec, self._resolve, self.get)
+        async for entry, result in pages.iter_results():
             yield entry.given, result
 
     async def put_many(
@@ -136,7 +136,7 @@ class BucketClient(SingleKeys[T]):
         """
         check_options(options, UpdateOptions)
         retries = UpdateRetries(self._client_parts.connections, retry_s)
-        return await retries.repeat_until_won(
+        return await retries.retry_until_condition_holds(
             partial(
                 self._try_update,
                 key,
@@ -166,7 +166,7 @@ class BucketClient(SingleKeys[T]):
         if await self._could_hide_value(seen, options):
             raise only_stand_ins()
         before = seen.value
-        kept = entries_beside(seen.siblings, before, self._codec)
+        kept = inherited_index_entries(seen.siblings, before, self._codec)
         changed = change(before)
         if changed is None:
             if not (seen or seen.reached_primary):

@@ -18,18 +18,18 @@ from typing import TYPE_CHECKING, ClassVar, Literal, Self
 from urllib.parse import quote
 
 from dynamo.client.answers import JsonObject, expect_status, json_object
-from dynamo.client.bucket_requests import LISTING_S, BucketRequests, ClientParts, OnReceipt
+from dynamo.client.bucket_requests import LISTING_S, BucketRequests, OnReceipt, SharedClientState
 from dynamo.client.buckets import BucketClient
 from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.errors import Unavailable
 from dynamo.client.loading import SingleFlightLoads
 from dynamo.client.network.connections import Connections, LoopConnections
-from dynamo.client.network.endpoints import Endpoints
+from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.transport import Transport
 from dynamo.client.paths import Name, Option, name_bytes, type_path
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.requests import ClientRequest, checked_timeout_s
-from dynamo.client.usage_warnings import warn_of_misspelt
+from dynamo.client.usage_warnings import warn_of_misspelt_properties
 from dynamo.client.users import Users
 from dynamo.client.values import Resolver
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
@@ -88,7 +88,7 @@ class Client:
                 password would go to another machine without TLS.
             BadRequest: `timeout_s` is not a finite positive number.
         """
-        known = Endpoints(endpoints, rest_s=rest_s)
+        known = EndpointSelector(endpoints, rest_s=rest_s)
         if all_members and not direct:
             raise ConfigError("all_members needs direct=True")
         credentials = find_credentials(user, password, login_file, ca_file)
@@ -96,7 +96,7 @@ class Client:
             credentials.require_safe(url)
         connect = partial(Transport, known, credentials, direct=direct, all_members=all_members)
         connections = self._connections_type(connect)
-        self._client_parts = ClientParts(
+        self._client_parts = SharedClientState(
             connections,
             checked_timeout_s(timeout_s),
             SingleFlightLoads(connections),
@@ -164,7 +164,9 @@ class Client:
         self, *, bucket_type: Name = DEFAULT_BUCKET_TYPE, timeout_s: float = LISTING_S
     ) -> AsyncIterator[str]:
         """The buckets of a type that have a value, in no order. Costly: it asks all nodes."""
-        return self._client_parts.names(type_path(name_bytes(bucket_type)), "buckets", timeout_s)
+        return self._client_parts.stream_names(
+            type_path(name_bytes(bucket_type)), "buckets", timeout_s
+        )
 
     async def ping(self) -> None:
         """Check that a node answers."""
@@ -329,7 +331,7 @@ class Client:
 
     async def _put_properties(self, path: str, properties: JsonObject, allow_unknown: bool) -> None:
         if not allow_unknown:
-            warn_of_misspelt(properties)
+            warn_of_misspelt_properties(properties)
         request = ClientRequest(
             method="PUT",
             path=path,

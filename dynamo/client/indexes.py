@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from dynamo.client.answers import json_object
-from dynamo.client.bucket_requests import ClientParts
+from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.codecs import NO_CODEC, Codec, T, encode_with
 from dynamo.client.errors import BadAnswer
 from dynamo.client.paths import name_bytes, query_path
@@ -65,7 +65,7 @@ def with_indexes(value: Value, indexes: Indexes | None) -> Value:
     return replace(value, indexes=tuple(dict.fromkeys(entries)))
 
 
-def entries_beside(
+def inherited_index_entries(
     siblings: Iterable[Value], value: T | None, codec: Codec[T]
 ) -> list[tuple[str, str]]:
     """The siblings' index entries, except for fields that the codec derives from `value`."""
@@ -94,7 +94,7 @@ class Query:
     """A query of one bucket, whose path is `bucket`."""
 
     def __init__(
-        self, shared: ClientParts, bucket: str, field: str, first: Term, last: Term | None
+        self, shared: SharedClientState, bucket: str, field: str, first: Term, last: Term | None
     ) -> None:
         self._client_parts = shared
         self._field = field = field if field == "$key" else _field(field)
@@ -107,14 +107,14 @@ class Query:
         """The first page, or the page after `continuation`."""
         options = [("max_results", size), ("continuation", continuation), ("return_terms", True)]
         request = ClientRequest(method="GET", path=self._path, options=options)
-        said = json_object(await self._client_parts.exchange(request, timeout_s))
-        match said.get("keys"), said.get("results"), said.get("continuation"):
+        document = json_object(await self._client_parts.exchange(request, timeout_s))
+        match document.get("keys"), document.get("results"), document.get("continuation"):
             case [*keys], None, str() | None as following:
                 pairs = [(key, key) for key in keys]
             case None, [*results], str() | None as following:
                 pairs = [pair for one in results if isinstance(one, dict) for pair in one.items()]
             case _:
-                raise BadAnswer(f"not the results of a query: {said!r:.80}", definite=True)
+                raise BadAnswer(f"not the results of a query: {document!r:.80}", definite=True)
         kind = int if self._field.endswith("_int") else str
         try:
             terms: list[Term] = [kind(str(term)) for term, _ in pairs]

@@ -6,10 +6,10 @@ from typing import TypeVar
 import msgspec
 
 from dynamo.client.answers import expect_status, require_route
-from dynamo.client.bucket_requests import ClientParts
+from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.errors import BadAnswer
 from dynamo.client.requests import ClientRequest
-from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
+from dynamo.core.regions.changes import CardRequest, RegionStateChange, ShareRequest, WaitRequest
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import Card, Deletes, State
 from dynamo.core.reports.regions import Regions
@@ -25,7 +25,7 @@ class RegionAdmin:
     `Refused` for a mistake, and changes nothing then.
     """
 
-    def __init__(self, shared: ClientParts) -> None:
+    def __init__(self, shared: SharedClientState) -> None:
         self._client_parts = shared
 
     async def status(self) -> Regions:
@@ -37,7 +37,7 @@ class RegionAdmin:
 
         The first call names the region.
         """
-        return await self._ask(_post("card", Naming(name=name, addresses=[*addresses])), Card)
+        return await self._ask(_post("card", CardRequest(name=name, addresses=[*addresses])), Card)
 
     async def add(self, card: Card) -> Regions:
         """Link with another region, or update its addresses and certificate authority."""
@@ -45,7 +45,9 @@ class RegionAdmin:
 
     async def turn(self, region: str, state: State) -> Regions:
         """Set the link to another region to "paused", "linked", or (permanently) "removed"."""
-        return await self._ask(_post("turn", Turn(region=region, state=state)), Regions)
+        return await self._ask(
+            _post("turn", RegionStateChange(region=region, state=state)), Regions
+        )
 
     async def share(
         self,
@@ -66,7 +68,7 @@ class RegionAdmin:
         Ending the sharing or leaving a region out can be irreversible. The `warning` of the status
         says so.
         """
-        asked = Sharing(
+        asked = ShareRequest(
             bucket_type=bucket_type,
             bucket=bucket,
             among=[*among],
@@ -83,7 +85,9 @@ class RegionAdmin:
 
     async def wait(self, region: str, timeout_s: float = 60.0) -> Regions:
         """Wait until another region has all writes that were acknowledged here before the call."""
-        request = _post("wait", Awaited(region=region, timeout_s=timeout_s), is_idempotent=False)
+        request = _post(
+            "wait", WaitRequest(region=region, timeout_s=timeout_s), is_idempotent=False
+        )
         return await self._ask(request, Regions, timeout_s + self._client_parts.timeout_s)
 
     async def _ask(

@@ -10,25 +10,25 @@ from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.errors import BadAnswer
 from dynamo.core.reports.members import Holder, Member, MemberList
-from dynamo.core.reports.members import Place as Located
+from dynamo.core.reports.members import KeyLocation as Located
 
 __all__ = [
     "HintUsage",
     "Holder",
-    "Load",
     "Located",
     "Member",
     "MemberList",
+    "RequestLoad",
+    "count_peers_reaching",
     "members_of",
     "parse_report",
-    "seen_up",
 ]
 
 _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Load:
+class RequestLoad:
     """The client requests of a node, from `/stats`.
 
     Attributes:
@@ -76,7 +76,7 @@ def parse_report(report: JsonObject, cls: type[_T]) -> _T:
         raise BadAnswer(f"malformed report: {error}", definite=True) from error
 
 
-def seen_up(node: str, reports: Sequence[MemberList]) -> tuple[int, int]:
+def count_peers_reaching(node: str, reports: Sequence[MemberList]) -> tuple[int, int]:
     """The number of other nodes that can reach `node`, and the number of those that reported."""
     opinions = [
         member.opinion

@@ -49,7 +49,9 @@ class UpdateRetries:
         self._deadline_s = time.monotonic() + checked_timeout_s(retry_s, "retry_s")
         self._pause_s = 0.0
 
-    async def repeat_until_won(self, attempt: Callable[[], Awaitable[_R | ConditionFailed]]) -> _R:
+    async def retry_until_condition_holds(
+        self, attempt: Callable[[], Awaitable[_R | ConditionFailed]]
+    ) -> _R:
         """The result of the first attempt that has not lost to another write.
 
         An attempt returns its loss. One that it raises is from the application's own function.

@@ -5,13 +5,13 @@ from typing import Generic, Unpack
 
 from dynamo.client.answers import (
     Answer,
+    did_key_exist,
     expect_status,
-    key_existed,
-    parse_found,
-    reached_primary,
+    has_reached_primary,
+    parse_get_result,
     require_route,
 )
-from dynamo.client.bucket_admin import WholeBucket
+from dynamo.client.bucket_admin import BucketAdmin
 from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.codecs import Codec, T, encode_with
 from dynamo.client.conditions import Expected, condition_headers
@@ -33,7 +33,7 @@ from dynamo.core.values import Value
 _ACCEPT = {"accept": "multipart/mixed, */*;q=0.9"}
 
 
-class SingleKeys(WholeBucket, Generic[T]):
+class SingleKeyRequests(BucketAdmin, Generic[T]):
     """The part of `BucketClient` whose methods each send one request for one key."""
 
     def __init__(
@@ -50,8 +50,8 @@ class SingleKeys(WholeBucket, Generic[T]):
         """
         full_key = self._requests.key(key)
         request = ClientRequest(method="GET", path=key_path(full_key), headers=_ACCEPT)
-        answer = await self._requests.ask(full_key, request, options, ReadOptions)
-        return parse_found(answer, read=True, resolve=self._resolve, codec=self._codec)
+        answer = await self._requests.send_request(full_key, request, options, ReadOptions)
+        return parse_get_result(answer, read=True, resolve=self._resolve, codec=self._codec)
 
     async def put(
         self,
@@ -84,7 +84,7 @@ class SingleKeys(WholeBucket, Generic[T]):
         conditions = condition_headers(context, if_match, if_none_match=if_none_match)
         answer = await self._write(key, written, conditions, options)
         expect_status(answer, 204, read=False)
-        if not reached_primary(answer):
+        if not has_reached_primary(answer):
             warn_of_stand_ins(UNREPLACED)
 
     async def put_returning(
@@ -103,7 +103,7 @@ class SingleKeys(WholeBucket, Generic[T]):
         written = with_indexes(encode_with(value, self._codec, content_type), indexes)
         conditions = condition_headers(context, if_match, if_none_match=if_none_match)
         answer = await self._write(key, written, conditions, options, returns=True)
-        return parse_found(answer, read=False, resolve=self._resolve, codec=self._codec)
+        return parse_get_result(answer, read=False, resolve=self._resolve, codec=self._codec)
 
     async def delete(
         self,
@@ -128,8 +128,8 @@ class SingleKeys(WholeBucket, Generic[T]):
         full_key = self._requests.key(key)
         headers = condition_headers(context, if_match)
         request = ClientRequest(method="DELETE", path=key_path(full_key), headers=headers)
-        answer = await self._requests.ask(full_key, request, options, DeleteOptions)
-        if (was_there := key_existed(answer)) and not reached_primary(answer):
+        answer = await self._requests.send_request(full_key, request, options, DeleteOptions)
+        if (was_there := did_key_exist(answer)) and not has_reached_primary(answer):
             warn_of_stand_ins(UNDELETED)
         return was_there
 
@@ -146,8 +146,8 @@ class SingleKeys(WholeBucket, Generic[T]):
         request = ClientRequest(
             method="POST", path=f"{key_path(full_key)}/touch", is_idempotent=True
         )
-        answer = await self._requests.ask(full_key, request, options, UpdateOptions)
-        return key_existed(require_route(answer, "touch"))
+        answer = await self._requests.send_request(full_key, request, options, UpdateOptions)
+        return did_key_exist(require_route(answer, "touch"))
 
     async def _write(
         self,
@@ -170,4 +170,4 @@ class SingleKeys(WholeBucket, Generic[T]):
         )
         if VCLOCK in conditions and self._resolve is not None:
             await self._check_resolver(options.get("timeout_s"))
-        return await self._requests.ask(full_key, request, options, PutOptions)
+        return await self._requests.send_request(full_key, request, options, PutOptions)

@@ -18,7 +18,7 @@ from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
 from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
-from dynamo.client.network.blocking import BlockingConnections, iterate, run_blocking
+from dynamo.client.network.blocking import BlockingConnections, iterate_blocking, run_blocking
 from dynamo.client.paths import Name
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.users import Users
@@ -59,7 +59,7 @@ def _blocking_method(
 def _iterator_method(
     method: Callable[Concatenate[Any, _P], AsyncIterator[_R]],
 ) -> Callable[Concatenate[_Wrapper[Any], _P], Iterator[_R]]:
-    return _wrap_method(method, iterate)
+    return _wrap_method(method, iterate_blocking)
 
 
 class SyncCounterKey(_Wrapper[CounterKey]):

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from dynamo.core.buckets.property_rules import known_names
-from dynamo.core.support.typos import suspected_name
+from dynamo.core.support.typos import probably_meant_name
 
 UNDELETED: Final = "an older value may outlive the delete"
 """What it means if a delete has reached no primary."""
@@ -26,10 +26,10 @@ class StandInWarning(UserWarning):
 def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:
     """The unknown property names, each with the known name that was probably meant, or None."""
     known = known_names() | {"name"}  # reads include "name", and a user may write it back
-    return {name: suspected_name(str(name), known) for name in names if name not in known}
+    return {name: probably_meant_name(str(name), known) for name in names if name not in known}
 
 
-def warn_of_misspelt(names: Iterable[str]) -> None:
+def warn_of_misspelt_properties(names: Iterable[str]) -> None:
     """Warn of each property whose name is a near miss of a known one."""
     for name, suspected in unknown_properties(names).items():
         if suspected is not None:

@@ -7,7 +7,7 @@ from urllib.parse import quote
 import msgspec
 
 from dynamo.client.answers import expect_status, require_route
-from dynamo.client.bucket_requests import ClientParts
+from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.errors import BadAnswer
 from dynamo.client.requests import ClientRequest
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
@@ -24,7 +24,7 @@ class Users:
     methods raise `Refused` if there is no such user (`status` is 404), or the change is invalid.
     """
 
-    def __init__(self, shared: ClientParts) -> None:
+    def __init__(self, shared: SharedClientState) -> None:
         self._client_parts = shared
 
     async def all(self) -> list[UserInfo]:

@@ -33,18 +33,18 @@ from dynamo.errors import StartupError, StorageError
 from dynamo.files.private_files import DIRECTORY_MODE, private_opener
 from dynamo.local.cluster_directory import DATA, SHARED
 from dynamo.local.discovery import HISTORY, MARKER
-from dynamo.process.installation import own_command
+from dynamo.process.installation import dynamo_command
 from dynamo.storage.disk.backup_file import BACKUP_FILE, encode_backup
 from dynamo.storage.disk.directory import (
     ENGINE,
     FORMAT_FILE,
     LOCK_FILE,
-    further_processes,
     lock_for_reading,
+    other_process_directories,
 )
-from dynamo.storage.disk.files import flush, sync_directory
+from dynamo.storage.disk.files import fsync_path, sync_directory
 from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, detached_lineage, encode_lineage
-from dynamo.storage.disk.lmdb_check import DATA_FILE, damage_of, require_intact, why_suspect
+from dynamo.storage.disk.lmdb_check import DATA_FILE, find_damage, require_intact, why_suspect
 from dynamo.storage.disk.lmdb_copy import Snapshot
 from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.lmdb_files import is_own_pid_in_use
@@ -70,7 +70,7 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
         options = ["--data-dir", source, *["--compact"] * compact, "--", copy]
         # A process in another container has the store open under our process id, and LMDB cannot
         # tell the two apart. So rerun the backup in a child process, which has another id.
-        sys.exit(subprocess.call([*own_command(), "backup", *map(str, options)]))
+        sys.exit(subprocess.call([*dynamo_command(), "backup", *map(str, options)]))
     try:
         copy.mkdir(DIRECTORY_MODE, exist_ok=True)
         if os.listdir(copy):
@@ -102,7 +102,7 @@ def _empty_directory(directory: Path) -> None:
 
 def _nodes_in(source: Path) -> list[Path]:
     """The data directories that have data, relative to `source`."""
-    further = [path.relative_to(source) for path in further_processes(source).values()]
+    further = [path.relative_to(source) for path in other_process_directories(source).values()]
     nodes = [Path(home, DATA) for home in _node_homes_in(source)] or [Path(), *further]
     return [node for node in nodes if (source / node / FORMAT_FILE).exists()]
 
@@ -131,7 +131,7 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
             require_intact(copy / node / ENGINE)
         except StartupError as error:
             raise damaged from error
-        if suspicion and damage_of(copy / node / ENGINE / DATA_FILE):
+        if suspicion and find_damage(copy / node / ENGINE / DATA_FILE):
             raise damaged
     if is_cluster:  # copy the marker file last, so that `dynamo up` refuses an unfinished backup
         history = [HISTORY] if (source / HISTORY).exists() else []
@@ -214,4 +214,4 @@ def _write(path: Path, chunks: Iterable[bytes]) -> None:
     with open(path, "xb", opener=private_opener) as file:
         file.writelines(chunks)
         file.flush()
-        flush(file.fileno())
+        fsync_path(file.fileno())

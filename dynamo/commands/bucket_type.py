@@ -14,8 +14,8 @@ from dynamo.client.client import Client
 from dynamo.client.errors import Refused
 from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
-from dynamo.commands.key_options import examples
-from dynamo.commands.printing import Exit, print_json
+from dynamo.commands.key_options import help_examples
+from dynamo.commands.printing import ExitStatus, print_json
 from dynamo.commands.properties_option import (
     allows_unknown,
     check_names,
@@ -23,10 +23,10 @@ from dynamo.commands.properties_option import (
     parse_properties,
     print_properties,
     reason_of,
-    text_of,
+    server_message_of,
 )
 from dynamo.errors import BadRequest
-from dynamo.terminal.options import asks_nodes, command_line, credentials
+from dynamo.terminal.options import command_line, credentials, with_node_options
 
 ANSWER_S_MAX = 30.0
 """The request timeout. It is long, because an activation waits for all nodes to answer."""
@@ -91,8 +91,8 @@ def bucket_type() -> None:
     """
 
 
-@bucket_type.command(epilog=examples("dynamo bucket-type create sessions '{\"n_val\":2}'"))
-@asks_nodes
+@bucket_type.command(epilog=help_examples("dynamo bucket-type create sessions '{\"n_val\":2}'"))
+@with_node_options
 @allows_unknown
 @_name
 @click.argument("properties", callback=parse_properties, default="{}", metavar="[PROPERTIES]")
@@ -107,8 +107,8 @@ def create(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
     _run(_create(urls, name, properties))
 
 
-@bucket_type.command(epilog=examples("dynamo bucket-type activate sessions"))
-@asks_nodes
+@bucket_type.command(epilog=help_examples("dynamo bucket-type activate sessions"))
+@with_node_options
 @_name
 def activate(urls: list[str], name: str) -> None:
     """Activate a type, so that buckets can use it.
@@ -119,8 +119,8 @@ def activate(urls: list[str], name: str) -> None:
     _run(_activate(urls, name))
 
 
-@bucket_type.command(epilog=examples("dynamo bucket-type update sessions '{\"r\":1}'"))
-@asks_nodes
+@bucket_type.command(epilog=help_examples("dynamo bucket-type update sessions '{\"r\":1}'"))
+@with_node_options
 @allows_unknown
 @_name
 @click.argument("properties", callback=parse_properties)
@@ -135,8 +135,8 @@ def update(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
     _run(_update(urls, name, properties))
 
 
-@bucket_type.command(epilog=examples("dynamo bucket-type status sessions"))
-@asks_nodes
+@bucket_type.command(epilog=help_examples("dynamo bucket-type status sessions"))
+@with_node_options
 @options.as_json
 @_name
 def status(urls: list[str], as_json: bool, name: str) -> None:
@@ -147,54 +147,54 @@ def status(urls: list[str], as_json: bool, name: str) -> None:
     _run(_status(urls, name, as_json=as_json))
 
 
-@bucket_type.command(name="list", epilog=examples("dynamo bucket-type list"))
-@asks_nodes
+@bucket_type.command(name="list", epilog=help_examples("dynamo bucket-type list"))
+@with_node_options
 @options.as_json
 def list_types(urls: list[str], as_json: bool) -> None:
     """List all types and whether they are active."""
     _run(_list(urls, as_json=as_json))
 
 
-def _run(work: Coroutine[object, object, Exit]) -> None:
+def _run(work: Coroutine[object, object, ExitStatus]) -> None:
     raise SystemExit(asyncio.run(_without_http_status(work)))
 
 
-async def _without_http_status(work: Coroutine[object, object, Exit]) -> Exit:
+async def _without_http_status(work: Coroutine[object, object, ExitStatus]) -> ExitStatus:
     """Run `work`, and remove the HTTP status code from the text of a refusal."""
     try:
         return await work
     except Refused as refused:
-        raise BadRequest(explain_refusal(text_of(refused))) from refused
+        raise BadRequest(explain_refusal(server_message_of(refused))) from refused
 
 
 # -- requests ------------------------------------------------------------------------------------
 
 
-async def _create(urls: Sequence[str], name: str, properties: JsonObject) -> Exit:
+async def _create(urls: Sequence[str], name: str, properties: JsonObject) -> ExitStatus:
     async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         await client.create_bucket_type(name, properties, allow_unknown=True)
     click.echo(f"{name} created; `{command_line('bucket-type', 'activate', name)}` makes it usable")
-    return Exit.DONE
+    return ExitStatus.DONE
 
 
-async def _activate(urls: Sequence[str], name: str) -> Exit:
+async def _activate(urls: Sequence[str], name: str) -> ExitStatus:
     async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         is_new = await client.activate_bucket_type(name)
     click.echo(f"{name} has been activated" if is_new else f"{name} is active already")
-    return Exit.DONE
+    return ExitStatus.DONE
 
 
-async def _update(urls: Sequence[str], name: str, properties: JsonObject) -> Exit:
+async def _update(urls: Sequence[str], name: str, properties: JsonObject) -> ExitStatus:
     async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         try:
             await client.update_bucket_type(name, properties, allow_unknown=True)
         except Refused as refused:
             raise BadRequest(f"{name} is not updated: {reason_of(refused)}") from refused
     click.echo(f"{name} updated")
-    return Exit.DONE
+    return ExitStatus.DONE
 
 
-async def _status(urls: Sequence[str], name: str, *, as_json: bool) -> Exit:
+async def _status(urls: Sequence[str], name: str, *, as_json: bool) -> ExitStatus:
     async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         try:
             report = await client.bucket_type(name)
@@ -202,7 +202,7 @@ async def _status(urls: Sequence[str], name: str, *, as_json: bool) -> Exit:
             if refused.status != 404:
                 raise
             click.echo(f"{name} is not an existing bucket type", err=True)
-            return Exit.NOT_FOUND
+            return ExitStatus.NOT_FOUND
     seen = parse_report(report, BucketTypeStatus)
     if as_json:
         print_json(report)
@@ -210,7 +210,11 @@ async def _status(urls: Sequence[str], name: str, *, as_json: bool) -> Exit:
         click.echo(_describe(seen))
         click.echo()
         print_properties(seen.props)
-    return Exit.DONE if seen.active or (seen.created and not seen.unaware) else Exit.UNSETTLED
+    return (
+        ExitStatus.DONE
+        if seen.active or (seen.created and not seen.unaware)
+        else ExitStatus.UNSETTLED
+    )
 
 
 def _describe(seen: BucketTypeStatus) -> str:
@@ -224,13 +228,13 @@ def _describe(seen: BucketTypeStatus) -> str:
     return f"{seen.name} has been created, but cannot be activated yet: not known by {nodes}"
 
 
-async def _list(urls: Sequence[str], *, as_json: bool) -> Exit:
+async def _list(urls: Sequence[str], *, as_json: bool) -> ExitStatus:
     async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
         report = await client.bucket_types()
     seen = parse_report(report, TypeListReply)
     if as_json:
         print_json(report)
-        return Exit.DONE
+        return ExitStatus.DONE
     for listed in seen.types:
         click.echo(f"{listed.name} ({'active' if listed.active else 'not active'})")
-    return Exit.DONE
+    return ExitStatus.DONE

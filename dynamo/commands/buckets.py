@@ -11,8 +11,8 @@ from dynamo.client.bucket_requests import LISTING_S
 from dynamo.client.errors import Refused
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
-from dynamo.commands.key_options import examples
-from dynamo.commands.printing import one_line, print_json
+from dynamo.commands.key_options import help_examples
+from dynamo.commands.printing import as_one_line, print_json
 from dynamo.commands.properties_option import (
     allows_unknown,
     check_names,
@@ -22,7 +22,7 @@ from dynamo.commands.properties_option import (
 )
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.errors import BadRequest
-from dynamo.terminal.options import asks_nodes, credentials
+from dynamo.terminal.options import credentials, with_node_options
 
 
 def _warn_of_missing_type(ctx: click.Context, _param: click.Parameter, name: str) -> str:
@@ -42,19 +42,19 @@ _name = click.argument("name", metavar="BUCKET", callback=_warn_of_missing_type)
 
 
 @click.command(
-    epilog=examples(
+    epilog=help_examples(
         "dynamo keys fruit",
         "dynamo keys --type carts shop --prefix alice: --json",
         "dynamo keys sessions --index user_bin=alice",
         "dynamo keys sessions --index started_int=0 --to 1700000000",
     )
 )
-@asks_nodes
+@with_node_options
 @options.bucket_type
 @options.prefix
-@options.index("Only the keys with this term in a secondary index.")
+@options.index_option("Only the keys with this term in a secondary index.")
 @click.option("--to", "last", metavar="TERM", help="With --index: all terms up to and with this.")
-@options.timeout(LISTING_S)
+@options.timeout_option(LISTING_S)
 @options.as_json
 @_name
 def keys(
@@ -87,10 +87,10 @@ def keys(
         _print_names(listed, as_json=as_json)
 
 
-@click.command(epilog=examples("dynamo buckets", "dynamo buckets --type carts"))
-@asks_nodes
+@click.command(epilog=help_examples("dynamo buckets", "dynamo buckets --type carts"))
+@with_node_options
 @options.bucket_type
-@options.timeout(LISTING_S)
+@options.timeout_option(LISTING_S)
 @options.as_json
 def buckets(urls: list[str], bucket_type: str, timeout_s: float, as_json: bool) -> None:
     """List the buckets that have a value.
@@ -107,11 +107,11 @@ def _print_names(names: Iterable[str], *, as_json: bool) -> None:
         print_json(list(names))
         return
     for name in names:
-        click.echo(one_line(name))
+        click.echo(as_one_line(name))
 
 
 @click.group(
-    epilog=examples("dynamo bucket show fruit", "dynamo bucket update cache '{\"ttl_s\":60}'")
+    epilog=help_examples("dynamo bucket show fruit", "dynamo bucket update cache '{\"ttl_s\":60}'")
 )
 def bucket() -> None:
     """Show and change the properties of a bucket; count or flush its keys.
@@ -120,8 +120,8 @@ def bucket() -> None:
     """
 
 
-@bucket.command(epilog=examples("dynamo bucket show fruit"))
-@asks_nodes
+@bucket.command(epilog=help_examples("dynamo bucket show fruit"))
+@with_node_options
 @options.bucket_type
 @options.as_json
 @_name
@@ -132,8 +132,8 @@ def show(urls: list[str], bucket_type: str, as_json: bool, name: str) -> None:
     (print_json if as_json else print_properties)(properties)
 
 
-@bucket.command(epilog=examples("dynamo bucket update cache '{\"ttl_s\":60}'"))
-@asks_nodes
+@bucket.command(epilog=help_examples("dynamo bucket update cache '{\"ttl_s\":60}'"))
+@with_node_options
 @options.bucket_type
 @allows_unknown
 @_name
@@ -152,25 +152,29 @@ def update(
         try:
             changed.set_properties(properties, allow_unknown=True)
         except Refused as refused:
-            raise BadRequest(f"{one_line(name)} is not updated: {reason_of(refused)}") from refused
-    click.echo(f"{one_line(name)} updated")
+            raise BadRequest(
+                f"{as_one_line(name)} is not updated: {reason_of(refused)}"
+            ) from refused
+    click.echo(f"{as_one_line(name)} updated")
 
 
-@bucket.command(epilog=examples("dynamo bucket reset cache"))
-@asks_nodes
+@bucket.command(epilog=help_examples("dynamo bucket reset cache"))
+@with_node_options
 @options.bucket_type
 @_name
 def reset(urls: list[str], bucket_type: str, name: str) -> None:
     """Give a bucket the properties of its type again. Its keys stay."""
     with SyncClient(urls, **credentials()) as client:
         client.bucket(name, bucket_type=bucket_type).reset_properties()
-    click.echo(f"{one_line(name)} has the properties of its type")
+    click.echo(f"{as_one_line(name)} has the properties of its type")
 
 
-@bucket.command(epilog=examples("dynamo bucket count fruit", "dynamo bucket count --type redis 0"))
-@asks_nodes
+@bucket.command(
+    epilog=help_examples("dynamo bucket count fruit", "dynamo bucket count --type redis 0")
+)
+@with_node_options
 @options.bucket_type
-@options.timeout(LISTING_S)
+@options.timeout_option(LISTING_S)
 @_name
 def count(urls: list[str], bucket_type: str, timeout_s: float, name: str) -> None:
     """Print the number of keys in a bucket. The nodes read all of it."""
@@ -178,8 +182,10 @@ def count(urls: list[str], bucket_type: str, timeout_s: float, name: str) -> Non
         click.echo(client.bucket(name, bucket_type=bucket_type).count_keys(timeout_s=timeout_s))
 
 
-@bucket.command(epilog=examples("dynamo bucket flush cache", "dynamo bucket flush --type redis 0"))
-@asks_nodes
+@bucket.command(
+    epilog=help_examples("dynamo bucket flush cache", "dynamo bucket flush --type redis 0")
+)
+@with_node_options
 @options.bucket_type
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @_name
@@ -189,7 +195,7 @@ def flush(urls: list[str], bucket_type: str, yes: bool, name: str) -> None:
     This takes the same short time at any size, and holds in all regions that share the bucket. Only
     a dump brings the keys back.
     """
-    named = f"{one_line(name)} (type {one_line(bucket_type)})"
+    named = f"{as_one_line(name)} (type {as_one_line(bucket_type)})"
     with SyncClient(urls, **credentials()) as client:
         flushed = client.bucket(name, bucket_type=bucket_type)
         if not yes:

@@ -7,9 +7,9 @@ from pathlib import Path
 import click
 
 from dynamo.commands.prepare.texts import INSTALL
-from dynamo.core.ids import PROCESSES_MAX, is_node_id, process_id
+from dynamo.core.ids import PROCESSES_MAX, is_node_id, process_node_id
 from dynamo.errors import ConfigError
-from dynamo.tls.authority import CA_KEY_FILE, Authority, flaw_of, host_name
+from dynamo.tls.authority import CA_KEY_FILE, Authority, host_name, why_invalid_cluster_name
 from dynamo.tls.names import CA_FILE
 
 
@@ -42,7 +42,7 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
     node, including that of a load balancer. A node without HOSTs keeps those that it has.
     """
     wanted = dict(map(_node, nodes))
-    if long := [node for node in wanted if not is_node_id(process_id(node, processes))]:
+    if long := [node for node in wanted if not is_node_id(process_node_id(node, processes))]:
         raise click.BadParameter(f"{long[0]!r} is too long for --processes", param_hint="NODE")
     if not (wanted or (directory / CA_FILE).exists()):
         raise click.UsageError(f"{directory} has no certificates to renew: name the nodes")
@@ -76,7 +76,7 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
 
 
 def _warn(authority: Authority, issued: Iterable[str]) -> None:
-    if flaw := flaw_of(authority.cluster):
+    if flaw := why_invalid_cluster_name(authority.cluster):
         click.echo(f"Warning: {flaw}; show them another with [node] http_cert.", err=True)
     hosts = {node: set(authority.hosts_of(node)) for node in authority.nodes()}
     for node in issued:

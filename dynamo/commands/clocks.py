@@ -9,7 +9,7 @@ from dynamo.client.paths import Quorum
 from dynamo.client.reports import parse_report
 from dynamo.client.values import Context
 from dynamo.commands.key_requests import KeyTarget, print_how_to_resolve, read_exit_status
-from dynamo.commands.printing import Exit, one_line, print_json, printable, table_of
+from dynamo.commands.printing import ExitStatus, as_one_line, new_table, print_json, printable_text
 from dynamo.core.reports.key_clocks import KeyClocks
 from dynamo.core.reports.key_copies import Sibling
 from dynamo.terminal.console import plain_console
@@ -19,13 +19,13 @@ _SHOWN_CHARS_MAX: Final = 60
 
 async def get_clocks(
     target: KeyTarget, *, r: Quorum | None, as_json: bool, trace: Console | None = None
-) -> Exit:
+) -> ExitStatus:
     """Read a key, and print what that read saw.
 
     Raises:
         DynamoError: the read failed.
     """
-    async with target.opened(trace) as bucket:
+    async with target.open_bucket(trace) as bucket:
         report = await bucket.clocks(target.key, r=r, pr=target.pr, sloppy_quorum=target.sloppy)
     seen = parse_report(report, KeyClocks)
     if as_json:
@@ -41,7 +41,7 @@ async def get_clocks(
 
 
 def _print(seen: KeyClocks) -> None:
-    console, table = plain_console(), table_of("value", "dot", "")
+    console, table = plain_console(), new_table("value", "dot", "")
     for one in seen.siblings:
         is_part = one.datatype and len(seen.siblings) > 1
         note = f"merged into one {one.datatype}" if is_part else ""
@@ -51,14 +51,14 @@ def _print(seen: KeyClocks) -> None:
     for line in console.render_lines(table, pad=False):
         console.print("".join(segment.text for segment in line).rstrip())
     shared = ", shared by all siblings" if table.row_count > 1 else ""
-    console.print(printable(f"vector clock [{', '.join(map(str, seen.clock))}]{shared}"))
+    console.print(printable_text(f"vector clock [{', '.join(map(str, seen.clock))}]{shared}"))
 
 
 def _cells(one: Sibling) -> tuple[str, str]:
     text = one.body.decode(errors="backslashreplace")
-    shown = "(tombstone)" if one.deleted else one_line(text[:_SHOWN_CHARS_MAX]) or '""'
+    shown = "(tombstone)" if one.deleted else as_one_line(text[:_SHOWN_CHARS_MAX]) or '""'
     if one.members is not None:
         shown = f"({one.members:,} members)"
     elif len(text) > _SHOWN_CHARS_MAX or len(one.body) < one.size_bytes:
         shown += f"... ({one.size_bytes:,} bytes)"
-    return shown, printable(str(one.named_dot))
+    return shown, printable_text(str(one.named_dot))

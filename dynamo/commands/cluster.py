@@ -10,17 +10,17 @@ from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.commands.moves_printing import print_preview, print_status
-from dynamo.commands.printing import Exit, print_json
+from dynamo.commands.printing import ExitStatus, print_json
 from dynamo.commands.upgrade import upgrade
 from dynamo.core.cluster.placement import WEIGHT_MAX
 from dynamo.core.ids import is_node_id
 from dynamo.core.rebalancing.report import MoveStatus, Preview
 from dynamo.terminal.options import (
     FiniteRange,
-    asks_nodes,
     command_line,
     credentials,
     with_connection_options,
+    with_node_options,
 )
 
 TIMEOUT_S: Final = 30.0
@@ -85,7 +85,7 @@ Examples:
   dynamo cluster change --replace n2=n6 --weight n3=2
   dynamo cluster change --commit 8f3a02c1"""
 )
-@asks_nodes
+@with_node_options
 @click.option(
     "--join",
     metavar="NODES",
@@ -158,7 +158,7 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
 
 
 @cluster.command()
-@asks_nodes
+@with_node_options
 @click.option(
     "--wait-s",
     type=FiniteRange(min=0),
@@ -174,11 +174,11 @@ def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
     else:
         print_status(now)
     if wait_s is not None and not _is_settled(now):
-        raise SystemExit(Exit.UNSETTLED)
+        raise SystemExit(ExitStatus.UNSETTLED)
 
 
 @cluster.command()
-@asks_nodes
+@with_node_options
 def abort(urls: list[str]) -> None:
     """Give up the current move.
 

@@ -8,7 +8,12 @@ from rich.filesize import decimal
 from dynamo.errors import StartupError, StorageError
 from dynamo.local.cluster_directory import DATA
 from dynamo.local.discovery import MARKER
-from dynamo.storage.disk.directory import ENGINE, FORMAT_FILE, further_processes, lock_directory
+from dynamo.storage.disk.directory import (
+    ENGINE,
+    FORMAT_FILE,
+    lock_directory,
+    other_process_directories,
+)
 from dynamo.storage.disk.lmdb_check import DATA_FILE
 from dynamo.storage.disk.lmdb_compact import compact_store
 
@@ -30,7 +35,7 @@ def compact(data_dir: Path) -> None:
     rewrites the file, and needs free space for the data that is left. It is safe to interrupt.
     """
     homes = sorted(data_dir.glob(f"n*/{DATA}")) if (data_dir / MARKER).exists() else [data_dir]
-    homes += further_processes(data_dir).values()
+    homes += other_process_directories(data_dir).values()
     nodes = [node for node in homes if (node / FORMAT_FILE).exists()]
     if not nodes:
         raise StorageError(f"{data_dir} has no data of a node; give a node's data_dir")

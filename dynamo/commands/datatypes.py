@@ -12,9 +12,9 @@ from dynamo.client.datatypes.operations import Increment, Members
 from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncBucketClient, SyncClient
 from dynamo.commands import key_options as options
-from dynamo.commands.key_options import Command, examples
+from dynamo.commands.key_options import Command, help_examples
 from dynamo.commands.key_requests import KeyTarget, expiry_text, warn_of_stand_ins, write_options
-from dynamo.commands.printing import Exit, one_line, print_json
+from dynamo.commands.printing import ExitStatus, as_one_line, print_json
 from dynamo.terminal.options import credentials
 
 _members = click.argument("members", metavar="MEMBER...", nargs=-1, required=True)
@@ -22,7 +22,7 @@ _amount = click.argument("amount", type=click.IntRange(min=0), default=1)
 
 
 def _update_options(command: Command) -> Command:
-    return options.target(options.ttl(options.w(command)))
+    return options.key_target_options(options.ttl(options.w(command)))
 
 
 @contextmanager
@@ -39,11 +39,11 @@ def _command_group(kind: str, summary: str, *uses: str) -> click.Group:
     group = click.Group(
         kind,
         help=f"{summary}\n\nThe bucket's type needs this datatype. `dynamo delete` deletes a key.",
-        epilog=examples(create, f"dynamo bucket-type activate {kind}s", *uses),
+        epilog=help_examples(create, f"dynamo bucket-type activate {kind}s", *uses),
     )
 
     @group.command()
-    @options.target
+    @options.key_target_options
     @options.r
     @options.as_json
     def get(target: KeyTarget, r: Quorum | None, as_json: bool) -> None:
@@ -63,7 +63,7 @@ def _print(fetched: Fetched[object], *, as_json: bool) -> None:
         click.echo("not found", err=True)
     elif isinstance(value, list):
         for member in value:
-            click.echo(one_line(str(member)))
+            click.echo(as_one_line(str(member)))
     else:
         print_json(value)
     if fetched.ttl_s is not None and not as_json:
@@ -71,7 +71,7 @@ def _print(fetched: Fetched[object], *, as_json: bool) -> None:
     if not fetched.reached_primary:
         warn_of_stand_ins(has_value=fetched.exists)
     if not fetched.exists:
-        raise SystemExit(Exit.NOT_FOUND)
+        raise SystemExit(ExitStatus.NOT_FOUND)
 
 
 def _as_json(value: Any) -> Json:  # noqa: ANN401  the value of any data type

@@ -10,7 +10,7 @@ from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StorageError
 from dynamo.local.cluster_directory import DATA
 from dynamo.local.discovery import MARKER
-from dynamo.storage.disk.directory import FORMAT_FILE, further_processes, lock_directory
+from dynamo.storage.disk.directory import FORMAT_FILE, lock_directory, other_process_directories
 from dynamo.storage.disk.lineage import LineageFile, detached_lineage
 
 
@@ -31,7 +31,7 @@ def detach(data_dir: Path, console: Console) -> None:
         data_dir = data_dir.parent.parent
     is_cluster = (data_dir / MARKER).exists()
     nodes = sorted(data_dir.glob(f"n*/{DATA}")) if is_cluster else [data_dir]
-    nodes += further_processes(data_dir).values()
+    nodes += other_process_directories(data_dir).values()
     nodes = [node for node in nodes if (node / FORMAT_FILE).exists()]
     if not nodes:
         raise StorageError(f"{data_dir} has no data of a node")

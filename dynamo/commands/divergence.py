@@ -12,10 +12,10 @@ from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
-from dynamo.commands.printing import Exit, print_json, printable, table_of
+from dynamo.commands.printing import ExitStatus, new_table, print_json, printable_text
 from dynamo.core.reports.divergence import ComparedPartition, Divergence
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import asks_nodes, credentials
+from dynamo.terminal.options import credentials, with_node_options
 
 TIMEOUT_S: Final = 65.0
 """A node needs up to a minute to compare all replicas."""
@@ -24,8 +24,8 @@ PARTITIONS_SHOWN_MAX: Final = 10
 """The most partition numbers in a row of the table; the JSON output has all."""
 
 
-@click.command(epilog=options.examples("dynamo divergence", "dynamo divergence --keys 0"))
-@asks_nodes
+@click.command(epilog=options.help_examples("dynamo divergence", "dynamo divergence --keys 0"))
+@with_node_options
 @click.option(
     "--keys",
     "keys_max",
@@ -48,7 +48,7 @@ def divergence(urls: list[str], keys_max: int, as_json: bool) -> None:
     else:
         _print_divergence(seen, plain_console())
     if not seen.equal:
-        raise SystemExit(Exit.UNSETTLED)
+        raise SystemExit(ExitStatus.UNSETTLED)
 
 
 async def _ask(urls: Sequence[str], keys_max: int) -> JsonObject:
@@ -77,10 +77,10 @@ def _print_divergence(seen: Divergence, console: Console) -> None:
         console.print(_table_of_unequal(seen.partitions))
     if not seen.keys:
         return
-    table = table_of("partition", "type", "bucket", "key", "digests of what is held")
+    table = new_table("partition", "type", "bucket", "key", "digests of what is held")
     for key in seen.keys:
         held = " ".join(f"{node}: {digest or 'nothing'}" for node, digest in key.digests.items())
-        name = map(printable, (key.bucket_type, key.bucket, key.key))
+        name = map(printable_text, (key.bucket_type, key.bucket, key.key))
         table.add_row(str(key.partition), *name, held)
     console.print(table)
     if seen.keys_left_out:
@@ -89,7 +89,7 @@ def _print_divergence(seen: Divergence, console: Console) -> None:
 
 def _table_of_unequal(partitions: Sequence[ComparedPartition]) -> Table:
     """The differing partitions, grouped by the nodes that hold them."""
-    table = table_of("differ", "n_val", "replicas on", "partitions")
+    table = new_table("differ", "n_val", "replicas on", "partitions")
     by_holders: dict[tuple[int, str], list[int]] = {}
     for found in partitions:
         if not found.equal:

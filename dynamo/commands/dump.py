@@ -18,24 +18,24 @@ from dynamo.commands.dump_requests import (
     DumpClient,
     ProgressLine,
     dump_options,
+    explain_older_nodes,
     selection_of,
     with_retries,
-    without_older_nodes,
 )
-from dynamo.commands.key_options import examples
-from dynamo.commands.output_files import is_stream, partial_of, stream, whole_file
+from dynamo.commands.key_options import help_examples
+from dynamo.commands.output_files import is_stream, open_atomic_file, open_stream, partial_path_of
 from dynamo.core.dumps.contents import (
     DumpCursor,
     DumpHeader,
     DumpPage,
+    DumpPageRequest,
     DumpStart,
-    PageWanted,
-    Selection,
+    KeySelection,
 )
 from dynamo.core.dumps.frames import FIRST_LINES, FrameReader, FrameWriter
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
-from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, asks_nodes
+from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, with_node_options
 
 
 @dataclass(slots=True)
@@ -56,13 +56,13 @@ class _DumpProgress:
 
 
 @click.command(
-    epilog=examples(
+    epilog=help_examples(
         "dynamo dump monday.dump",
         "dynamo dump --bucket carts --prefix eu- carts.dump",
         "dynamo dump - | dynamo restore --node other:8098 -",
     )
 )
-@asks_nodes
+@with_node_options
 @dump_options
 @click.option("--resume", is_flag=True, help="Continue an interrupted dump, from FILE.partial.")
 @click.option(
@@ -98,7 +98,7 @@ def dump(
     elif resume:
         raise click.UsageError("a dump into a pipe cannot be resumed: name a file")
     else:
-        with stream(file) as out:
+        with open_stream(file) as out:
             if out.isatty():
                 raise click.UsageError("a dump is not for a terminal: use a pipe, or name a file")
             write(out, written := _DumpProgress())
@@ -107,7 +107,7 @@ def dump(
         ProgressLine.print_message(
             "warning: too few nodes answered, so acknowledged writes may be missing"
         )
-    if not written.keys and selection.encoded():
+    if not written.keys and selection.encoded_prefixes():
         ProgressLine.print_message(
             "warning: no key has this --type, --bucket and --prefix; check the names"
         )
@@ -120,12 +120,12 @@ def _to_file(
     path: Path, write: Callable[[BinaryIO, _DumpProgress], None], *, resume: bool
 ) -> tuple[_DumpProgress, int]:
     """Write FILE.partial and rename it to FILE. Returns the dump's totals and its size."""
-    partial = partial_of(path)
+    partial = partial_path_of(path)
     if os.path.lexists(path):
         raise click.ClickException(f"{path} exists already: remove it, or choose another name")
     if resume and not partial.exists():
         raise click.ClickException(f"there is no {partial} to resume: leave out --resume")
-    with whole_file(path) as out:
+    with open_atomic_file(path) as out:
         written = _resume_partial_file(out) if resume else _DumpProgress()
         written.has_stale_end = True
         try:
@@ -146,7 +146,7 @@ def _resume_partial_file(out: BinaryIO) -> _DumpProgress:
         reader = FrameReader(out.read)
         written.header = reader.header
         try:
-            for page in reader.pages():
+            for page in reader.read_pages():
                 written.count(page)
         finally:
             written.frames, end = FrameWriter(reader.checksum), reader.offset
@@ -156,7 +156,7 @@ def _resume_partial_file(out: BinaryIO) -> _DumpProgress:
 
 async def _dump(
     urls: list[str],
-    selection: Selection,
+    selection: KeySelection,
     out: BinaryIO,
     written: _DumpProgress,
     retry_s: float,
@@ -167,7 +167,7 @@ async def _dump(
     async def next_page(has_failed: bool) -> DumpPage:
         if has_failed:  # the set of lagging nodes may have changed since the failure
             behind[:] = (await client.post("/admin/dump", selection, DumpStart)).behind
-        wanted = PageWanted(
+        wanted = DumpPageRequest(
             origin=header.origin,
             selection=selection,
             bucket_types=[entry.bucket_type for entry in header.buckets if not entry.bucket],
@@ -178,7 +178,7 @@ async def _dump(
         )
         return await client.post("/admin/dump/pages", wanted, DumpPage)
 
-    async with DumpClient(await without_older_nodes(urls, "/admin/dump")) as client:
+    async with DumpClient(await explain_older_nodes(urls, "/admin/dump")) as client:
         begun = await client.post("/admin/dump", selection, DumpStart)
         header, behind = written.header or begun.header, begun.behind
         if (header.origin, header.selection) != (begun.header.origin, selection):
@@ -190,11 +190,11 @@ async def _dump(
             out.truncate()
         if written.header is None:
             written.header, written.frames = header, FrameWriter(FIRST_LINES[header.format])
-            out.write(FIRST_LINES[header.format] + written.frames.frame(header))
+            out.write(FIRST_LINES[header.format] + written.frames.encode_frame(header))
         progress = ProgressLine("dumping", header.partitions)
         while written.cursor.partition < header.partitions:
             page = await with_retries(next_page, retry_s)
-            out.write(written.frames.frame(page))
+            out.write(written.frames.encode_frame(page))
             out.flush()
             written.count(page)
             progress.update(page.cursor.partition, written.keys)

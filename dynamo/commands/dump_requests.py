@@ -14,14 +14,14 @@ from dynamo.client.client import Client
 from dynamo.client.errors import BadAnswer, RateLimited, Unsupported
 from dynamo.client.paths import name_bytes
 from dynamo.client.requests import ClientRequest
-from dynamo.core.dumps.contents import PageGiven, Selection, decode, encode
+from dynamo.core.dumps.contents import KeySelection, RestorePageRequest, decode, encode
 from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.reports.wording import pluralize
 from dynamo.credentials import CredentialOptions
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.terminal.options import FiniteRange, credentials, repeated_command
-from dynamo.terminal.text import unguarded_stream
+from dynamo.terminal.text import unescaped_stream
 
 _T = TypeVar("_T")
 _F = TypeVar("_F", bound=Callable[..., object])
@@ -61,7 +61,7 @@ def dump_options(command: _F) -> _F:
     return command
 
 
-def selection_of(bucket_type: str | None, bucket: str | None, prefix: str | None) -> Selection:
+def selection_of(bucket_type: str | None, bucket: str | None, prefix: str | None) -> KeySelection:
     """The keys that the options name.
 
     Raises:
@@ -72,8 +72,8 @@ def selection_of(bucket_type: str | None, bucket: str | None, prefix: str | None
     if prefix is not None and bucket is None:
         raise click.UsageError("--prefix needs --bucket")
     of_type = name_bytes(bucket_type or (DEFAULT_BUCKET_TYPE if bucket else b""))
-    selection = Selection(of_type, name_bytes(bucket or b""), name_bytes(prefix or b""))
-    selection.encoded()
+    selection = KeySelection(of_type, name_bytes(bucket or b""), name_bytes(prefix or b""))
+    selection.encoded_prefixes()
     return selection
 
 
@@ -83,7 +83,7 @@ class DumpClient(Client):
     def __init__(self, urls: Sequence[str], login: CredentialOptions | None = None) -> None:
         super().__init__(urls, timeout_s=ANSWER_S_MAX, direct=False, **(login or credentials()))
 
-    async def ask(
+    async def send_request(
         self, request: ClientRequest, feature: str, timeout_s: float | None = None
     ) -> Answer:
         """Send a request, with failover. Raises `Unsupported` if the node's release is too old."""
@@ -92,14 +92,14 @@ class DumpClient(Client):
     async def post(self, path: str, asked: object, shape: type[_T]) -> _T:
         """POST a MessagePack request, with failover, and decode the answer as `shape`."""
         request = ClientRequest(method="POST", path=path, body=encode(asked), is_idempotent=True)
-        answer = await self.ask(request, "dump and restore")
+        answer = await self.send_request(request, "dump and restore")
         expect_status(answer, 200, read=False)
         try:
             return decode(answer.body, shape)
         except BadRequest as error:
             raise BadAnswer(str(error)) from error
 
-    async def restore(self, given: PageGiven) -> list[Outcome]:
+    async def restore(self, given: RestorePageRequest) -> list[Outcome]:
         """Restore a page, and return an outcome for each key. The node may stop before the end.
 
         Nodes before release 0.5.0 detect no conflicts, and return only a count of each outcome.
@@ -121,7 +121,7 @@ class KeysInConflict(click.ClickException):
         )
 
 
-async def without_older_nodes(urls: list[str], path: str) -> list[str]:
+async def explain_older_nodes(urls: list[str], path: str) -> list[str]:
     """The URLs of the nodes whose release has the route `path`; all URLs if none has it.
 
     Nodes differ in this during a rolling upgrade.
@@ -130,7 +130,7 @@ async def without_older_nodes(urls: list[str], path: str) -> list[str]:
     async def is_older(url: str) -> bool:
         try:
             async with DumpClient([url]) as client:
-                await client.ask(ClientRequest(method="GET", path=path), path, _PROBE_S)
+                await client.send_request(ClientRequest(method="GET", path=path), path, _PROBE_S)
         except DynamoError as error:
             return isinstance(error, Unsupported)
         return False
@@ -147,7 +147,7 @@ async def with_retries(attempt: Callable[[bool], Awaitable[_T]], retry_s: float)
     Raises:
         DynamoError: a node has refused it, or all attempts for `retry_s` have failed.
     """
-    until_s, failures, said = time.monotonic() + retry_s, 0, ""
+    until_s, failures, last_report = time.monotonic() + retry_s, 0, ""
     while True:
         try:
             return await attempt(failures > 0)
@@ -155,8 +155,8 @@ async def with_retries(attempt: Callable[[bool], Awaitable[_T]], retry_s: float)
             is_refused = isinstance(error, BadRequest) and not isinstance(error, RateLimited)
             if is_refused or (failures >= _QUIET_PAUSES and time.monotonic() >= until_s):
                 raise
-            if failures >= _QUIET_PAUSES and said != (said := str(error)):
-                ProgressLine.print_message(f"{said}; trying again for up to {retry_s:g} s")
+            if failures >= _QUIET_PAUSES and last_report != (last_report := str(error)):
+                ProgressLine.print_message(f"{last_report}; trying again for up to {retry_s:g} s")
         await asyncio.sleep(PAUSES_S[min(failures, len(PAUSES_S) - 1)])
         failures += 1
 
@@ -179,11 +179,11 @@ class ProgressLine:
                 f"{self._label}: {100 * partition // self._partitions} %, {pluralize(keys, 'key')}"
             )
             shown = f"\x1b[K{line}\r" if self._is_terminal else f"{line}\n"
-            click.echo(shown, unguarded_stream(sys.stderr), nl=False)
+            click.echo(shown, unescaped_stream(sys.stderr), nl=False)
 
     @staticmethod
     def print_message(line: str, *, err: bool = True) -> None:
         """Clear the progress line, and print a message."""
         if sys.stderr.isatty():
-            click.echo("\x1b[K", unguarded_stream(sys.stderr), nl=False)
+            click.echo("\x1b[K", unescaped_stream(sys.stderr), nl=False)
         click.echo(line, err=err)

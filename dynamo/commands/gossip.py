@@ -20,23 +20,25 @@ from dynamo.client.errors import Refused
 from dynamo.client.reports import members_of, parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import ANSWER_S_MAX
-from dynamo.commands.printing import print_json, printable, table_of
+from dynamo.commands.printing import new_table, print_json, printable_text
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.gossip import Belief, Gossip, LearnedChange
-from dynamo.core.reports.wording import duration
+from dynamo.core.reports.gossip import GossipReport, LearnedChange, PeerStatusReport
+from dynamo.core.reports.wording import format_duration
 from dynamo.errors import DynamoError
 from dynamo.local.discovery import local_peers
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import asks_nodes, credentials
+from dynamo.terminal.options import credentials, with_node_options
 
 _COLUMNS_MAX: Final = 9
 """The most nodes that get a table column each. A larger cluster gets summaries."""
 
-_Reports = Mapping[NodeId, Gossip]
+_Reports = Mapping[NodeId, GossipReport]
 
 
-@click.command(epilog=options.examples("dynamo gossip", "dynamo gossip --node db1:8098,db4:8098"))
-@partial(asks_nodes, several="are all asked")
+@click.command(
+    epilog=options.help_examples("dynamo gossip", "dynamo gossip --node db1:8098,db4:8098")
+)
+@partial(with_node_options, several="are all asked")
 @click.option(
     "--last", type=click.IntRange(min=1), default=5, show_default=True, help="Changes to show."
 )
@@ -64,13 +66,15 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
         console.print(changes)
     console.print()
     for line in _notes(nodes, reports):
-        console.print(printable(line))
+        console.print(printable_text(line))
 
 
 async def _ask(urls: Sequence[str]) -> _Reports:
     """The gossip reports of the nodes at `urls`, and of all nodes that they can reach."""
     answers = await asyncio.gather(*map(_report_of_node, urls))
-    asked = {url: one for url, one in zip(urls, answers, strict=True) if isinstance(one, Gossip)}
+    asked = {
+        url: one for url, one in zip(urls, answers, strict=True) if isinstance(one, GossipReport)
+    }
     if not asked:
         raise next(one for one in answers if isinstance(one, DynamoError))
     reports = {one.node: one for one in asked.values()}
@@ -79,45 +83,49 @@ async def _ask(urls: Sequence[str]) -> _Reports:
         if report.digest and not (reached := _believed_up(report)) <= tried:
             with suppress(DynamoError):
                 async with Client([url], timeout_s=ANSWER_S_MAX, **credentials()) as client:
-                    each = parse_report(await client.each("gossip"), dict[NodeId, Gossip | None])
+                    each = parse_report(
+                        await client.each("gossip"), dict[NodeId, GossipReport | None]
+                    )
                 reports |= {node: one for node, one in each.items() if one}
                 tried |= reached
     return reports
 
 
-async def _report_of_node(url: str) -> Gossip | DynamoError:
+async def _report_of_node(url: str) -> GossipReport | DynamoError:
     """One node's gossip report. Nodes before release 0.5.0 report only which members are up."""
     async with Client([url], timeout_s=ANSWER_S_MAX, **credentials()) as client:
         try:
             with suppress(Refused):
-                return parse_report(await client.gossip(), Gossip)
+                return parse_report(await client.gossip(), GossipReport)
             known = await members_of(client)
         except DynamoError as error:
             return error
-    members = [Belief(node=one.node, opinion=one.opinion) for one in known.present]
-    return Gossip(node=known.node, now_ms=0, digest="", members=members, changes=[])
+    members = [
+        PeerStatusReport(node=one.node, opinion=one.opinion) for one in known.present_members
+    ]
+    return GossipReport(node=known.node, now_ms=0, digest="", members=members, changes=[])
 
 
 def _in_order(nodes: Iterable[NodeId]) -> list[NodeId]:
     return sorted({*nodes}, key=lambda node: (len(node), node))
 
 
-def _believed_up(report: Gossip) -> frozenset[NodeId]:
+def _believed_up(report: GossipReport) -> frozenset[NodeId]:
     return frozenset(one.node for one in report.members if one.opinion == "up")
 
 
 def _opinion_table(nodes: Sequence[NodeId], reports: _Reports) -> Table:
-    table = table_of("", *nodes)
+    table = new_table("", *nodes)
     for node, report in reports.items():
         cells = {one.node: _opinion_text(one, report.now_ms) for one in report.members}
         table.add_row(f"{node} believes", *(cells.get(other, "-") for other in nodes))
     return table
 
 
-def _opinion_text(belief: Belief, now_ms: int) -> str:
+def _opinion_text(belief: PeerStatusReport, now_ms: int) -> str:
     if belief.opinion == "up" or belief.since_ms is None:
         return belief.opinion
-    return f"{belief.opinion} {duration((now_ms - belief.since_ms) / 1000)}"
+    return f"{belief.opinion} {format_duration((now_ms - belief.since_ms) / 1000)}"
 
 
 def _opinion_summary(reports: _Reports) -> str:
@@ -125,11 +133,11 @@ def _opinion_summary(reports: _Reports) -> str:
     sides: dict[str, list[NodeId]] = {}
     for node, report in reports.items():
         lost = _in_order(one.node for one in report.members if one.opinion != "up")
-        said = f"{len(report.members) - len(lost)} of {len(report.members)} up"
-        sides.setdefault(said + f", but not {','.join(lost)}" * bool(lost), []).append(node)
+        description = f"{len(report.members) - len(lost)} of {len(report.members)} up"
+        sides.setdefault(description + f", but not {','.join(lost)}" * bool(lost), []).append(node)
     return "\n".join(
-        f"{','.join(side) if len(sides) > 1 else 'all that report'}: {said}"
-        for said, side in sides.items()
+        f"{','.join(side) if len(sides) > 1 else 'all that report'}: {description}"
+        for description, side in sides.items()
     )
 
 
@@ -139,7 +147,7 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
     entries = [(node, change) for node, report in reports.items() for change in report.changes]
     for node, change in sorted(entries, key=lambda entry: entry[1].learned_at_ms):
         learned.setdefault(change.id, {}).setdefault(node, change)
-    table = table_of("change", "age", *(columns or ("first", "last", "known to")))
+    table = new_table("change", "age", *(columns or ("first", "last", "known to")))
     for by_node in [*learned.values()][-last:]:
         (origin, first), *later = by_node.items()
         # A node has the change too if its digest equals that of a node which lists the change.
@@ -159,12 +167,12 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
         if not columns:
             slowest = f"{later[-1][0]} {cells[later[-1][0]]}" if later else ""
             row = [origin, slowest, f"{len(cells)} of {len(told)}"]
-        age = duration((reports[origin].now_ms - first.learned_at_ms) / 1000)
-        table.add_row(printable(first.text), age, *row)
+        age = format_duration((reports[origin].now_ms - first.learned_at_ms) / 1000)
+        table.add_row(printable_text(first.text), age, *row)
     return table
 
 
-def _history_reaches_back_to(report: Gossip, change: LearnedChange) -> bool:
+def _history_reaches_back_to(report: GossipReport, change: LearnedChange) -> bool:
     """Whether a node's list of changes goes back far enough that it would include `change`.
 
     A restart empties the list, although the node still has the changes.
@@ -174,7 +182,7 @@ def _history_reaches_back_to(report: Gossip, change: LearnedChange) -> bool:
 
 
 def _delay_text(delay_ms: int) -> str:
-    return f"+{delay_ms} ms" if delay_ms < 2000 else f"+{duration(delay_ms / 1000)}"
+    return f"+{delay_ms} ms" if delay_ms < 2000 else f"+{format_duration(delay_ms / 1000)}"
 
 
 def _learned_from_text(change: LearnedChange) -> str:

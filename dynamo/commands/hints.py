@@ -11,15 +11,15 @@ import msgspec
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
-from dynamo.commands.one_node import PING_S_MAX, POLL_S, one_node, warn_of_silent_nodes
-from dynamo.commands.printing import Exit, print_json, table_of
+from dynamo.commands.one_node import PING_S_MAX, POLL_S, connect_to_one_node, warn_of_silent_nodes
+from dynamo.commands.printing import ExitStatus, new_table, print_json
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.wording import subject_and_verb
 from dynamo.errors import DynamoError
 from dynamo.local.discovery import local_peers
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import FiniteRange, asks_nodes, credentials, repeated_options
+from dynamo.terminal.options import FiniteRange, credentials, repeated_options, with_node_options
 
 OLD_AGE_S_MAX: Final = 2.8
 """How stale a hints report of release 0.1.0 can be: 1 s to collect, plus 1.8 s in its cache."""
@@ -30,9 +30,9 @@ _Counts = Mapping[NodeId, int]
 
 @click.group(
     invoke_without_command=True,
-    epilog=options.examples("dynamo hints", "dynamo hints wait --timeout-s 300"),
+    epilog=options.help_examples("dynamo hints", "dynamo hints wait --timeout-s 300"),
 )
-@asks_nodes
+@with_node_options
 @options.as_json
 @click.pass_context
 def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
@@ -52,8 +52,8 @@ def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
 
 
 async def _ask(urls: Sequence[str]) -> _HintsByNode:
-    async with one_node(urls) as asked:
-        each = parse_report(await asked.each("hints"), _HintsByNode)
+    async with connect_to_one_node(urls) as asked:
+        each = parse_report(await asked.reports_by_member("hints"), _HintsByNode)
     # The nodes of a local cluster can be asked directly, also across a split.
     silent = [url for node, url in local_peers(urls).items() if node in each and not each[node]]
     return each | {
@@ -69,7 +69,7 @@ async def _hints_of_node(url: str) -> Hints | None:
 
 
 def _print(each: _HintsByNode) -> None:
-    table = table_of("held by", "for", "hints", "bytes", "oldest", "target is")
+    table = new_table("held by", "for", "hints", "bytes", "oldest", "target is")
     for node, of in each.items():
         for row in () if of is None else of.hints:
             oldest = "?" if row.oldest_age_s is None else f"{row.oldest_age_s:.0f} s"
@@ -87,8 +87,10 @@ def _print(each: _HintsByNode) -> None:
     warn_of_silent_nodes(silent)
 
 
-@hints.command(epilog=options.examples("dynamo hints wait", "dynamo hints wait --timeout-s 300"))
-@asks_nodes
+@hints.command(
+    epilog=options.help_examples("dynamo hints wait", "dynamo hints wait --timeout-s 300")
+)
+@with_node_options
 @click.option(
     "--timeout-s",
     type=FiniteRange(min=0.001, max=3600),
@@ -110,7 +112,7 @@ def wait(urls: list[str], timeout_s: float) -> None:
         click.echo(f"hints are left: {', '.join(held)}", err=True)
     warn_of_silent_nodes([node for node, counts in left.items() if counts is None])
     if left:
-        raise SystemExit(Exit.UNSETTLED)
+        raise SystemExit(ExitStatus.UNSETTLED)
     click.echo("all hints are delivered")
 
 
@@ -123,13 +125,13 @@ async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, _Counts |
     """
     clock_s = asyncio.get_running_loop().time
     began_s = clock_s()
-    async with one_node(urls) as asked:
-        each: _HintsByNode = {member.node: None for member in asked.members.present}
+    async with connect_to_one_node(urls) as asked:
+        each: _HintsByNode = {member.node: None for member in asked.members.present_members}
     pending: dict[str, _Counts] = {}
     while True:
         try:
-            async with one_node(urls) as asked:
-                if asked.is_old:
+            async with connect_to_one_node(urls) as asked:
+                if asked.is_old_release:
                     await asyncio.sleep(began_s + OLD_AGE_S_MAX - clock_s())
                 each = parse_report(await asked.client.each("hints"), _HintsByNode)
         except DynamoError:  # the node may be restarting

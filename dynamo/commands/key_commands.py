@@ -12,19 +12,19 @@ from dynamo.client.paths import Quorum
 from dynamo.commands import key_options as options
 from dynamo.commands import key_requests
 from dynamo.commands.clocks import get_clocks
-from dynamo.commands.key_options import examples
+from dynamo.commands.key_options import help_examples
 from dynamo.commands.key_requests import KeyTarget
 from dynamo.terminal.console import plain_console
 
 
 @click.command(
-    epilog=examples(
+    epilog=help_examples(
         "dynamo get fruit apple",
         "dynamo get carts ann --node n3 --strict --clocks",
         "dynamo get --type carts -r all carts alice --json",
     )
 )
-@options.target
+@options.key_target_options
 @options.r
 @options.pr
 @options.strict
@@ -47,7 +47,7 @@ def get(
 
 
 @click.command(
-    epilog=examples(
+    epilog=help_examples(
         "dynamo put fruit apple red",
         "dynamo put sessions s1 alice --ttl 30m --index user_bin=alice",
         "dynamo put users ann ann@example.org --if-absent",
@@ -55,7 +55,7 @@ def get(
         "echo red | dynamo put fruit apple -",
     )
 )
-@options.target
+@options.key_target_options
 @click.argument("value", required=False)
 @click.option("--file", type=click.File("rb"), help="Store the content of this file.")
 @click.option(
@@ -63,7 +63,9 @@ def get(
     metavar="TYPE",
     help="Default: by the file's name, text/plain for VALUE, else application/octet-stream.",
 )
-@options.index("An entry for `dynamo keys --index`; FIELD ends in _bin or _int. Can be repeated.")
+@options.index_option(
+    "An entry for `dynamo keys --index`; FIELD ends in _bin or _int. Can be repeated."
+)
 @options.ttl
 @options.ttl_jitter
 @options.context
@@ -123,8 +125,8 @@ def put(
     raise SystemExit(asyncio.run(work))
 
 
-@click.command(epilog=examples("dynamo touch sessions s1 --ttl 30m"))
-@options.target
+@click.command(epilog=help_examples("dynamo touch sessions s1 --ttl 30m"))
+@options.key_target_options
 @options.ttl
 @options.ttl_jitter
 @options.w
@@ -140,8 +142,8 @@ def touch(
     )
 
 
-@click.command(epilog=examples("dynamo delete fruit apple"))
-@options.target
+@click.command(epilog=help_examples("dynamo delete fruit apple"))
+@options.key_target_options
 @options.context
 @options.if_match
 @options.r
@@ -170,8 +172,8 @@ def delete(
     raise SystemExit(asyncio.run(work))
 
 
-@click.command(epilog=examples("dynamo locate fruit apple"))
-@options.target
+@click.command(epilog=help_examples("dynamo locate fruit apple"))
+@options.key_target_options
 @options.as_json
 def locate(target: KeyTarget, as_json: bool) -> None:
     """Show which nodes hold a key.

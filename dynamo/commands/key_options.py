@@ -12,7 +12,7 @@ from dynamo.client.paths import Quorum
 from dynamo.commands.key_requests import KeyTarget
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import FiniteRange, asks_nodes, quorum_text
+from dynamo.terminal.options import FiniteRange, validate_quorum, with_node_options
 
 Command = Callable[..., None]
 
@@ -24,13 +24,13 @@ _DURATION = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?)([smhd]?)")
 _UNIT_S = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
-def examples(*lines: str) -> str:
+def help_examples(*lines: str) -> str:
     """The examples below a command's help. The first character keeps click from joining lines."""
     return "\b\n" + "\n  ".join(["Examples:" if len(lines) > 1 else "Example:", *lines])
 
 
 def _parse_quorum(ctx: click.Context, param: click.Parameter, given: str | None) -> Quorum | None:
-    text = quorum_text(ctx, param, given)
+    text = validate_quorum(ctx, param, given)
     return cast("Quorum | None", int(text) if text is not None and text.isdecimal() else text)
 
 
@@ -56,7 +56,7 @@ def _parse_index_entries(
     return entries
 
 
-def index(help_text: str) -> Callable[[Command], Command]:
+def index_option(help_text: str) -> Callable[[Command], Command]:
     """The option `--index`, passed on as `indexes`."""
     return click.option(
         "--index",
@@ -141,7 +141,7 @@ ttl_jitter = click.option(
 )
 
 
-def timeout(default_s: float) -> Callable[[Command], Command]:
+def timeout_option(default_s: float) -> Callable[[Command], Command]:
     """The option `--timeout-s`."""
     return click.option(
         "--timeout-s",
@@ -152,15 +152,15 @@ def timeout(default_s: float) -> Callable[[Command], Command]:
     )
 
 
-def target(command: Command) -> Command:
+def key_target_options(command: Command) -> Command:
     """The arguments BUCKET and KEY and the options that locate them, as one `KeyTarget`.
 
     The options `strict`, `pr` and `pw` go into the `KeyTarget` too, if the command has them.
     """
 
-    @asks_nodes
+    @with_node_options
     @bucket_type
-    @timeout(TIMEOUT_S_DEFAULT)
+    @timeout_option(TIMEOUT_S_DEFAULT)
     @click.argument("bucket")
     @click.argument("key")
     @functools.wraps(command)

@@ -25,7 +25,7 @@ from dynamo.client.options import PutOptions
 from dynamo.client.paths import Quorum
 from dynamo.client.reports import Holder, Located, parse_report
 from dynamo.client.values import Context, Found
-from dynamo.commands.printing import Exit, one_line, print_json, print_receipt, table_of
+from dynamo.commands.printing import ExitStatus, as_one_line, new_table, print_json, print_receipt
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError
@@ -53,7 +53,7 @@ class KeyTarget:
     pr: Quorum | None = None
     pw: Quorum | None = None
 
-    def client(self) -> Client:
+    def new_client(self) -> Client:
         """A new client, to be used with `async with`."""
         return Client(self.urls, timeout_s=self.timeout_s, direct=False, **credentials())
 
@@ -63,9 +63,9 @@ class KeyTarget:
         return client.bucket(self.bucket, bucket_type=self.bucket_type, on_receipt=on_receipt)
 
     @asynccontextmanager
-    async def opened(self, trace: Console | None = None) -> AsyncIterator[BucketClient]:
+    async def open_bucket(self, trace: Console | None = None) -> AsyncIterator[BucketClient]:
         """Open a client and yield the bucket. Adds the primaries' status to a `QuorumError`."""
-        async with self.client() as client:
+        async with self.new_client() as client:
             try:
                 yield self.bucket_of(client, trace)
             except QuorumError as error:
@@ -88,28 +88,28 @@ class KeyTarget:
             yield f"Or leave out {flags} to let stand-ins count; reads may then miss writes."
 
 
-async def locate(target: KeyTarget, console: Console, *, as_json: bool) -> Exit:
+async def locate(target: KeyTarget, console: Console, *, as_json: bool) -> ExitStatus:
     """Print the nodes that hold the key and those that may stand in.
 
     Raises:
         DynamoError: no node answers.
     """
-    async with target.client() as client:
+    async with target.new_client() as client:
         report = await target.bucket_of(client).locate(target.key)
     if as_json:
         print_json(report)
-        return Exit.DONE
+        return ExitStatus.DONE
     located = parse_report(report, Located)
     console.print(f"partition {located.partition}")
     if located.coordinator is not None:
         console.print(f"{located.coordinator} coordinates it, in term {located.term}")
-    table = table_of("node", "holds it as", "HTTP", "the asked node thinks it")
+    table = new_table("node", "holds it as", "HTTP", "the asked node thinks it")
     for holder in located.primaries:
         table.add_row(*_row(holder, "primary"))
     for holder in located.stand_ins:
         table.add_row(*_row(holder, "stand-in"))
     console.print(table)
-    return Exit.DONE
+    return ExitStatus.DONE
 
 
 def _row(holder: Holder, role: str) -> tuple[str, str, str, str]:
@@ -118,13 +118,13 @@ def _row(holder: Holder, role: str) -> tuple[str, str, str, str]:
 
 async def get(
     target: KeyTarget, *, r: Quorum | None, as_json: bool, trace: Console | None = None
-) -> Exit:
+) -> ExitStatus:
     """Print the value unchanged, or all siblings with their context, and the receipt to `trace`.
 
     Raises:
         DynamoError: the read failed.
     """
-    async with target.opened(trace) as bucket:
+    async with target.open_bucket(trace) as bucket:
         found = await bucket.get(target.key, r=r, pr=target.pr, sloppy_quorum=target.sloppy)
     if as_json:
         siblings: list[Json] = list(map(_value_json, found.siblings, found.ttls_s))
@@ -148,11 +148,11 @@ async def get(
     )
 
 
-def read_exit_status(siblings: int, *, reached_primary: bool) -> Exit:
+def read_exit_status(siblings: int, *, reached_primary: bool) -> ExitStatus:
     """The exit status of a read, after a warning if only stand-ins answered it."""
     if not reached_primary:
         warn_of_stand_ins(has_value=siblings > 0)
-    return {0: Exit.NOT_FOUND, 1: Exit.DONE}.get(siblings, Exit.SIBLINGS)
+    return {0: ExitStatus.NOT_FOUND, 1: ExitStatus.DONE}.get(siblings, ExitStatus.SIBLINGS)
 
 
 def warn_of_stand_ins(*, has_value: bool) -> None:
@@ -164,7 +164,7 @@ def warn_of_stand_ins(*, has_value: bool) -> None:
 def _print_siblings(target: KeyTarget, found: Found) -> None:
     count = len(found.siblings)
     for number, value in enumerate(found.siblings, start=1):
-        what = f"{one_line(value.content_type)}, {len(value.body)} bytes"
+        what = f"{as_one_line(value.content_type)}, {len(value.body)} bytes"
         what = "deleted" if value.deleted else what
         if (ttl_s := found.ttls_s[number - 1]) is not None and not value.deleted:
             what += f", {expiry_text(ttl_s)}"
@@ -224,14 +224,14 @@ async def put(
     ttl_s: float | None = None,
     ttl_jitter: float | None = None,
     trace: Console | None = None,
-) -> Exit:
+) -> ExitStatus:
     """Store `body`, and print the receipt to `trace`.
 
     Raises:
         DynamoError: the write failed, or its outcome is unknown.
     """
     seen = None if context is None else Context.parse(context)
-    async with target.opened(trace) as bucket:
+    async with target.open_bucket(trace) as bucket:
         options = write_options(w, ttl_s, ttl_jitter)
         options |= PutOptions(pw=target.pw, sloppy_quorum=target.sloppy)
         try:
@@ -247,7 +247,7 @@ async def put(
             )
         except ConditionFailed:
             return _exit_for_condition(expects_value=not if_absent and bool(if_match or context))
-    return Exit.DONE
+    return ExitStatus.DONE
 
 
 def write_options(
@@ -261,13 +261,13 @@ def write_options(
 
 async def touch(
     target: KeyTarget, *, ttl_s: float | None, ttl_jitter: float | None, w: Quorum | None
-) -> Exit:
+) -> ExitStatus:
     """Change when the key expires.
 
     Raises:
         DynamoError: the touch failed, or its outcome is unknown.
     """
-    async with target.opened() as bucket:
+    async with target.open_bucket() as bucket:
         options = write_options(w, ttl_s, ttl_jitter)
         return _exit_for(was_there=await bucket.touch(target.key, **options))
 
@@ -280,14 +280,14 @@ async def delete(
     w: Quorum | None,
     if_match: str | None = None,
     trace: Console | None = None,
-) -> Exit:
+) -> ExitStatus:
     """Delete the key, or only what `context` has seen of it, and print the receipt to `trace`.
 
     Raises:
         DynamoError: the delete failed, or its outcome is unknown.
     """
     seen = None if context is None else Context.parse(context)
-    async with target.opened(trace) as bucket:
+    async with target.open_bucket(trace) as bucket:
         try:
             was_there = await bucket.delete(
                 target.key,
@@ -307,17 +307,17 @@ async def delete(
     )
 
 
-def _exit_for_condition(*, expects_value: bool) -> Exit:
+def _exit_for_condition(*, expects_value: bool) -> ExitStatus:
     cause = "is missing or has another version" if expects_value else "has a value already"
     click.echo(
         f"nothing was changed: the key {cause}; `dynamo get --json` shows its ETag for --if-match",
         err=True,
     )
-    return Exit.CONDITION_FAILED
+    return ExitStatus.CONDITION_FAILED
 
 
-def _exit_for(*, was_there: bool, otherwise: str = "not found") -> Exit:
+def _exit_for(*, was_there: bool, otherwise: str = "not found") -> ExitStatus:
     if not was_there:
         click.echo(otherwise, err=True)
-        return Exit.NOT_FOUND
-    return Exit.DONE
+        return ExitStatus.NOT_FOUND
+    return ExitStatus.DONE

@@ -5,9 +5,9 @@ from typing import Final
 
 from rich.filesize import decimal
 
-from dynamo.commands.printing import printable, table_of
+from dynamo.commands.printing import new_table, printable_text
 from dynamo.core.rebalancing.report import MoveStatus, NodeShare, Preview, State
-from dynamo.core.reports.wording import duration, group_by_machine
+from dynamo.core.reports.wording import format_duration, group_by_machine
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import command_line, with_connection_options
 
@@ -19,7 +19,7 @@ def print_preview(preview: Preview, commit: str) -> None:
     headline = f"plan {preview.plan}   {preview.copies_moving} of {preview.copies} copies move"
     if preview.copies_moving:
         headline += (
-            f": {decimal(preview.moving_bytes)}, about {duration(preview.duration_s)}"
+            f": {decimal(preview.moving_bytes)}, about {format_duration(preview.duration_s)}"
             f" if each node takes {decimal(preview.assumed_bytes_per_s)} a second"
             f"{', as in earlier moves' if preview.is_pace_measured else ''}"
         )
@@ -63,7 +63,7 @@ def progress_line(status: MoveStatus) -> str:
     if not status.copies_moving:
         return f"the replicas of {len(status.moves)} partitions are being compared"
     copies = status.copies_done + status.copies_moving
-    estimate = "" if status.left_s is None else f", about {duration(status.left_s)}"
+    estimate = "" if status.left_s is None else f", about {format_duration(status.left_s)}"
     return (
         f"{status.copies_done} of {copies} copies done, {decimal(status.bytes_left)} left{estimate}"
     )
@@ -76,7 +76,7 @@ def _nodes_in_state(status: MoveStatus, state: State) -> list[str]:
 def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str]]) -> None:
     sizes = ("replicas now", "replicas after", "data after", "free space")
     has_machines = any(node.machine for node in nodes)
-    table = table_of("node", *["machine"] * has_machines, "state", "zone", "weight", *sizes)
+    table = new_table("node", *["machine"] * has_machines, "state", "zone", "weight", *sizes)
     for node in group_by_machine(nodes):
         numbers = map(str, (node.weight, node.copies_now, node.copies_then))
         free_space = "?" if node.room_bytes is None else decimal(node.room_bytes)
@@ -86,12 +86,12 @@ def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str
             _state_text(node),
             node.zone,
         )
-        table.add_row(*map(printable, names), *numbers, decimal(node.bytes_then), free_space)
+        table.add_row(*map(printable_text, names), *numbers, decimal(node.bytes_then), free_space)
     console = plain_console()
     console.print(headline)
     console.print(table)
     for label, note in (*_zone_lines(nodes), *notes):
-        console.print(printable(f"{label:<12}  {with_connection_options(note)}"))
+        console.print(printable_text(f"{label:<12}  {with_connection_options(note)}"))
 
 
 def _state_text(node: NodeShare) -> str:

@@ -22,18 +22,20 @@ ANSWER_S_MAX: Final = 4.0
 POLL_S: Final = 0.5
 
 
-class OneNode(NamedTuple):
+class ReportingNode(NamedTuple):
     """The node that is asked, and the members that it knows."""
 
     client: Client
     members: MemberList
 
     @property
-    def is_old(self) -> bool:
+    def is_old_release(self) -> bool:
         """Whether the node runs 0.1.0, whose reports of hints and tombstones may be cached."""
         return self.members.level is None
 
-    async def each(self, report: Literal["stats", "hints", "tombstones"]) -> JsonObject:
+    async def reports_by_member(
+        self, report: Literal["stats", "hints", "tombstones"]
+    ) -> JsonObject:
         """Each member's report by node name, or None for a member that did not answer.
 
         If the asked node is not serving, only its own report is filled in.
@@ -43,11 +45,13 @@ class OneNode(NamedTuple):
         except DynamoError as error:
             own = await getattr(self.client, report)()
             click.echo(f"{self.members.node} could not ask the other nodes: {error}", err=True)
-            return {one.node: None for one in self.members.present} | {self.members.node: own}
+            return {one.node: None for one in self.members.present_members} | {
+                self.members.node: own
+            }
 
 
 @asynccontextmanager
-async def one_node(urls: Sequence[str]) -> AsyncIterator[OneNode]:
+async def connect_to_one_node(urls: Sequence[str]) -> AsyncIterator[ReportingNode]:
     """Connect to the first node that is serving, or else to any node that answers.
 
     Raises:
@@ -60,7 +64,7 @@ async def one_node(urls: Sequence[str]) -> AsyncIterator[OneNode]:
             urls = [url]
             break
     async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
-        yield OneNode(client, await members_of(client))
+        yield ReportingNode(client, await members_of(client))
 
 
 def warn_of_silent_nodes(nodes: Sequence[str]) -> None:

@@ -14,7 +14,7 @@ from typing import BinaryIO
 
 import click
 
-from dynamo.storage.disk.files import flush, sync_directory
+from dynamo.storage.disk.files import fsync_path, sync_directory
 from dynamo.terminal.options import STANDARD_OUTPUT
 
 
@@ -27,7 +27,7 @@ def is_stream(path: Path) -> bool:
 
 
 @contextlib.contextmanager
-def stream(path: Path) -> Iterator[BinaryIO]:
+def open_stream(path: Path) -> Iterator[BinaryIO]:
     """A stream to append to. Errors of standard output are left to `cli.py`."""
     if path == STANDARD_OUTPUT:
         yield sys.stdout.buffer
@@ -37,15 +37,15 @@ def stream(path: Path) -> Iterator[BinaryIO]:
             yield out
 
 
-def partial_of(path: Path) -> Path:
+def partial_path_of(path: Path) -> Path:
     """The name of a file while it is written."""
     return Path(f"{path}.partial")
 
 
 @contextlib.contextmanager
-def whole_file(path: Path) -> Iterator[BinaryIO]:
+def open_atomic_file(path: Path) -> Iterator[BinaryIO]:
     """Open and lock FILE.partial without truncating it, and rename it to `path` on success."""
-    partial, flags = partial_of(path), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
+    partial, flags = partial_path_of(path), os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
     with _errors_of(partial), open(os.open(partial, flags, 0o600), "r+b") as out:
         try:
             fcntl.flock(out, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -55,7 +55,7 @@ def whole_file(path: Path) -> Iterator[BinaryIO]:
         os.fchmod(out.fileno(), 0o600)  # an existing file may have a wider mode
         yield out
         out.flush()
-        flush(out.fileno())
+        fsync_path(out.fileno())
         partial.replace(path)
         sync_directory(path.parent)
 

@@ -11,7 +11,7 @@ from dynamo.client.answers import Json
 from dynamo.core.receipts import QuorumTrace, Receipt, ReplicaAnswer
 
 
-class Exit(IntEnum):
+class ExitStatus(IntEnum):
     """Exit statuses; 1 is an error, 2 is wrong usage."""
 
     DONE = 0
@@ -22,17 +22,17 @@ class Exit(IntEnum):
     CONDITION_FAILED = 7
 
 
-def table_of(*columns: str) -> Table:
+def new_table(*columns: str) -> Table:
     """A table without borders."""
     return Table(*columns, box=None, pad_edge=False)
 
 
-def printable(text: str) -> str:
+def printable_text(text: str) -> str:
     """A text as one line or cell: all that is not printable is escaped."""
     return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
 
 
-def one_line(text: str) -> str:
+def as_one_line(text: str) -> str:
     """A user's text as one line, for scripts that read lines: as it is, or as a JSON string."""
     return text if text.isprintable() and not text.startswith('"') else json.dumps(text)
 
@@ -57,7 +57,7 @@ def _headline(what: str, account: QuorumTrace) -> str:
 
 
 def _table_of_answers(account: QuorumTrace) -> Table:
-    table = table_of("node", "as", "answer", "version", "ms")
+    table = new_table("node", "as", "answer", "version", "ms")
     for answer in account.replicas:
         role = f"stand-in for {answer.stands_in_for}" if answer.stands_in_for else "primary"
         # A receipt does not repeat the version for the replicas that stored it.
@@ -71,9 +71,9 @@ def _table_of_answers(account: QuorumTrace) -> Table:
 
 
 def _add_answer(table: Table, answer: ReplicaAnswer, role: str, version: str) -> None:
-    said = f"{answer.outcome}: {answer.reason}" if answer.reason else str(answer.outcome)
+    description = f"{answer.outcome}: {answer.reason}" if answer.reason else str(answer.outcome)
     took = "" if answer.took_ms is None else f"{answer.took_ms:g}"
-    table.add_row(answer.node, role, said, version, took)
+    table.add_row(answer.node, role, description, version, took)
 
 
 def print_json(value: Json) -> None:

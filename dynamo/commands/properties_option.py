@@ -13,7 +13,7 @@ import click
 from dynamo.client.answers import JsonObject
 from dynamo.client.errors import Refused
 from dynamo.client.usage_warnings import unknown_properties
-from dynamo.commands.printing import one_line
+from dynamo.commands.printing import as_one_line
 from dynamo.core.buckets.property_rules import allowed_values
 from dynamo.files.text_files import NotText, read_text
 
@@ -27,17 +27,17 @@ def parse_properties(ctx: click.Context, param: click.Parameter, given: str) -> 
     Accepts the object itself, or `@` and the name of a file that contains it.
     """
     try:
-        said = json.loads(_read_file(given[1:]) if given.startswith("@") else given)
+        document = json.loads(_read_file(given[1:]) if given.startswith("@") else given)
     except (ValueError, RecursionError) as error:
         where = given if given.startswith("@") else "it"
         raise click.BadParameter(f"{where.removeprefix('@')} is not JSON: {error}") from error
-    if isinstance(said, dict) and "props" in said:
-        if len(said) > 1:
+    if isinstance(document, dict) and "props" in document:
+        if len(document) > 1:
             raise click.BadParameter('an object with "props" may have no other names')
-        said = said["props"]
-    if not isinstance(said, dict):
+        document = document["props"]
+    if not isinstance(document, dict):
         raise click.BadParameter('it must be a JSON object like {"props":{"n_val":2}}')
-    return said
+    return document
 
 
 def _read_file(file: str) -> str:
@@ -77,28 +77,28 @@ def check_names(properties: JsonObject) -> None:
 def print_properties(properties: Mapping[str, object]) -> None:
     """Print properties by name, one to a line."""
     for name, value in sorted(properties.items()):
-        click.echo(f"{one_line(name)}: {json.dumps(value)}")
+        click.echo(f"{as_one_line(name)}: {json.dumps(value)}")
 
 
-def text_of(refused: Refused) -> str:
+def server_message_of(refused: Refused) -> str:
     """The server's text, without the HTTP status."""
     return str(refused).removeprefix(f"{refused.status}: ")
 
 
 def reason_of(refused: Refused) -> str:
     """The reason in a refusal, which Riak sends as a JSON word or as reasons by property."""
-    text = text_of(refused)
+    text = server_message_of(refused)
     try:
-        said = json.loads(text)
+        document = json.loads(text)
     except ValueError:
         return text
-    if isinstance(said, dict):
-        return explain_refusal("; ".join(f"{name}: {reason}" for name, reason in said.items()))
+    if isinstance(document, dict):
+        return explain_refusal("; ".join(f"{name}: {reason}" for name, reason in document.items()))
     words = {
         "not_active": "it is not active; create and activate it first",
         "no_default_update": "the default type is in the settings, as bucket_defaults",
     }
-    return words.get(said, text) if isinstance(said, str) else text
+    return words.get(document, text) if isinstance(document, str) else text
 
 
 def explain_refusal(refusal: str) -> str:

@@ -6,7 +6,9 @@ from dynamo.core.ids import is_node_id
 from dynamo.core.regions.region_config import REGIONS_MAX
 
 
-def region_name(ctx: click.Context | None, param: click.Parameter | None, name: str) -> str:
+def validate_region_name(
+    ctx: click.Context | None, param: click.Parameter | None, name: str
+) -> str:
     """Click callback that validates a region name."""
     if not is_node_id(name):
         raise click.BadParameter(
@@ -15,9 +17,11 @@ def region_name(ctx: click.Context | None, param: click.Parameter | None, name: 
     return name
 
 
-def region_names(ctx: click.Context | None, param: click.Parameter | None, text: str) -> list[str]:
+def validate_region_names(
+    ctx: click.Context | None, param: click.Parameter | None, text: str
+) -> list[str]:
     """Click callback that validates a comma-separated list of region names."""
-    names = [region_name(ctx, param, name.strip()) for name in text.split(",")]
+    names = [validate_region_name(ctx, param, name.strip()) for name in text.split(",")]
     if not 2 <= len(set(names)) == len(names) <= REGIONS_MAX:
         raise click.BadParameter(f"name 2 to {REGIONS_MAX} different regions, such as eu,us")
     return names

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import click
 
-from dynamo.commands.printing import printable, table_of
-from dynamo.core.reports.region_rules import PAUSE_KEYS_MIN, warnings_of
+from dynamo.commands.printing import new_table, printable_text
+from dynamo.core.reports.region_rules import PAUSE_KEYS_MIN, region_warnings
 from dynamo.core.reports.regions import Regions, ShareStatus, SlowKey
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import with_connection_options
@@ -16,27 +16,27 @@ def print_status(report: Regions) -> None:
     console = plain_console()
     no_region = "this cluster is no region; `dynamo region card NAME` makes it one"
     console.print(f"this is {report.name}" if report.name else with_connection_options(no_region))
-    regions = table_of("region", "state", "lag", "queued keys", "compared")
+    regions = new_table("region", "state", "lag", "queued keys", "compared")
     for one in report.regions:
         state = "unreachable" if one.problem else one.state
         lag = "unknown" if one.lag_ms is None else f"{one.lag_ms / 1000:,.2f} s"
         ago = "" if one.compared_ms_ago is None else f"{one.compared_ms_ago / 1000:,.0f} s ago"
         figures = ("", "", "") if state == "removed" else (lag, f"{one.queued_keys:,}", ago)
         regions.add_row(one.name, state, *figures)
-    shares = table_of("share", "among", "claims", "deletes", "stage", "keys received", "dead keys")
+    shares = new_table("share", "among", "claims", "deletes", "stage", "keys received", "dead keys")
     for it in report.shares:
         counts = f"{it.keys_received:,}", f"{it.dead_keys:,}"
         shares.add_row(
-            printable(it.name), ",".join(it.among), it.claims, it.deletes, it.stage, *counts
+            printable_text(it.name), ",".join(it.among), it.claims, it.deletes, it.stage, *counts
         )
-    channels = table_of("channels", "among")
+    channels = new_table("channels", "among")
     for shared in report.channels:
-        channels.add_row(printable(shared.prefix), ",".join(shared.among))
+        channels.add_row(printable_text(shared.prefix), ",".join(shared.among))
     for table in (regions, shares, channels):
         if table.rows:
             console.print(table)
     for line in (*_notes(report), *problems_in(report)):
-        console.print(printable(with_connection_options(line)))
+        console.print(printable_text(with_connection_options(line)))
     for it in report.shares:
         warn_of_other_deletes(it)
 
@@ -48,7 +48,7 @@ def warn_of_other_deletes(share: ShareStatus) -> None:
             f"Warning: {share.name} has a different --deletes in {', '.join(share.other_deletes)}."
             " Unless you want that, run `dynamo region share` with the same --deletes everywhere."
         )
-        click.echo(printable(warning), err=True)
+        click.echo(printable_text(warning), err=True)
 
 
 def _notes(report: Regions) -> Iterator[str]:
@@ -77,13 +77,13 @@ def problems_in(report: Regions) -> list[str]:
     for one in report.regions:
         if one.problem:
             found.append(f"{one.name} cannot be reached: {one.problem}")
-            if report.dead_keys(one.name) >= PAUSE_KEYS_MIN:
+            if report.waiting_dead_key_count(one.name) >= PAUSE_KEYS_MIN:
                 found.append(f"dead keys pile up: `dynamo region pause {one.name}` bounds them")
         if one.slow_key and one.slow_key.problem:
             found.append(
                 f"{one.name} lacks {_describe_slow_key(one.slow_key)}: {one.slow_key.problem}"
             )
-        found += [f"{it.sentence} {it.to_do}" for it in warnings_of(report.name, one)]
+        found += [f"{it.sentence} {it.to_do}" for it in region_warnings(report.name, one)]
     found += [
         f"{name} does not share the channels {shared.prefix!r}: run `dynamo region share"
         " --channels` there, or `unshare` here"

@@ -11,15 +11,15 @@ import msgspec
 from dynamo.client.client import Client
 from dynamo.client.errors import Denied
 from dynamo.client.regions import RegionAdmin
-from dynamo.commands.key_options import as_json, examples
-from dynamo.commands.printing import Exit, print_json, printable
-from dynamo.commands.region_options import region_name, region_names
+from dynamo.commands.key_options import as_json, help_examples
+from dynamo.commands.printing import ExitStatus, print_json, printable_text
+from dynamo.commands.region_options import validate_region_name, validate_region_names
 from dynamo.commands.region_status import print_status, problems_in, warn_of_other_deletes
-from dynamo.core.regions.changes import leaving_risk, takeover_risk
+from dynamo.core.regions.changes import takeover_warning, unshare_warning
 from dynamo.core.regions.region_config import Card, Deletes
 from dynamo.core.reports.regions import Regions
 from dynamo.files.text_files import NotText, read_text
-from dynamo.terminal.options import asks_nodes, credentials, with_connection_options
+from dynamo.terminal.options import credentials, with_connection_options, with_node_options
 
 TIMEOUT_S: Final = 60.0
 CARD_BYTES_MAX: Final = 64 * 1024
@@ -46,7 +46,7 @@ _channels = click.option(
     help="Instead of buckets: the Redis channels that begin so.",
 )
 _yes = click.option("--yes", is_flag=True, help="Do not ask.")
-_other = click.argument("name", callback=region_name)
+_other = click.argument("name", callback=validate_region_name)
 
 
 @click.group()
@@ -88,23 +88,23 @@ def _confirm_change(
     here, risks = report.name, {}
     for before in (one for one in report.shares if one.name == name):
         if left := [one for one in before.among if one not in (here, *among)]:
-            risk = leaving_risk(name, here, left, is_ended=not among)
+            risk = unshare_warning(name, here, left, is_ended=not among)
             risks["leaving"] = f"{risk} Stop sharing {name} with {' and '.join(left)}?"
         paused = [one.name for one in report.regions if one.state == "paused" and one.name in among]
         if paused and before.claims != claims == here:
-            risks["takeover"] = f"{takeover_risk(paused)} Take the claims over?"
+            risks["takeover"] = f"{takeover_warning(paused)} Take the claims over?"
     for question in risks.values():
-        click.confirm(printable(question), abort=True)
+        click.confirm(printable_text(question), abort=True)
     return {*risks}
 
 
 def _warn(report: Regions, confirmed: set[str]) -> None:
     if report.warning and "leaving" not in confirmed:
-        click.echo(f"Warning: {printable(report.warning)}", err=True)
+        click.echo(f"Warning: {printable_text(report.warning)}", err=True)
 
 
-@region.command(epilog=examples("dynamo region card eu > eu.card"))
-@asks_nodes
+@region.command(epilog=help_examples("dynamo region card eu > eu.card"))
+@with_node_options
 @click.option(
     "--address",
     "addresses",
@@ -113,7 +113,7 @@ def _warn(report: Regions, confirmed: set[str]) -> None:
     help="Where other regions reach a link_port, if not at the addresses that the nodes advertise."
     " Can be given up to 8 times.",
 )
-@click.argument("name", callback=region_name)
+@click.argument("name", callback=validate_region_name)
 def card(urls: list[str], addresses: tuple[str, ...], name: str) -> None:
     """Name this cluster as a region, and print its card for the others.
 
@@ -122,8 +122,8 @@ def card(urls: list[str], addresses: tuple[str, ...], name: str) -> None:
     print_json(msgspec.to_builtins(_ask(urls, lambda regions: regions.card(name, addresses))))
 
 
-@region.command(epilog=examples("dynamo region add us.card"))
-@asks_nodes
+@region.command(epilog=help_examples("dynamo region add us.card"))
+@with_node_options
 @click.argument("file", type=click.File("rb"))
 def add(urls: list[str], file: BinaryIO) -> None:
     """Link with the region of a card. A newer card of the same region replaces its addresses."""
@@ -157,18 +157,22 @@ def _share_name(bucket_type: str, bucket: str) -> str:
 
 
 @region.command(
-    epilog=examples(
+    epilog=help_examples(
         "dynamo region share --type carts --among eu,us",
         "dynamo region share --type redis --bucket 0 --among eu,us --claims each",
         "dynamo region share --channels socket.io --among eu,us",
     )
 )
-@asks_nodes
+@with_node_options
 @_type
 @_bucket
 @_channels
 @click.option(
-    "--among", required=True, callback=region_names, metavar="NAMES", help="All its regions."
+    "--among",
+    required=True,
+    callback=validate_region_names,
+    metavar="NAMES",
+    help="All its regions.",
 )
 @click.option(
     "--claims",
@@ -233,8 +237,8 @@ def share(
     )
 
 
-@region.command(epilog=examples("dynamo region unshare --type carts"))
-@asks_nodes
+@region.command(epilog=help_examples("dynamo region unshare --type carts"))
+@with_node_options
 @_type
 @_bucket
 @_channels
@@ -260,8 +264,8 @@ def unshare(urls: list[str], bucket_type: str, bucket: str, prefix: str, yes: bo
         click.echo("it belongs to this cluster alone now, and takes writes")
 
 
-@region.command(epilog=examples("dynamo region pause us"))
-@asks_nodes
+@region.command(epilog=help_examples("dynamo region pause us"))
+@with_node_options
 @_other
 def pause(urls: list[str], name: str) -> None:
     """Stop talking to a region during a long outage, so that new tombstones can be collected.
@@ -271,16 +275,16 @@ def pause(urls: list[str], name: str) -> None:
     click.echo(f"{_ask(urls, lambda it: it.turn(name, 'paused')).name} has paused {name}")
 
 
-@region.command(epilog=examples("dynamo region resume us"))
-@asks_nodes
+@region.command(epilog=help_examples("dynamo region resume us"))
+@with_node_options
 @_other
 def resume(urls: list[str], name: str) -> None:
     """End the pause of a region. Both catch up by themselves."""
     click.echo(f"{_ask(urls, lambda it: it.turn(name, 'linked')).name} has resumed {name}")
 
 
-@region.command(epilog=examples("dynamo region remove us --yes"))
-@asks_nodes
+@region.command(epilog=help_examples("dynamo region remove us --yes"))
+@with_node_options
 @_yes
 @_other
 def remove(urls: list[str], yes: bool, name: str) -> None:
@@ -291,8 +295,8 @@ def remove(urls: list[str], yes: bool, name: str) -> None:
     click.echo(f"{_ask(urls, lambda it: it.turn(name, 'removed')).name} has removed {name}")
 
 
-@region.command(epilog=examples("dynamo region wait us --timeout 600"))
-@asks_nodes
+@region.command(epilog=help_examples("dynamo region wait us --timeout 600"))
+@with_node_options
 @click.option(
     "--timeout",
     "timeout_s",
@@ -308,8 +312,8 @@ def wait(urls: list[str], timeout_s: int, name: str) -> None:
     click.echo(f"{name} has all that was acknowledged in {here}")
 
 
-@region.command(epilog=examples("dynamo region status", "dynamo region status --json"))
-@asks_nodes
+@region.command(epilog=help_examples("dynamo region status", "dynamo region status --json"))
+@with_node_options
 @as_json
 def status(urls: list[str], as_json: bool) -> None:
     """Show the replication lag of each region and the state of each shared bucket.
@@ -327,4 +331,4 @@ def status(urls: list[str], as_json: bool) -> None:
     else:
         print_status(report)
     if problems_in(report):
-        raise SystemExit(Exit.UNSETTLED)
+        raise SystemExit(ExitStatus.UNSETTLED)

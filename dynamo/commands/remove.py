@@ -12,7 +12,7 @@ from dynamo.client.reports import parse_report
 from dynamo.core.rebalancing.report import MoveStatus
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
-from dynamo.terminal.options import asks_nodes, credentials
+from dynamo.terminal.options import credentials, with_node_options
 
 STATUS_S_MAX: Final = 4.0
 TIMEOUT_S: Final = 10.0
@@ -23,7 +23,7 @@ class _RingReport(msgspec.Struct):
 
 
 @click.command(epilog="\b\nExample:\n  dynamo remove n3")
-@asks_nodes
+@with_node_options
 @click.option("--force", is_flag=True, help="Also if it is up; data that only it has is lost.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
 @click.argument("node")
@@ -54,8 +54,8 @@ async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
         click.echo(f"it is not known whether {node} has the last replica of any keys", err=True)
         return
     if last := sum(share.last_copies for share in status.nodes if share.node == node):
-        said = f"in {pluralize(last, 'partition')}, {node} has the last replica of the keys"
-        click.echo(f"{said} with the lowest n_val: they are lost if it is removed", err=True)
+        message = f"in {pluralize(last, 'partition')}, {node} has the last replica of the keys"
+        click.echo(f"{message} with the lowest n_val: they are lost if it is removed", err=True)
     members = {share.node for share in status.nodes if share.state not in ("waiting", "dead")}
     replicas, left = status.copies // partitions, len(members) - 1
     if node in members and left < replicas:

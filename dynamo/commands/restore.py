@@ -16,23 +16,28 @@ from dynamo.commands.dump_requests import (
     KeysInConflict,
     ProgressLine,
     dump_options,
+    explain_older_nodes,
     selection_of,
     with_retries,
-    without_older_nodes,
 )
-from dynamo.commands.key_options import examples
-from dynamo.commands.printing import one_line, printable
+from dynamo.commands.key_options import help_examples
+from dynamo.commands.printing import as_one_line, printable_text
 from dynamo.commands.transfer.lines import COMPRESSED
 from dynamo.core.cluster.levels import LEVEL_MAX
-from dynamo.core.dumps.contents import PageGiven, Preparation, RestoreNotes, Selection
+from dynamo.core.dumps.contents import (
+    KeySelection,
+    RestoreNotes,
+    RestorePageRequest,
+    RestorePreparation,
+)
 from dynamo.core.dumps.frames import FrameReader
 from dynamo.core.dumps.restoring import Outcome
-from dynamo.core.dumps.states import checked_states
+from dynamo.core.dumps.states import validate_states
 from dynamo.core.dumps.tries import ChunkOrderCheck
 from dynamo.core.ids import decode_key
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
-from dynamo.terminal.options import RepeatableCommand, asks_nodes, command_line
+from dynamo.terminal.options import RepeatableCommand, command_line, with_node_options
 
 _OTHER_OUTCOMES: Final[dict[Outcome, tuple[str, str]]] = {
     "kept": ("key has this value or a newer one", "keys have these values or newer ones"),
@@ -49,13 +54,13 @@ _NONE_SELECTED: Final = "it has no key of this --type, --bucket and --prefix"
 
 @click.command(
     cls=RepeatableCommand,
-    epilog=examples(
+    epilog=help_examples(
         "dynamo restore monday.dump",
         "dynamo restore --bucket carts --undelete monday.dump",
         "dynamo restore --check monday.dump",
     ),
 )
-@asks_nodes
+@with_node_options
 @dump_options
 @click.option("--undelete", is_flag=True, help="Also bring back keys that were deleted since.")
 @click.option(
@@ -94,8 +99,8 @@ def restore(
     if check or file.seekable():
         start = 0 if check else file.tell()
         with _name_file_in_errors(file, "Nothing was restored."):
-            said = _verify_dump(_open_reader(file), selection)
-        ProgressLine.print_message(said, err=not check)
+            dump_summary = _verify_dump(_open_reader(file), selection)
+        ProgressLine.print_message(dump_summary, err=not check)
         if check:
             return
         file.seek(start)
@@ -149,18 +154,18 @@ def _open_reader(file: BinaryIO) -> FrameReader:
     return FrameReader(read)
 
 
-def _verify_dump(reader: FrameReader, selection: Selection) -> str:
+def _verify_dump(reader: FrameReader, selection: KeySelection) -> str:
     """Read a whole dump, and describe it.
 
     Raises:
         CodecError: it is torn or altered, or has a state that a node would refuse.
     """
-    header, keys, prefix, may_lack = reader.header, 0, selection.encoded(), False
+    header, keys, prefix, may_lack = reader.header, 0, selection.encoded_prefixes(), False
     progress, tries = ProgressLine("checking", header.partitions), ChunkOrderCheck()
-    for page in reader.pages():
+    for page in reader.read_pages():
         tries.add(page)
         try:
-            checked_states(page.keys, page.states, LEVEL_MAX)
+            validate_states(page.keys, page.states, LEVEL_MAX)
         except BadRequest as error:
             raise CodecError(str(error)) from error
         keys += sum(key.startswith(prefix) for key in page.keys)
@@ -173,7 +178,7 @@ def _verify_dump(reader: FrameReader, selection: Selection) -> str:
     began_at = datetime.fromtimestamp(header.began_at_ms // 1000, UTC)
     return (
         f"the dump is whole: {pluralize(keys, 'key')} of the cluster"
-        f" {printable(header.origin.name)},"
+        f" {printable_text(header.origin.name)},"
         f" {began_at:%Y-%m-%d %H:%M} UTC" + (f"\n{_MAY_LACK}" if may_lack else "")
     )
 
@@ -181,7 +186,7 @@ def _verify_dump(reader: FrameReader, selection: Selection) -> str:
 async def _restore(
     urls: list[str],
     reader: FrameReader,
-    selection: Selection,
+    selection: KeySelection,
     outcomes: Counter[Outcome],
     retry_s: float,
     undelete: bool,
@@ -194,19 +199,23 @@ async def _restore(
     """
 
     async def send(_has_failed: bool) -> list[Outcome]:
-        given = PageGiven(header.origin, [*left], [*left.values()], undelete, pieces, replaces)
+        given = RestorePageRequest(
+            header.origin, [*left], [*left.values()], undelete, pieces, replaces
+        )
         return await client.restore(given)
 
-    header, prefix, may_lack = reader.header, selection.encoded(), False
+    header, prefix, may_lack = reader.header, selection.encoded_prefixes(), False
     if prefix:
         entries = [entry for entry in header.buckets if selection.includes(entry.name)]
         header = replace(header, selection=selection, buckets=entries)
-    async with DumpClient(await without_older_nodes(urls, "/admin/restore")) as client:
+    async with DumpClient(await explain_older_nodes(urls, "/admin/restore")) as client:
         _print_notes(
-            await client.post("/admin/restore", Preparation(header, keep_properties), RestoreNotes)
+            await client.post(
+                "/admin/restore", RestorePreparation(header, keep_properties), RestoreNotes
+            )
         )
         progress = ProgressLine("restoring", header.partitions)
-        for page in reader.pages():
+        for page in reader.read_pages():
             pairs = zip(page.keys, page.states, strict=True)
             left = {key: state for key, state in pairs if key.startswith(prefix)}
             pieces = [piece for piece in page.pieces if piece.key.startswith(prefix)]
@@ -216,7 +225,7 @@ async def _restore(
                 for key, outcome in zip(left, done, strict=False):
                     if outcome == "conflict":
                         name = b"/".join(decode_key(key)).decode(errors="surrogateescape")
-                        ProgressLine.print_message(f"conflict: {one_line(name)}", err=False)
+                        ProgressLine.print_message(f"conflict: {as_one_line(name)}", err=False)
                 left, pieces = dict(list(left.items())[len(done) :]), []
             may_lack |= page.may_lack
             progress.update(page.cursor.partition, outcomes.total())
@@ -231,11 +240,11 @@ def _print_notes(prepared: RestoreNotes) -> None:
             "\n".join(
                 [
                     "nothing was restored, because reads would not return what was dumped:",
-                    *(f"  {printable(conflict)}" for conflict in prepared.conflicts),
+                    *(f"  {printable_text(conflict)}" for conflict in prepared.conflicts),
                     f"Change that with `{command_line('bucket-type', 'update')}` or"
                     f" `{command_line('bucket', 'update')}`, or accept it with --keep-properties.",
                 ]
             )
         )
     for note in prepared.notes:
-        ProgressLine.print_message(printable(note))
+        ProgressLine.print_message(printable_text(note))

@@ -25,7 +25,7 @@ DEPLOYMENT_FILES: Final = tuple(
 _SHORT: Final = {"compose.yaml": "compose/compose.yaml"}
 
 
-def sample(file: str) -> str:
+def read_sample(file: str) -> str:
     """The text of a file of `config/`."""
     return (_FILES / file).read_text("utf-8")
 
@@ -53,4 +53,4 @@ def config(name: str) -> None:
     of your machines.
     """
     file = f"{name}.toml" if name in NAMES else _SHORT.get(name, name)
-    click.echo(sample(file).encode(), nl=False)
+    click.echo(read_sample(file).encode(), nl=False)

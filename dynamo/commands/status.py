@@ -11,20 +11,24 @@ from rich.filesize import decimal
 from dynamo.client.client import Client
 from dynamo.client.reports import HintUsage, parse_report
 from dynamo.commands import key_options as options
-from dynamo.commands.one_node import POLL_S, one_node
-from dynamo.commands.printing import Exit, print_json, printable, table_of
+from dynamo.commands.one_node import POLL_S, connect_to_one_node
+from dynamo.commands.printing import ExitStatus, new_table, print_json, printable_text
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.health_summary import Tone
+from dynamo.core.reports.health_summary import Severity
 from dynamo.core.reports.hidden_writes import HiddenWrites
 from dynamo.core.reports.members import Member, MemberList
-from dynamo.core.reports.node_health import NodeHealth, Vitals
+from dynamo.core.reports.node_health import LocalHealthReport, NodeHealth
 from dynamo.core.reports.verdict import Health
 from dynamo.core.reports.wording import group_by_machine, list_nodes, pluralize
 from dynamo.errors import ConfigError, DynamoError
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import FiniteRange, asks_nodes, with_connection_options
+from dynamo.terminal.options import FiniteRange, with_connection_options, with_node_options
 
-_EXITS: Final = {Tone.OK: Exit.DONE, Tone.WARN: Exit.UNSETTLED, Tone.BAD: Exit.BAD}
+_EXITS: Final = {
+    Severity.OK: ExitStatus.DONE,
+    Severity.WARN: ExitStatus.UNSETTLED,
+    Severity.BAD: ExitStatus.BAD,
+}
 _COLUMNS: Final = ("state", "replicas", "data", "free space", "hints", "version", "zone")
 _UNKNOWN: Final = "?"
 
@@ -38,23 +42,23 @@ class _StatusReports(NamedTuple):
     hidden_writes: HiddenWrites = HiddenWrites()
 
     @property
-    def exit(self) -> Exit:
-        return Exit.UNSETTLED if self.health is None else _EXITS[self.health.verdict.tone]
+    def exit(self) -> ExitStatus:
+        return ExitStatus.UNSETTLED if self.health is None else _EXITS[self.health.verdict.tone]
 
     @property
-    def vitals(self) -> dict[NodeId, Vitals]:
+    def vitals(self) -> dict[NodeId, LocalHealthReport]:
         nodes = () if self.health is None else self.health.nodes
         return {one.node: one.vitals for one in nodes if one.vitals is not None}
 
 
 @click.command(
-    epilog=options.examples(
+    epilog=options.help_examples(
         "dynamo status",
         "dynamo status --node http://10.0.0.1:8098 --json",
         "dynamo status --check --wait-s 600",
     )
 )
-@asks_nodes
+@with_node_options
 @click.option("--check", is_flag=True, help="Exit with 0 if all is well, 5 on a warning, 6 if bad.")
 @click.option(
     "--wait-s",
@@ -83,7 +87,7 @@ async def _wait_until_healthy(urls: Sequence[str], wait_s: float) -> _StatusRepo
     until_s = clock_s() + wait_s
     while clock_s() < until_s:
         try:
-            if (seen := await _ask(urls)).exit is Exit.DONE:
+            if (seen := await _ask(urls)).exit is ExitStatus.DONE:
                 return seen
         except ConfigError:
             raise
@@ -94,7 +98,7 @@ async def _wait_until_healthy(urls: Sequence[str], wait_s: float) -> _StatusRepo
 
 
 async def _ask(urls: Sequence[str]) -> _StatusReports:
-    async with one_node(urls) as asked:
+    async with connect_to_one_node(urls) as asked:
         try:
             reports = await asyncio.gather(asked.client.health(), asked.client.each("stats"))
         except DynamoError:
@@ -102,7 +106,7 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
             return _StatusReports(asked.members, None, {asked.members.node: own})
         health = parse_report(reports[0], Health)
         hidden_writes = await _ask_hidden_writes(asked.client, health)
-    if asked.is_old:
+    if asked.is_old_release:
         verdict = msgspec.structs.replace(
             health.verdict,
             clients=f"Unknown: {health.node} runs version 0.1.0, whose verdict ignores R and W.",
@@ -124,15 +128,15 @@ async def _ask_hidden_writes(client: Client, health: Health) -> HiddenWrites:
     try:
         return parse_report(await client.hidden_writes(), HiddenWrites)
     except DynamoError as error:
-        said = pluralize(count, "concurrent write is", "concurrent writes are")
-        return HiddenWrites(sentence=f"{said} hidden, but the buckets are not known: {error}")
+        message = pluralize(count, "concurrent write is", "concurrent writes are")
+        return HiddenWrites(sentence=f"{message} hidden, but the buckets are not known: {error}")
 
 
 def _print_json(seen: _StatusReports) -> None:
     health, vitals = seen.health, seen.vitals
     nodes = {} if health is None else {one.node: one for one in health.nodes}
     members = []
-    for member in seen.members.present:
+    for member in seen.members.present_members:
         others = [one for node, one in vitals.items() if node != member.node]
         more = {
             "up_say": sum(member.node not in one.unreached for one in others),
@@ -155,24 +159,27 @@ def _print_json(seen: _StatusReports) -> None:
 
 def _duplicate_address(member: Member, seen: _StatusReports) -> list[str]:
     """The addresses of all processes with the name of a member; empty if there is only one."""
-    said = (member.duplicate, *(one.duplicates.get(member.node) for one in seen.vitals.values()))
-    duplicates = {address for address in said if address is not None}
+    its_duplicates = (
+        member.duplicate,
+        *(one.duplicates.get(member.node) for one in seen.vitals.values()),
+    )
+    duplicates = {address for address in its_duplicates if address is not None}
     return sorted({member.rpc, *duplicates}) if duplicates else []
 
 
 def _print(seen: _StatusReports) -> None:
     members, health = seen.members, seen.health
     console = plain_console()
-    machines = {member.machine or member.node for member in members.present}
-    has_machines = any(member.machine for member in members.present)
-    counts = pluralize(len(members.present), "node")
+    machines = {member.machine or member.node for member in members.present_members}
+    has_machines = any(member.machine for member in members.present_members)
+    counts = pluralize(len(members.present_members), "node")
     counts += f" on {pluralize(len(machines), 'machine')}" * has_machines
     counts += f", {pluralize(len(seen.vitals) or 1, 'answers', 'answer')}"
     level = members.level or 1  # a release that reports no level supports only level 1
     console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {members.node}")
     nodes = {} if health is None else {one.node: one for one in health.nodes}
-    table = table_of("node", *["machine"] * has_machines, *_COLUMNS, "HTTP", "peer address")
-    for member in group_by_machine(members.present):
+    table = new_table("node", *["machine"] * has_machines, *_COLUMNS, "HTTP", "peer address")
+    for member in group_by_machine(members.present_members):
         one = nodes.get(member.node)
         cells = (
             *[member.machine or member.node] * has_machines,
@@ -181,17 +188,19 @@ def _print(seen: _StatusReports) -> None:
             *_usage_cells(seen.vitals.get(member.node), seen.hint_usages.get(member.node)),
             (one and one.version) or _UNKNOWN,
         )
-        table.add_row(*map(printable, (member.node, *cells, member.zone, member.http, member.rpc)))
+        table.add_row(
+            *map(printable_text, (member.node, *cells, member.zone, member.http, member.rpc))
+        )
     console.print(table)
     for line in (*_notes(seen), "", *_verdict_lines(health, members.node)):
-        console.print(printable(with_connection_options(line)))
+        console.print(printable_text(with_connection_options(line)))
     if (hidden := seen.hidden_writes).sentence:
-        console.print(printable(hidden.sentence))
+        console.print(printable_text(hidden.sentence))
     if hidden.to_do:
-        console.print(printable(f"  What to do: {hidden.to_do}"))
+        console.print(printable_text(f"  What to do: {hidden.to_do}"))
     if exposed := [node for node, one in seen.vitals.items() if one.is_unprotected]:
-        said = f"Other machines reach {list_nodes(exposed)} without a login or certificate"
-        console.print(printable(f"{said}; see docs/operate/security.md."))
+        message = f"Other machines reach {list_nodes(exposed)} without a login or certificate"
+        console.print(printable_text(f"{message}; see docs/operate/security.md."))
 
 
 def _state_text(member: Member, one: NodeHealth | None, seen: _StatusReports) -> str:
@@ -206,7 +215,7 @@ def _state_text(member: Member, one: NodeHealth | None, seen: _StatusReports) ->
     return verdict.troubles.get(one.node, "no report" if one.vitals is None else usual)
 
 
-def _usage_cells(vitals: Vitals | None, usage: HintUsage | None) -> tuple[str, str, str]:
+def _usage_cells(vitals: LocalHealthReport | None, usage: HintUsage | None) -> tuple[str, str, str]:
     """The table cells for a node's data, free space and hints."""
     if vitals is None:
         return _UNKNOWN, _UNKNOWN, _UNKNOWN
@@ -219,10 +228,10 @@ def _usage_cells(vitals: Vitals | None, usage: HintUsage | None) -> tuple[str, s
 
 
 def _notes(seen: _StatusReports) -> Iterator[str]:
-    for member in seen.members.present:
+    for member in seen.members.present_members:
         if addresses := _duplicate_address(member, seen):
-            said = f"{member.node} runs twice, at {' and '.join(addresses)}: stop one of the two"
-            yield f"{said}, and give it a node_id of its own"
+            message = f"{member.node} runs twice, at {' and '.join(addresses)}: stop one of the two"
+            yield f"{message}, and give it a node_id of its own"
     if stuck := {node: one.expired for node, one in seen.vitals.items() if one.expired.obstacle}:
         most = max(stuck.values(), key=lambda expired: expired.size_bytes)
         keys = f"{pluralize(most.keys, 'expired key')} ({decimal(most.size_bytes)})"
@@ -237,11 +246,11 @@ def _verdict_lines(health: Health | None, node: str) -> Iterator[str]:
         return
     verdict = health.verdict
     yield f"{verdict.meaning}. {verdict.sentence}"
-    if verdict.tone is not Tone.OK:
+    if verdict.tone is not Severity.OK:
         yield f"  Do clients notice? {verdict.clients} {verdict.unknown}".rstrip()
     if verdict.next_failure:
         yield f"  {verdict.next_failure}"
-    if verdict.tone is not Tone.OK:
+    if verdict.tone is not Severity.OK:
         yield f"  Can it wait? {verdict.can_wait}"
         yield f"  What to do: {verdict.to_do}"
     for finding in verdict.also:

@@ -8,15 +8,15 @@ import click
 from dynamo.client.answers import JsonObject
 from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
-from dynamo.commands.one_node import one_node
-from dynamo.commands.printing import print_json, printable, table_of
+from dynamo.commands.one_node import connect_to_one_node
+from dynamo.commands.printing import new_table, print_json, printable_text
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import asks_nodes
+from dynamo.terminal.options import with_node_options
 
 
-@click.command(epilog=options.examples("dynamo tombstones", "dynamo tombstones --json"))
-@asks_nodes
+@click.command(epilog=options.help_examples("dynamo tombstones", "dynamo tombstones --json"))
+@with_node_options
 @options.as_json
 def tombstones(urls: list[str], as_json: bool) -> None:
     """Show how many deleted and expired keys are kept, and why.
@@ -29,22 +29,22 @@ def tombstones(urls: list[str], as_json: bool) -> None:
     if as_json:
         print_json(reports)
         return
-    table = table_of("node", "tombstones", "to collect", "waiting", "reason", "example key")
+    table = new_table("node", "tombstones", "to collect", "waiting", "reason", "example key")
     for node, report in each.items():
         numbers = (node, str(report.held), str(report.owned)) if report else (node, "no answer", "")
         first, *others = (report and [*_wait_reason_rows(report)]) or [()]
-        table.add_row(*numbers, *map(printable, first))
+        table.add_row(*numbers, *map(printable_text, first))
         for row in others:
-            table.add_row("", "", "", *map(printable, row))
+            table.add_row("", "", "", *map(printable_text, row))
     plain_console().print(table)
 
 
 async def _ask(urls: Sequence[str]) -> JsonObject:
-    async with one_node(urls) as asked:
-        if asked.is_old:
-            said = f"{asked.members.node} runs version 0.1.0: its answer may be 15 s old"
-            click.echo(said, err=True)
-        return await asked.each("tombstones")
+    async with connect_to_one_node(urls) as asked:
+        if asked.is_old_release:
+            message = f"{asked.members.node} runs version 0.1.0: its answer may be 15 s old"
+            click.echo(message, err=True)
+        return await asked.reports_by_member("tombstones")
 
 
 def _wait_reason_rows(report: Tombstones) -> Iterator[tuple[str, ...]]:

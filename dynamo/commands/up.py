@@ -18,17 +18,23 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from dynamo.client.reports import Load, MemberList, members_of, parse_report, seen_up
+from dynamo.client.reports import (
+    MemberList,
+    RequestLoad,
+    count_peers_reaching,
+    members_of,
+    parse_report,
+)
 from dynamo.commands.up_first_steps import print_first_steps
-from dynamo.commands.up_moves import MoveLines
+from dynamo.commands.up_moves import MoveReporter
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.report import MoveStatus
 from dynamo.errors import DynamoError
-from dynamo.files.private_files import is_exposed
+from dynamo.files.private_files import is_readable_by_others
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.cluster_directory import DATA
 from dynamo.local.node_process import NodeProcess, ProcessState
-from dynamo.local.readiness import removed_in
+from dynamo.local.readiness import removed_nodes_in
 from dynamo.process.signals import on_stop_signals, run_unless_stopped
 from dynamo.settings import advice
 from dynamo.storage.disk.directory import ENGINE
@@ -67,17 +73,17 @@ class NodeView:
     state: ProcessState
     seen_up_by: int
     asked: int
-    load: Load | None
+    load: RequestLoad | None
     other_pid: int | None = None
     is_removed: bool = False
 
     @property
-    def process(self) -> str:
+    def process_state(self) -> str:
         """The state of its process, in one or two words."""
         return str(self.state) if self.other_pid is None else "serving elsewhere"
 
     @property
-    def opinion(self) -> str:
+    def peer_status(self) -> str:
         """Whether the other nodes consider this node up or suspected, in a few words."""
         if self.asked == 0:
             return "seen by nobody"
@@ -135,14 +141,16 @@ def _print_advice(cluster: LocalCluster, console: Console) -> None:
     )
     for sentence in dict.fromkeys(sentences):
         console.print(f"Warning: {sentence}")
-    if any(is_exposed(cluster.data_dir / node / DATA / ENGINE) for node in cluster.nodes):
+    if any(
+        is_readable_by_others(cluster.data_dir / node / DATA / ENGINE) for node in cluster.nodes
+    ):
         console.print(f"Warning: every account can read the data; run chmod 700 {cluster.data_dir}")
 
 
 async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Event) -> int:
     """Show events until `stopping` is set (returns 0) or no node is left (returns 1)."""
     before: dict[NodeId, NodeView] = {}
-    moves = MoveLines()
+    moves = MoveReporter()
     with ExitStack() as open_here:
         live = None
         if console.is_terminal:
@@ -150,7 +158,9 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
         while True:
             is_last = stopping.is_set()  # poll once more, to catch nodes that have just left
             now = await _observe(cluster, list(cluster.nodes.values()))
-            for node in await cluster.drop({name for name in now if now[name].is_removed}):
+            for node in await cluster.stop_removed_nodes(
+                {name for name in now if now[name].is_removed}
+            ):
                 del now[node.node_id]
                 console.print(
                     f"{node.node_id} is no member any more; {node.log_path.parent} can be deleted"
@@ -158,40 +168,40 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
             if is_last:
                 return 0
             for node in cluster.nodes.values():
-                for line in events(node, before.get(node.node_id), now[node.node_id]):
+                for line in state_change_lines(node, before.get(node.node_id), now[node.node_id]):
                     console.print(line)
             answering = [cluster.nodes[name] for name in now if now[name].load is not None]
             for line in await _move_lines(moves, answering[0]) if answering else ():
                 console.print(line)
             if live is not None:
-                live.update(overview(cluster, now, console), refresh=True)
-            if all(view.process == ProcessState.DIED for view in now.values()):
+                live.update(node_table(cluster, now, console), refresh=True)
+            if all(view.process_state == ProcessState.DIED for view in now.values()):
                 console.print("no node is left")
                 return 1
             before = now
             await run_unless_stopped(stopping, asyncio.sleep(REFRESH_S))
 
 
-async def _move_lines(moves: MoveLines, node: NodeProcess) -> list[str]:
+async def _move_lines(moves: MoveReporter, node: NodeProcess) -> list[str]:
     try:
         async with node.client(ASK_S_MAX) as client:
             report = parse_report(await client.cluster(), MoveStatus)
     except DynamoError:
         return []
-    return moves.new_lines(report, asyncio.get_running_loop().time())
+    return moves.unreported_lines(report, asyncio.get_running_loop().time())
 
 
 async def _observe(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> dict[NodeId, NodeView]:
     # Read the process states first: if a node has exited because it left the cluster, the later
     # answers then show that.
     states = {node_id: node.state for node_id, node in cluster.nodes.items()}
-    said = await asyncio.gather(*map(_ask, nodes))
-    answers = {node.node_id: answer for node, answer in zip(nodes, said, strict=True)}
+    replies = await asyncio.gather(*map(_ask, nodes))
+    answers = {node.node_id: answer for node, answer in zip(nodes, replies, strict=True)}
     reports = [answer.members for answer in answers.values() if answer is not None]
-    removed = removed_in(reports)
+    removed = removed_nodes_in(reports)
     views = {}
     for node_id, state in states.items():
-        up_by, asked = seen_up(node_id, reports)
+        up_by, asked = count_peers_reaching(node_id, reports)
         answer = answers.get(node_id)
         died = state is ProcessState.DIED
         is_it = answer is not None and answer.members.node == node_id
@@ -210,7 +220,7 @@ class _NodeSelfReport(NamedTuple):
     """A node's report about itself; `pid` is 0 if it reports none."""
 
     members: MemberList
-    load: Load
+    load: RequestLoad
     pid: int
 
 
@@ -221,23 +231,23 @@ async def _ask(node: NodeProcess) -> _NodeSelfReport | None:
             members, stats = await members_of(client), await client.stats()
         pid = stats.get("os_pid")
         return _NodeSelfReport(
-            members, parse_report(stats, Load), pid if isinstance(pid, int) else 0
+            members, parse_report(stats, RequestLoad), pid if isinstance(pid, int) else 0
         )
     except DynamoError:
         return None
 
 
-def events(node: NodeProcess, before: NodeView | None, now: NodeView) -> list[str]:
+def state_change_lines(node: NodeProcess, before: NodeView | None, now: NodeView) -> list[str]:
     """The event lines for a node whose state changed from `before` to `now`."""
     lines = []
     if now.state is ProcessState.DIED and (before is None or before.state is not now.state):
         ending = _describe_exit(node.exit_status)
-        lines.append(f"{node.node_id} died, {ending}; last in its log: {node.last_words()}")
+        lines.append(f"{node.node_id} died, {ending}; last in its log: {node.last_log_line()}")
         lines.append(f"  start it again with: dynamo serve --config {node.settings_path}")
     if now.other_pid is not None and (before is None or before.other_pid is None):
         lines.append(f"{node.node_id} serves again{_pid_suffix(now.other_pid)}, started by hand")
-    if now.asked and now.opinion != ("up" if before is None else before.opinion):
-        lines.append(f"{node.node_id} is {now.opinion}")
+    if now.asked and now.peer_status != ("up" if before is None else before.peer_status):
+        lines.append(f"{node.node_id} is {now.peer_status}")
     return lines
 
 
@@ -247,7 +257,7 @@ def _describe_exit(exit_status: int | None) -> str:
     return f"exit status {exit_status}"
 
 
-def overview(cluster: LocalCluster, now: Mapping[NodeId, NodeView], console: Console) -> Group:
+def node_table(cluster: LocalCluster, now: Mapping[NodeId, NodeView], console: Console) -> Group:
     """The table of nodes, with as many columns and rows as fit without truncating addresses."""
     rows_max = max(1, console.height - _TABLE_HEAD_ROWS)
     shown = list(cluster.nodes.values())
@@ -282,7 +292,10 @@ def _node_table(
             node.node_id,
             node.url.partition("://")[2],
             *([str(pid)] if with_pid else []),
-            Text(view.process, style=_COLOURS[view.state] if view.other_pid is None else "yellow"),
+            Text(
+                view.process_state,
+                style=_COLOURS[view.state] if view.other_pid is None else "yellow",
+            ),
             f"up: {view.seen_up_by} of {view.asked}",
             *(map(str, load) if with_load else ()),
         )

@@ -27,10 +27,10 @@ def print_first_steps(cluster: LocalCluster, console: Console) -> None:
     else:
         _print_requests(urls, console)
     _print_redis_ports(cluster, [node.config for node in nodes], console)
-    if cluster.founders < min(N_VAL_DEFAULT, len(cluster.nodes)):
+    if cluster.founder_count < min(N_VAL_DEFAULT, len(cluster.nodes)):
         console.print(
-            f"The default n_val stays {cluster.founders}, the number of nodes at the first start,"
-            " unless the settings name one; raise it in the properties of a bucket or type."
+            f"The default n_val stays {cluster.founder_count}, the number of nodes at the first"
+            " start, unless the settings name one; raise it in the properties of a bucket or type."
         )
     console.print("\nCtrl-C stops all nodes.")
 

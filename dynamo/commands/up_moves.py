@@ -11,7 +11,7 @@ PROGRESS_S = 5.0
 """The least time between two lines of progress."""
 
 
-class MoveLines:
+class MoveReporter:
     """Reports each move's plan once, then its progress, then its end."""
 
     def __init__(self) -> None:
@@ -20,7 +20,7 @@ class MoveLines:
         self._progress = ""
         self._progress_s = -math.inf
 
-    def new_lines(self, report: MoveStatus, now_s: float) -> list[str]:
+    def unreported_lines(self, report: MoveStatus, now_s: float) -> list[str]:
         """The lines for what is new in a report."""
         aim = {share.node: share.copies_then for share in report.nodes if share.copies_then}
         before, self._target = self._target, aim

@@ -10,11 +10,17 @@ from pathlib import Path
 import click
 from rich.console import Console
 
-from dynamo.commands.region_options import region_names
+from dynamo.commands.region_options import validate_region_names
 from dynamo.commands.up import REFRESH_S
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import ProcessState
-from dynamo.local.regions import NODES_DEFAULT, NODES_MAX, DelayProxy, first_of, local_regions
+from dynamo.local.regions import (
+    NODES_DEFAULT,
+    NODES_MAX,
+    DelayProxy,
+    first_node_of,
+    run_local_regions,
+)
 from dynamo.process.signals import on_stop_signals, run_unless_stopped
 
 
@@ -28,7 +34,7 @@ def up_regions(
     console: Console,
 ) -> int:
     """Check the options of `dynamo up --regions`, and run it. Returns the exit status."""
-    names = region_names(None, None, regions)
+    names = validate_region_names(None, None, regions)
     if (nodes or 0) > NODES_MAX:
         raise click.UsageError(f"a region on this machine has at most {NODES_MAX} nodes")
     cluster = partial(cluster, nodes=nodes or NODES_DEFAULT)
@@ -43,13 +49,13 @@ async def _run(
     delay_s: float,
     console: Console,
 ) -> int:
-    """As `run_up`, for the arguments of `local_regions`."""
+    """As `run_up`, for the arguments of `run_local_regions`."""
     stopping, regions = on_stop_signals(), dict[str, LocalCluster]()
     console.print(f"starting the regions {', '.join(names)} in {data_dir}")
     async with AsyncExitStack() as running:
 
         async def start() -> None:
-            starting = local_regions(data_dir, names, base_port, cluster, DelayProxy(delay_s))
+            starting = run_local_regions(data_dir, names, base_port, cluster, DelayProxy(delay_s))
             regions.update(await running.enter_async_context(starting))
 
         if not await run_unless_stopped(stopping, start()):
@@ -60,7 +66,7 @@ async def _run(
             for name, node in [one for one in alive if one[1].state is ProcessState.DIED]:
                 alive.remove((name, node))
                 console.print(
-                    f"{node.node_id} of {name} died; last in its log: {node.last_words()}"
+                    f"{node.node_id} of {name} died; last in its log: {node.last_log_line()}"
                 )
                 console.print(f"  start it again with: dynamo serve --config {node.settings_path}")
         console.print("stopping all nodes" if alive else "no node is left")
@@ -73,7 +79,7 @@ def _print_first_steps(regions: Mapping[str, LocalCluster], console: Console) ->
         ports = (node.config.redis_port for node in cluster.nodes.values())
         redis = ", ".join(str(port) for port in ports if port) or "none"
         console.print(f"{name}: HTTP on {', '.join(cluster.urls)}; Redis on port {redis}")
-    nodes = [*map(first_of, regions.values())]
+    nodes = [*map(first_node_of, regions.values())]
     configs = [f"--config {shlex.quote(str(node.settings_path))}" for node in nodes]
     console.print("\nThe regions are linked. In another terminal, share a bucket and write to it:")
     for config in configs:

@@ -10,15 +10,15 @@ from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused
 from dynamo.client.reports import parse_report
-from dynamo.core.cluster.levels import LEVEL_MAX, UpgradeStatus, obstacles_in_words
-from dynamo.terminal.options import asks_nodes, credentials
+from dynamo.core.cluster.levels import LEVEL_MAX, UpgradeStatus, describe_upgrade_blockers
+from dynamo.terminal.options import credentials, with_node_options
 from dynamo.version import VERSION
 
 TIMEOUT_S: Final = 30.0
 
 
 @click.command(epilog="\b\nExample:\n  dynamo cluster upgrade --yes")
-@asks_nodes
+@with_node_options
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def upgrade(urls: list[str], yes: bool) -> None:
     """Switch on the features of a new version, after all nodes were restarted with it.
@@ -38,7 +38,8 @@ def upgrade(urls: list[str], yes: bool) -> None:
         return
     if status.obstacles:
         raise click.ClickException(
-            f"the cluster stays at level {status.level}: {obstacles_in_words(status.obstacles)}"
+            f"the cluster stays at level {status.level}:"
+            f" {describe_upgrade_blockers(status.obstacles)}"
         )
     click.echo(f"All nodes can go from level {status.level} to level {status.level_max}.")
     for warning in status.warnings:

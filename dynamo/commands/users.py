@@ -12,21 +12,21 @@ import msgspec
 
 from dynamo.client.errors import Denied
 from dynamo.client.sync_client import SyncClient, SyncUsers
-from dynamo.commands.key_options import as_json, examples
-from dynamo.commands.printing import Exit, print_json, printable, table_of
+from dynamo.commands.key_options import as_json, help_examples
+from dynamo.commands.printing import ExitStatus, new_table, print_json, printable_text
 from dynamo.core.users.changes import RATE_MAX, UserChanged, UserInfo
 from dynamo.core.users.passwords import CHOSEN_CHARS_MAX, CHOSEN_CHARS_MIN
 from dynamo.core.users.permissions import Permission
-from dynamo.credentials import meant_password, write_login
+from dynamo.credentials import trim_password, write_login
 from dynamo.files.text_files import NotText, text_of
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import (
     STANDARD_OUTPUT,
     OutputPath,
-    asks_nodes,
     command_line,
     credentials,
     with_connection_options,
+    with_node_options,
 )
 
 _choose = click.option(
@@ -54,11 +54,11 @@ def user() -> None:
 
 
 @user.command(
-    epilog=examples(
+    epilog=help_examples(
         "dynamo user add alice --admin --config node.toml", "dynamo user add shop --save shop.login"
     )
 )
-@asks_nodes
+@with_node_options
 @click.option("--admin", is_flag=True, help="Grant all permissions on everything.")
 @_choose
 @_save
@@ -73,13 +73,13 @@ def add(urls: list[str], admin: bool, choose: bool, save: Path | None, name: str
 
 
 @user.command(
-    epilog=examples(
+    epilog=help_examples(
         "dynamo user password alice --choose",
         "dynamo user password shop --keep-old --save new.login",
         "dynamo user password shop --drop-old",
     )
 )
-@asks_nodes
+@with_node_options
 @_choose
 @_save
 @click.option(
@@ -105,8 +105,8 @@ def password(
     )
 
 
-@user.command(epilog=examples("dynamo user limit shop 2000"))
-@asks_nodes
+@user.command(epilog=help_examples("dynamo user limit shop 2000"))
+@with_node_options
 @click.argument("name")
 @click.argument("requests", type=click.IntRange(0, RATE_MAX))
 def limit(urls: list[str], name: str, requests: int) -> None:
@@ -115,8 +115,8 @@ def limit(urls: list[str], name: str, requests: int) -> None:
         _report_change(f"{name} has {_limit_text(requests)}", users.limit(name, requests))
 
 
-@user.command(epilog=examples("dynamo user remove shop"))
-@asks_nodes
+@user.command(epilog=help_examples("dynamo user remove shop"))
+@with_node_options
 @click.argument("name")
 def remove(urls: list[str], name: str) -> None:
     """Remove a user with its passwords and grants."""
@@ -124,8 +124,8 @@ def remove(urls: list[str], name: str) -> None:
         _report_change(f"{name} is removed", users.remove(name))
 
 
-@user.command("list", epilog=examples("dynamo user list"))
-@asks_nodes
+@user.command("list", epilog=help_examples("dynamo user list"))
+@with_node_options
 @as_json
 def list_users(urls: list[str], as_json: bool) -> None:
     """List all users."""
@@ -134,7 +134,7 @@ def list_users(urls: list[str], as_json: bool) -> None:
     if as_json:
         print_json({"users": msgspec.to_builtins(found)})
         return
-    table = table_of("user", "grants", "requests/s")
+    table = new_table("user", "grants", "requests/s")
     for one in found:
         table.add_row(one.name, str(len(one.grants)), str(one.requests_per_s or "no limit"))
     plain_console().print(
@@ -144,8 +144,8 @@ def list_users(urls: list[str], as_json: bool) -> None:
     )
 
 
-@user.command(epilog=examples("dynamo user show shop"))
-@asks_nodes
+@user.command(epilog=help_examples("dynamo user show shop"))
+@with_node_options
 @as_json
 @click.argument("name")
 def show(urls: list[str], as_json: bool, name: str) -> None:
@@ -159,7 +159,7 @@ def show(urls: list[str], as_json: bool, name: str) -> None:
 
 
 @click.command(
-    epilog=examples(
+    epilog=help_examples(
         "dynamo grant riak_kv.get,riak_kv.put on default carts to shop",
         "dynamo grant riak_kv.get on sessions to shop",
         "dynamo grant dynamo.publish,dynamo.subscribe on redis 'chat:*' to shop",
@@ -167,7 +167,7 @@ def show(urls: list[str], as_json: bool, name: str) -> None:
     )
     + _PERMISSIONS
 )
-@asks_nodes
+@with_node_options
 @click.argument("words", nargs=-1, metavar="PERMISSION,... on any|TYPE [BUCKET] to USER")
 def grant(urls: list[str], words: Sequence[str]) -> None:
     """Grant permissions on everything, on a bucket type, or on one bucket."""
@@ -177,8 +177,8 @@ def grant(urls: list[str], words: Sequence[str]) -> None:
     _report_change(_describe_user(changed.user), changed)
 
 
-@click.command(epilog=examples("dynamo revoke riak_kv.put on default carts from shop"))
-@asks_nodes
+@click.command(epilog=help_examples("dynamo revoke riak_kv.put on default carts from shop"))
+@with_node_options
 @click.argument("words", nargs=-1, metavar="PERMISSION,... on any|TYPE [BUCKET] from USER")
 def revoke(urls: list[str], words: Sequence[str]) -> None:
     """Take permissions away, exactly as they were granted. Prints the grants that are left."""
@@ -232,7 +232,7 @@ def _prepare_password(choose: bool, save: Path | None) -> str | None:
             chosen = text_of(sys.stdin.buffer.readline(4 * (CHOSEN_CHARS_MAX + 3))).rstrip("\r\n")
         except NotText as error:
             raise click.UsageError(f"cannot read the password: {error}") from None
-        chosen = meant_password(chosen, "standard input")
+        chosen = trim_password(chosen, "standard input")
     if not CHOSEN_CHARS_MIN <= len(chosen) <= CHOSEN_CHARS_MAX:
         raise click.UsageError(
             f"a password has {CHOSEN_CHARS_MIN} to {CHOSEN_CHARS_MAX} characters"
@@ -264,14 +264,14 @@ def _report_change(done: str, changed: UserChanged, save: Path | None = None) ->
     # Use stderr if stdout has the password or login, so that `$(...)` captures only that.
     click.echo(done, err=changed.password is not None or save == STANDARD_OUTPUT)
     for warning in changed.warnings:
-        click.echo(f"Warning: {printable(warning)}", err=True)
+        click.echo(f"Warning: {printable_text(warning)}", err=True)
     if changed.unaware:
         click.echo(
             f"no answer from {', '.join(changed.unaware)}: the old passwords and grants may hold"
             " there until the other nodes get through",
             err=True,
         )
-        raise SystemExit(Exit.UNSETTLED)
+        raise SystemExit(ExitStatus.UNSETTLED)
 
 
 def _describe_user(info: UserInfo | None) -> str:
@@ -282,7 +282,7 @@ def _describe_user(info: UserInfo | None) -> str:
     for _, group in groupby(sorted(info.grants, key=lambda g: g.scope), key=lambda g: g.scope):
         grants = list(group)
         on = shlex.join(filter(None, (grants[0].bucket_type, grants[0].bucket))) or "any"
-        lines.append(f"  {','.join(one.permission for one in grants)} on {printable(on)}")
+        lines.append(f"  {','.join(one.permission for one in grants)} on {printable_text(on)}")
     return "\n".join(lines) + " none" * (not info.grants)
 
 

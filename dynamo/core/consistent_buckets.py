@@ -25,9 +25,9 @@ from dynamo.core.datatypes.operations import (
     Result,
     TouchObject,
 )
-from dynamo.core.datatypes.update_context import Moment
+from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import LATE_MS, UpdateOutcome
-from dynamo.core.dumps.restoring import restored
+from dynamo.core.dumps.restoring import restore_key
 from dynamo.core.encoding.codec import (
     decode_siblings,
     encode_siblings,
@@ -35,10 +35,10 @@ from dynamo.core.encoding.codec import (
     is_tombstone,
     times_of,
     version_of,
-    with_order,
+    with_stamp_and_version,
     with_times,
 )
-from dynamo.core.expiry.expiry_times import values_of
+from dynamo.core.expiry.expiry_times import values_with_expiry
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
@@ -70,7 +70,11 @@ class _Object(NamedTuple):
 
 
 def state_after_operation(
-    state: Siblings, actor: Actor, minted_count: int, operation: ObjectOperation, moment: Moment
+    state: Siblings,
+    actor: Actor,
+    minted_count: int,
+    operation: ObjectOperation,
+    update_context: UpdateContext,
 ) -> UpdateOutcome:
     """Apply an operation at the key's coordinator. Arguments as for `state_after_update`.
 
@@ -78,7 +82,7 @@ def state_after_operation(
         BadRequest: the key, or the dumped key, is not one plain object.
         CodecError: a value is malformed.
     """
-    key = _KeyInOrder(state, actor, minted_count, moment)
+    key = _KeyInOrder(state, actor, minted_count, update_context)
     if type(operation) is ReplaceObject:
         return key.replace(operation)
     if type(operation) is TouchObject:
@@ -86,7 +90,9 @@ def state_after_operation(
     if type(operation) is RestoreObject:
         return key.restore(operation)
     live = key.live
-    return key.keep(ObjectResult(live is not None, state=live.as_state() if live else b"").packed())
+    return key.keep(
+        ObjectResult(live is not None, state=live.as_state() if live else b"").to_result()
+    )
 
 
 class _KeyInOrder:
@@ -96,15 +102,17 @@ class _KeyInOrder:
         live: its object; None if it is absent, deleted or expired.
     """
 
-    def __init__(self, state: Siblings, actor: Actor, minted_count: int, moment: Moment) -> None:
-        assert moment.stamping is not None, "every update of a consistent bucket is ordered"
+    def __init__(
+        self, state: Siblings, actor: Actor, minted_count: int, update_context: UpdateContext
+    ) -> None:
+        assert update_context.stamping is not None, "every update of a consistent bucket is ordered"
         self._state = state
         self._actor = actor
         self._minted_count = minted_count
-        self._position = moment.stamping
-        self._now_ms = moment.now_ms
-        self._found = found = _object_in(state, moment.now_ms)
-        self.live = found if found and found.is_alive(moment.now_ms) else None
+        self._position = update_context.stamping
+        self._now_ms = update_context.now_ms
+        self._found = found = _object_in(state, update_context.now_ms)
+        self.live = found if found and found.is_alive(update_context.now_ms) else None
 
     def replace(self, operation: ReplaceObject) -> UpdateOutcome:
         """Write a value or a tombstone, if its condition holds."""
@@ -112,28 +120,28 @@ class _KeyInOrder:
         mismatch = find_mismatch(operation.condition, self._as_resource())
         result = ObjectResult(live is not None, mismatch)
         if mismatch is not None or (live is None and is_tombstone(operation.value)):
-            return self.keep(result.packed())
+            return self.keep(result.to_result())
         after = self._write(operation.value)
         if operation.returns_state and (written := _object_in(after, self._now_ms)):
             result.state = written.as_state()
-        return UpdateOutcome(after, [result.packed()], is_changed=True, is_stamped=True)
+        return UpdateOutcome(after, [result.to_result()], is_changed=True, is_stamped=True)
 
     def touch(self, expires_at_ms: int | None) -> UpdateOutcome:
         """Change the expiry, and keep the version."""
         if (live := self.live) is None:
-            return self.keep(ObjectResult(False).packed())
+            return self.keep(ObjectResult(False).to_result())
         after = self._write(
             with_times(live.value, live.modified_at_ms, expires_at_ms), live.version
         )
         due_ms = None if live.expires_at_ms is None else live.expires_at_ms + LATE_MS
-        results = [ObjectResult(True).packed()]
+        results = [ObjectResult(True).to_result()]
         return UpdateOutcome(after, results, due_ms=due_ms, is_changed=True, is_stamped=True)
 
     def restore(self, given: RestoreObject) -> UpdateOutcome:
-        """Write the value of a dump as a new version, if `restored` decides so."""
+        """Write the value of a dump as a new version, if `restore_key` decides so."""
         dumped, now_ms = decode_siblings(given.state), self._now_ms
         found = _object_in(dumped, now_ms, _REMEDY_FOR_DUMPED)
-        outcome, _ = restored(
+        outcome, _ = restore_key(
             dumped,
             self._state,
             Conflicts.LATEST,
@@ -175,7 +183,7 @@ class _KeyInOrder:
         """The state in which `value` has replaced all others. Its version is new unless given."""
         actor, replaced = self._actor, join_contexts(self._state.version_vector(), covered or {})
         dot = Dot(actor, max(replaced.get(actor, 0), self._minted_count) + 1)
-        stamped = with_order(value, self._position.stamp, version or dot)
+        stamped = with_stamp_and_version(value, self._position.stamp, version or dot)
         return self._state.write(actor, stamped, replaced, self._minted_count)
 
 
@@ -191,7 +199,9 @@ def _object_in(state: Siblings, now_ms: int, remedy: str = _REMEDY_FOR_STORED) -
     if holds_datatype(state):
         raise BadRequest("a consistent bucket holds only plain objects, and this is a data type")
     for dot, shown in visible_values(state, Conflicts.LATEST):
-        others = [one for at, one in values_of(state) if at != dot and one.is_alive(now_ms)]
+        others = [
+            one for at, one in values_with_expiry(state) if at != dot and one.is_alive(now_ms)
+        ]
         # A value without a recorded policy may have been written as a sibling too.
         if others and any(one.policy is not Conflicts.LATEST for one in (shown, *others)):
             raise BadRequest(

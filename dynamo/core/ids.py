@@ -55,7 +55,7 @@ def is_node_id(text: str) -> bool:
     return _NODE_ID.fullmatch(text) is not None
 
 
-def process_id(node: str, number: int) -> NodeId:
+def process_node_id(node: str, number: int) -> NodeId:
     """The node id of a process of `dynamo serve --processes`. The first keeps the plain name."""
     return NodeId(node if number == 1 else f"{node}-{number}")
 
@@ -154,7 +154,7 @@ def generation_prefix(encoded_key: bytes) -> bytes:
     return encoded_key[: at + _TAG_BYTES * encoded_key.startswith(TAG_START, at)]
 
 
-def untagged(encoded_key: bytes) -> bytes:
+def without_generation_tag(encoded_key: bytes) -> bytes:
     """A key as `encode_key` makes it, without its generation."""
     at = encoded_key[0] + 3
     at += int.from_bytes(encoded_key[at - 2 : at])
@@ -200,14 +200,14 @@ def decode_key(data: bytes) -> Key:
     """
     type_end, bucket_end = check_encoded_key(data)
     if TAG_BYTE in data:
-        data = untagged(data)
+        data = without_generation_tag(data)
     return Key(data[1:type_end], data[type_end + 2 : bucket_end], data[bucket_end:])
 
 
 def check_encoded_key(data: bytes) -> tuple[int, int]:
     """The end offsets of bucket type and bucket. Validates like `decode_key`, in half the time."""
     if TAG_BYTE in data:
-        data = untagged(data)
+        data = without_generation_tag(data)
     type_end = 1 + data[0] if data else 0
     bucket_end = type_end + 2 + int.from_bytes(data[type_end : type_end + 2], "big")
     if not (

@@ -59,7 +59,7 @@ def digest_of(key: bytes, clock: bytes) -> int:
     return hash_halves(key + clock, len(key))[1] or 1
 
 
-def leaves_of(partitions: int) -> int:
+def leaf_count_of(partitions: int) -> int:
     """The number of leaves in the tree of one partition, a power of two."""
     return max(LEAVES_IN_ALL // partitions, _LEAVES_MIN)
 
@@ -91,7 +91,7 @@ class HashTree:
         """The digests of all leaves, little-endian."""
         return _little_endian(self._leaves[:]).tobytes()
 
-    def toggle(self, position: int, digest: int) -> None:
+    def toggle_digest(self, position: int, digest: int) -> None:
         """Add or remove a key's digest. For a changed key, pass the XOR of old and new."""
         self._leaves[position >> self._shift] ^= digest
         self.root ^= digest
@@ -113,7 +113,7 @@ def _little_endian(digests: "array[int]") -> "array[int]":
     return digests
 
 
-class Span(NamedTuple):
+class PositionSpan(NamedTuple):
     """The positions of one partition from `first` to `last`, both included.
 
     Attributes:
@@ -158,16 +158,16 @@ class SharedTree:
                 digest ^= tree.root
         return digest
 
-    def spans(self, node: int) -> list[Span]:
+    def spans(self, node: int) -> list[PositionSpan]:
         """The positions that a node covers, in the order of partitions."""
         first, leaves = self._leaves_below(node)
         positions = 2**POSITION_BITS // self._leaves
         if leaves < self._leaves:
             index, first = divmod(first, self._leaves)
-            spans = [Span(index, first * positions, (first + leaves) * positions - 1)]
+            spans = [PositionSpan(index, first * positions, (first + leaves) * positions - 1)]
         else:
             indices = range(first // self._leaves, (first + leaves) // self._leaves)
-            spans = [Span(index, 0, 2**POSITION_BITS - 1) for index in indices]
+            spans = [PositionSpan(index, 0, 2**POSITION_BITS - 1) for index in indices]
         return [span for span in spans if span.tree < len(self._trees)]
 
     def _leaves_below(self, node: int) -> tuple[int, int]:
@@ -203,7 +203,7 @@ class TreeDescent:
         self._turn = turn
         self._parents: list[tuple[int, int, int]] = []
 
-    def answer(self, ours: Sequence[int], theirs: Sequence[int]) -> None:
+    def compare_digests(self, ours: Sequence[int], theirs: Sequence[int]) -> None:
         """Process both sides' digests of the nodes in `asked`."""
         parents: list[tuple[int, int, int]] = []
         if not self._parents:

@@ -174,16 +174,18 @@ def decode_receipt(text: str) -> Receipt:
     if len(text) > RECEIPT_CHARS_MAX:
         raise CodecError(f"a receipt of {len(text)} characters, at most {RECEIPT_CHARS_MAX}")
     try:
-        said = _parse_fields(json.loads(text))
+        document = _parse_fields(json.loads(text))
     except (ValueError, RecursionError) as error:
         raise CodecError(f"a receipt is not JSON: {error!s:.80}") from error
-    return Receipt(read=_parse_trace(said.get("read")), write=_parse_trace(said.get("write")))
+    return Receipt(
+        read=_parse_trace(document.get("read")), write=_parse_trace(document.get("write"))
+    )
 
 
-def _parse_trace(said: object) -> QuorumTrace | None:
-    if said is None:
+def _parse_trace(json_value: object) -> QuorumTrace | None:
+    if json_value is None:
         return None
-    fields = _parse_fields(said)
+    fields = _parse_fields(json_value)
     return QuorumTrace(
         coordinator=_parse_node(fields.get("coordinator")),
         version=_parse_text(fields.get("version"), _VERSION_CHARS_MAX),
@@ -198,12 +200,14 @@ def _parse_trace(said: object) -> QuorumTrace | None:
     )
 
 
-def _parse_answers(said: object) -> tuple[ReplicaAnswer, ...]:
-    if said is None:
+def _parse_answers(json_value: object) -> tuple[ReplicaAnswer, ...]:
+    if json_value is None:
         return ()
-    if not isinstance(said, list) or len(said) > _ANSWERS_MAX:
+    if not isinstance(json_value, list) or len(json_value) > _ANSWERS_MAX:
         raise CodecError(f"the answers in a receipt are a list of at most {_ANSWERS_MAX}")
-    return tuple(_parse_answer(_parse_fields(entry)) for entry in cast("Iterable[object]", said))
+    return tuple(
+        _parse_answer(_parse_fields(entry)) for entry in cast("Iterable[object]", json_value)
+    )
 
 
 def _parse_answer(fields: dict[str, object]) -> ReplicaAnswer:
@@ -222,33 +226,39 @@ def _parse_answer(fields: dict[str, object]) -> ReplicaAnswer:
     )
 
 
-def _parse_fields(said: object) -> dict[str, object]:
-    if not isinstance(said, dict):
-        raise CodecError(f"a receipt needs an object here, got a {type(said).__name__}")
-    return said
+def _parse_fields(json_value: object) -> dict[str, object]:
+    if not isinstance(json_value, dict):
+        raise CodecError(f"a receipt needs an object here, got a {type(json_value).__name__}")
+    return json_value
 
 
-def _parse_node(said: object) -> NodeId:
-    if not isinstance(said, str) or not is_node_id(said):
-        raise CodecError(f"{said!r:.80} in a receipt is not a node's name")
-    return NodeId(said)
+def _parse_node(json_value: object) -> NodeId:
+    if not isinstance(json_value, str) or not is_node_id(json_value):
+        raise CodecError(f"{json_value!r:.80} in a receipt is not a node's name")
+    return NodeId(json_value)
 
 
-def _node_or_none(said: object) -> NodeId | None:
-    return None if said is None else _parse_node(said)
+def _node_or_none(json_value: object) -> NodeId | None:
+    return None if json_value is None else _parse_node(json_value)
 
 
-def _parse_text(said: object, chars_max: int) -> str:
-    if said is None:
+def _parse_text(json_value: object, chars_max: int) -> str:
+    if json_value is None:
         return ""
-    if not isinstance(said, str) or len(said) > chars_max:
-        raise CodecError(f"{said!r:.80} in a receipt is not a text of up to {chars_max} characters")
-    return said
+    if not isinstance(json_value, str) or len(json_value) > chars_max:
+        raise CodecError(
+            f"{json_value!r:.80} in a receipt is not a text of up to {chars_max} characters"
+        )
+    return json_value
 
 
-def _parse_ms(said: object) -> float | None:
-    if said is None:
+def _parse_ms(json_value: object) -> float | None:
+    if json_value is None:
         return None
-    if isinstance(said, bool) or not isinstance(said, int | float) or not 0 <= said <= _MS_MAX:
-        raise CodecError(f"{said!r:.80} in a receipt is not a time in milliseconds")
-    return float(said)
+    if (
+        isinstance(json_value, bool)
+        or not isinstance(json_value, int | float)
+        or not 0 <= json_value <= _MS_MAX
+    ):
+        raise CodecError(f"{json_value!r:.80} in a receipt is not a time in milliseconds")
+    return float(json_value)

@@ -1,7 +1,7 @@
 """Creates files with data or secrets so that only their owner can read them, under any umask.
 
 A private directory protects all that is in it. What exists already keeps its mode, which its owner
-may have chosen for a backup job; `is_exposed` says whether to warn of it.
+may have chosen for a backup job; `is_readable_by_others` says whether to warn of it.
 """
 
 import os
@@ -19,7 +19,7 @@ def private_opener(path: str, flags: int) -> int:
     return os.open(path, flags, FILE_MODE)
 
 
-def write_whole(path: Path, content: bytes, mode: int = FILE_MODE) -> None:
+def write_atomically(path: Path, content: bytes, mode: int = FILE_MODE) -> None:
     """Create or replace a file in one step, because another process may be reading it.
 
     Raises:
@@ -39,7 +39,7 @@ def write_whole(path: Path, content: bytes, mode: int = FILE_MODE) -> None:
         new.unlink(missing_ok=True)
 
 
-def is_exposed(path: Path) -> bool:
+def is_readable_by_others(path: Path) -> bool:
     """Whether every account of the machine can read a file, or enter a directory."""
     try:
         path = path.resolve()

@@ -14,8 +14,8 @@ from dynamo.core.datatypes.operations import (
     Add,
     AddInteger,
     Assign,
-    Keep,
-    Observe,
+    HllAdd,
+    KeepEmpty,
     Operation,
     Path,
     Remove,
@@ -49,13 +49,13 @@ def parse_update(body: bytes, kind: Kind, precision: int) -> Update:
         BadRequest: the body is no operation on this data type.
     """
     try:
-        said = _decode(body.decode())
+        document = _decode(body.decode())
     except (ValueError, RecursionError) as error:
         raise BadRequest(f"Couldn't decode JSON: {error}") from error
-    context = _parse_context(said.pop("context", None)) if isinstance(said, dict) else None
+    context = _parse_context(document.pop("context", None)) if isinstance(document, dict) else None
     parser = _UpdateParser(kind, precision, has_context=context is not None)
     try:
-        operations = parser.operations(kind, (), said)
+        operations = parser.operations(kind, (), document)
     except RecursionError:  # raised while quoting invalid JSON for an error message
         raise BadRequest("Couldn't decode JSON: it is nested too deeply") from None
     if kind is Kind.MAP and sum(map(_path_bytes, operations)) > PATHS_BYTES_MAX:
@@ -79,57 +79,63 @@ class _UpdateParser:
         self._must_exist = not has_context
         self._changes = 0
 
-    def operations(self, kind: Kind, path: Path, said: object) -> list[Operation]:
+    def operations(self, kind: Kind, path: Path, json_value: object) -> list[Operation]:
         """The operations on a key or field of this kind."""
         self._count(1)
         try:
             match kind:
                 case Kind.COUNTER:
-                    return [AddInteger(self._kind, _parse_amount(said), path)]
+                    return [AddInteger(self._kind, _parse_amount(json_value), path)]
                 case Kind.REGISTER:
-                    text = _only_field(said, "assign") if isinstance(said, dict) else said
+                    text = (
+                        _only_field(json_value, "assign")
+                        if isinstance(json_value, dict)
+                        else json_value
+                    )
                     return [Assign(self._kind, {path[-1]: _string_bytes(text)}, path[:-1])]
                 case Kind.FLAG:
-                    return self._flag_operations(path, said)
+                    return self._flag_operations(path, json_value)
                 case Kind.MAP:
-                    return list(self._map_operations(path, said))
+                    return list(self._map_operations(path, json_value))
                 case Kind.HLL:
                     added = [
                         name
-                        for _, names in self._adds_and_removes(said, ("add",))
+                        for _, names in self._adds_and_removes(json_value, ("add",))
                         for name in names
                     ]
-                    return [Observe(tuple(added), self._precision)]
+                    return [HllAdd(tuple(added), self._precision)]
             return self._set_operations(
-                path, said, ("add", "remove") if kind is Kind.SET else ("add",)
+                path, json_value, ("add", "remove") if kind is Kind.SET else ("add",)
             )
         except ValueError:  # includes text with a lone surrogate
-            quoted = to_json(said).decode()[:_QUOTED_CHARS_MAX]
+            quoted = to_json(json_value).decode()[:_QUOTED_CHARS_MAX]
             raise BadRequest(f"Invalid operation on datatype '{kind}': {quoted}") from None
 
-    def _flag_operations(self, path: Path, said: object) -> list[Operation]:
-        if said == "enable":
+    def _flag_operations(self, path: Path, json_value: object) -> list[Operation]:
+        if json_value == "enable":
             return [Add(self._kind, (ENABLED,), path)]
-        if said == "disable":
-            return [Keep(self._kind, path), Remove(self._kind, (ENABLED,), path)]
+        if json_value == "disable":
+            return [KeepEmpty(self._kind, path), Remove(self._kind, (ENABLED,), path)]
         raise ValueError
 
-    def _set_operations(self, path: Path, said: object, verbs: tuple[str, ...]) -> list[Operation]:
+    def _set_operations(
+        self, path: Path, json_value: object, verbs: tuple[str, ...]
+    ) -> list[Operation]:
         steps: list[Operation] = [
             Add(self._kind, names, path)
             if verb == "add"
             else Remove(self._kind, names, path, self._must_exist)
-            for verb, names in self._adds_and_removes(said, verbs)
+            for verb, names in self._adds_and_removes(json_value, verbs)
             if names
         ]
         only_adds = steps and all(isinstance(step, Add) for step in steps)
-        return steps if only_adds else [Keep(self._kind, path), *steps]
+        return steps if only_adds else [KeepEmpty(self._kind, path), *steps]
 
     def _adds_and_removes(
-        self, said: object, verbs: tuple[str, ...], depth: int = 0
+        self, json_value: object, verbs: tuple[str, ...], depth: int = 0
     ) -> Iterator[tuple[str, tuple[bytes, ...]]]:
         """What is added to and removed from a set, in the order given."""
-        for part in said if isinstance(said, list) else [said]:
+        for part in json_value if isinstance(json_value, list) else [json_value]:
             if not isinstance(part, dict) or depth > DEPTH_MAX:
                 raise ValueError
             for name, members in part.items():
@@ -142,20 +148,20 @@ class _UpdateParser:
                 else:
                     raise ValueError
 
-    def _map_operations(self, path: Path, said: object) -> Iterator[Operation]:
+    def _map_operations(self, path: Path, json_value: object) -> Iterator[Operation]:
         """The operations on a map. Removals come first, so a removed and updated field is reset."""
-        if not isinstance(said, dict) or said.keys() - {"update", "remove"}:
+        if not isinstance(json_value, dict) or json_value.keys() - {"update", "remove"}:
             raise ValueError
         if len(path) >= DEPTH_MAX:
             raise BadRequest(f"maps are nested at most {DEPTH_MAX} deep")
-        updates, removed = said.get("update", {}), said.get("remove", [])
+        updates, removed = json_value.get("update", {}), json_value.get("remove", [])
         if not isinstance(updates, dict):
             raise ValueError
         names = self._encode_names(removed if isinstance(removed, list) else [removed])
         for name in names:
             _kind_of(name)
         if names or not updates:
-            yield Keep(self._kind, path)
+            yield KeepEmpty(self._kind, path)
         if names:
             yield Remove(self._kind, names, path, self._must_exist)
         for field, part in updates.items():
@@ -173,32 +179,32 @@ class _UpdateParser:
             raise BadRequest(f"a request names at most {CHANGES_MAX} members and fields")
 
 
-def _parse_amount(said: object) -> int:
-    if isinstance(said, str) and said in _SIGNS:
-        return _SIGNS[said]
+def _parse_amount(json_value: object) -> int:
+    if isinstance(json_value, str) and json_value in _SIGNS:
+        return _SIGNS[json_value]
     sign = 1
-    if isinstance(said, dict):
-        word = "decrement" if "decrement" in said else "increment"
-        sign, said = _SIGNS[word], _only_field(said, word)
-    if not _is_integer(said) or sign * said not in NUMBERS:
+    if isinstance(json_value, dict):
+        word = "decrement" if "decrement" in json_value else "increment"
+        sign, json_value = _SIGNS[word], _only_field(json_value, word)
+    if not _is_integer(json_value) or sign * json_value not in NUMBERS:
         raise ValueError
-    return sign * said
+    return sign * json_value
 
 
-def _is_integer(said: object) -> TypeGuard[int]:
-    return type(said) is int  # not isinstance: a bool is an int
+def _is_integer(json_value: object) -> TypeGuard[int]:
+    return type(json_value) is int  # not isinstance: a bool is an int
 
 
-def _only_field(said: dict[str, object], name: str) -> object:
-    if said.keys() != {name}:
+def _only_field(json_value: dict[str, object], name: str) -> object:
+    if json_value.keys() != {name}:
         raise ValueError
-    return said[name]
+    return json_value[name]
 
 
-def _string_bytes(said: object) -> bytes:
-    if not isinstance(said, str):
+def _string_bytes(json_value: object) -> bytes:
+    if not isinstance(json_value, str):
         raise ValueError
-    return said.encode()
+    return json_value.encode()
 
 
 def _kind_of(name: bytes) -> Kind:
@@ -211,11 +217,11 @@ def _kind_of(name: bytes) -> Kind:
     return kind
 
 
-def _parse_context(said: object) -> dict[Actor, int] | None:
-    if said is None or said == "":
+def _parse_context(json_value: object) -> dict[Actor, int] | None:
+    if json_value is None or json_value == "":
         return None
     try:
-        return decode_context(binascii.a2b_base64(_string_bytes(said), strict_mode=True))
+        return decode_context(binascii.a2b_base64(_string_bytes(json_value), strict_mode=True))
     except (ValueError, CodecError) as error:
         raise BadRequest('"context" is not a context that was read here') from error
 

@@ -49,7 +49,7 @@ _SCHEMAS: Final[Mapping[str, Json]] = {
 }
 
 
-def document(version: str) -> Json:
+def openapi_document(version: str) -> Json:
     """The OpenAPI document, for this version of the program."""
     return {
         "openapi": "3.1.0",
@@ -61,7 +61,7 @@ def document(version: str) -> Json:
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "servers": [{"url": "/", "description": "The node that was asked."}],
-        "tags": [{"name": name, "description": said} for name, said in TAGS.items()],
+        "tags": [{"name": name, "description": description} for name, description in TAGS.items()],
         "paths": _paths(),
         "security": [{}, {"basic": []}],
         "components": {
@@ -78,11 +78,11 @@ def _paths() -> dict[str, dict[str, Json]]:
     paths: dict[str, dict[str, Json]] = {}
     for route in ROUTES:
         for method in route.methods:
-            paths.setdefault(route.path, {})[method.lower()] = route.operation(method)
+            paths.setdefault(route.path, {})[method.lower()] = route.openapi_operation(method)
     return paths
 
 
 @cache
-def document_bytes(version: str) -> bytes:
+def openapi_document_bytes(version: str) -> bytes:
     """The OpenAPI document as JSON, built on first use."""
-    return json.dumps(document(version), separators=(",", ":")).encode()
+    return json.dumps(openapi_document(version), separators=(",", ":")).encode()

@@ -11,7 +11,7 @@ from functools import partial
 
 from dynamo.api.api import Api
 from dynamo.api.large_answers import LARGE_BYTES
-from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded, QuorumError
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.failures import WRITING, reply_to, with_retry_headers, without_challenge
@@ -20,7 +20,7 @@ from dynamo.http.negotiation import accepts_gzip
 from dynamo.http.paths import is_data_path
 from dynamo.http.pending import PendingReply
 from dynamo.http.render import http_date
-from dynamo.http.reply import HttpReply, Stream, as_awaitable, text
+from dynamo.http.reply import HttpReply, StreamedReply, as_awaitable, text_reply
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.router import Router
 
@@ -78,18 +78,22 @@ class Dispatcher:
                 "most requests in flight; more are refused",
                 lambda: self.admission.limit,
             ),
-            Count("http_requests", "requests of clients", lambda: self._requests),
-            Count(
+            CounterMetric("http_requests", "requests of clients", lambda: self._requests),
+            CounterMetric(
                 "http_refused", "requests refused, most for overload", lambda: self._refused_count
             ),
-            Count("http_shed", "requests refused for too many in flight", lambda: self._shed_count),
-            Count("node_get_fsm_rejected", "reads refused for overload", lambda: self._shed_reads),
-            Count(
+            CounterMetric(
+                "http_shed", "requests refused for too many in flight", lambda: self._shed_count
+            ),
+            CounterMetric(
+                "node_get_fsm_rejected", "reads refused for overload", lambda: self._shed_reads
+            ),
+            CounterMetric(
                 "node_put_fsm_rejected",
                 "writes refused for overload",
                 lambda: self._shed_count - self._shed_reads,
             ),
-            Count(
+            CounterMetric(
                 "http_failures",
                 "requests that failed by a fault of the store",
                 lambda: self._failures,
@@ -107,7 +111,7 @@ class Dispatcher:
 
     # -- answers ---------------------------------------------------------------------------------
 
-    def handle(self, request: HttpRequest) -> Awaitable[HttpReply | Stream]:
+    def handle(self, request: HttpRequest) -> Awaitable[HttpReply | StreamedReply]:
         """Call the handler of a request that was admitted."""
         try:
             return self._router.reply(request)
@@ -130,7 +134,7 @@ class Dispatcher:
             reply = self._failure_reply(request, error)
         if reply.body and (len(reply.body) > AT_ONCE_BYTES_MAX or request.derived[_takes_gzip]):
             return as_awaitable(reply)
-        self.admission.end()
+        self.admission.count_ended()
         return reply
 
     def _failure_reply(self, request: HttpRequest, error: Exception) -> HttpReply:
@@ -140,8 +144,8 @@ class Dispatcher:
         return without_challenge(reply) if is_script else reply
 
     async def answer(
-        self, request: HttpRequest, handled: Awaitable[HttpReply | Stream]
-    ) -> tuple[HttpReply | Stream, OnSent | None]:
+        self, request: HttpRequest, handled: Awaitable[HttpReply | StreamedReply]
+    ) -> tuple[HttpReply | StreamedReply, OnSent | None]:
         """Await the result of `handle`. Returns the reply, and a callback for after it is sent."""
         try:
             try:
@@ -159,21 +163,21 @@ class Dispatcher:
                 del reply  # free the body while waiting for memory; it is read again later
                 return await self._large_answer_later(request, size)
             if request.derived[_takes_gzip]:
-                reply = await self._compressor.compressed(reply)
+                reply = await self._compressor.compress_reply(reply)
             return reply, None
         finally:
-            self.admission.end()
+            self.admission.count_ended()
 
     async def _large_answer(
-        self, request: HttpRequest, reply: HttpReply | Stream, size: int
-    ) -> tuple[HttpReply | Stream, OnSent | None]:
+        self, request: HttpRequest, reply: HttpReply | StreamedReply, size: int
+    ) -> tuple[HttpReply | StreamedReply, OnSent | None]:
         """Compress a large answer if the client accepts gzip.
 
         Of the `size` bytes reserved for it, those that compression saves are released at once.
         """
         try:
             if request.derived[_takes_gzip]:
-                reply = await self._compressor.compressed(reply)
+                reply = await self._compressor.compress_reply(reply)
         except BaseException:
             self.large_answers.release(size)
             raise
@@ -183,7 +187,7 @@ class Dispatcher:
 
     async def _large_answer_later(
         self, request: HttpRequest, size: int
-    ) -> tuple[HttpReply | Stream, OnSent | None]:
+    ) -> tuple[HttpReply | StreamedReply, OnSent | None]:
         """Wait until `size` bytes of answer memory are free, then run the read again.
 
         A write cannot be repeated, so it gets an overload error with an unknown outcome.
@@ -191,13 +195,13 @@ class Dispatcher:
         try:
             if request.method in WRITING:
                 raise self.large_answers.overload_error(definite=False)
-            await self.large_answers.wait(size)
+            await self.large_answers.wait_to_reserve(size)
         except Overloaded as error:
             return self.error_reply(error, request.method), None
         try:
             reply = await self._router.reply(request)
             if type(reply) is HttpReply and len(reply.body) > size:
-                self.large_answers.grow(size, len(reply.body))
+                self.large_answers.grow_reservation(size, len(reply.body))
                 size = len(reply.body)
         except Exception as error:
             reply = self.error_reply(error, request.method)
@@ -211,7 +215,7 @@ class Dispatcher:
         if not isinstance(error, DynamoError):
             log.error("a handler failed", exc_info=error, extra={"method": method})
             self._failures += 1
-            return with_retry_headers(method, text(500, "internal error\n"), None)
+            return with_retry_headers(method, text_reply(500, "internal error\n"), None)
         if isinstance(error, QuorumError):
             self._api.cluster.explain_quorum_error(error)
         reply = reply_to(error, method)
@@ -229,7 +233,7 @@ class Dispatcher:
         """The epoch of the node's placement."""
         return self._api.epoch
 
-    def common_lines(self, request: HttpRequest | None) -> str:
+    def common_header_lines(self, request: HttpRequest | None) -> str:
         """The header lines of every answer. `request` is None if it could not be read."""
         now_s = self._api.wall_ms() // 1000
         if now_s != self._date_s:
@@ -268,7 +272,7 @@ class Dispatcher:
         if admission.is_closed and (admission.is_full or is_data_path(request.raw_path)):
             return self.refuse(method)
         self._requests += 1
-        admission.begin()
+        admission.count_started()
         return None
 
     def refuse(self, method: str) -> HttpReply:
@@ -289,7 +293,7 @@ class Dispatcher:
             reason = f"{self.admission.in_flight_max} requests are in flight, which is the limit\n"
         else:
             reason = f"requests would wait longer than {self._api.config.queue_s_max:g} s here\n"
-        return with_retry_headers(method, text(503, reason), None)
+        return with_retry_headers(method, text_reply(503, reason), None)
 
 
 def _takes_gzip(headers: Headers) -> bool:

@@ -53,7 +53,7 @@ from dynamo.http.reply import (
     RETRY,
     HttpReply,
     receipt_line,
-    text,
+    text_reply,
     with_stand_in_header,
 )
 
@@ -81,38 +81,38 @@ _NEEDS_TLS: Final = (
 
 def reply_to(error: DynamoError, method: str) -> HttpReply:
     """The answer to a request that ended with `error`."""
-    said = f"{error}\n"
+    message = f"{error}\n"
     if isinstance(error, QuorumError) and error.reason:
-        said = f"{error.args[0]}\n{error.reason}\n"
+        message = f"{error.args[0]}\n{error.reason}\n"
     if type(error) is QuorumError and error.what == "DW":
-        said += _DW_REMEDY
+        message += _DW_REMEDY
     if isinstance(error, UnknownBucketType):
-        return text(404, str(error))
+        return text_reply(404, str(error))
     if isinstance(error, UnknownUser):
-        return text(404, said)
+        return text_reply(404, message)
     if isinstance(error, AccessRefused):
         return with_retry_headers(method, _access_refused(error), error)
     if isinstance(error, ConditionFailed):
         refusal = CONFLICT if error.is_modified else PRECONDITION_FAILED
         if error.is_consistent:  # Riak's page would not tell a client that sent no condition why
-            refusal = text(refusal.status, said)
+            refusal = text_reply(refusal.status, message)
         if error.receipt:
             refusal = refusal._replace(head=refusal.head + receipt_line(error.receipt))
         return with_stand_in_header(refusal, error.is_from_stand_ins)
     if isinstance(error, NotPresent):
-        return with_stand_in_header(text(412, said), error.is_from_stand_ins)
+        return with_stand_in_header(text_reply(412, message), error.is_from_stand_ins)
     if isinstance(error, ObjectTooLarge):
-        return text(413, said)
+        return text_reply(413, message)
     if isinstance(error, QuorumTooLarge):
-        return text(400, said)._replace(head=_QUORUM_TOO_LARGE_HEADERS.get(method, ""))
+        return text_reply(400, message)._replace(head=_QUORUM_TOO_LARGE_HEADERS.get(method, ""))
     if isinstance(error, BadRequest) and error.definite:
-        return text(400, said)
+        return text_reply(400, message)
     if isinstance(error, LevelTooLow):
-        return with_retry_headers(method, text(409, said), error)
+        return with_retry_headers(method, text_reply(409, message), error)
     if isinstance(error, OutOfSpace):
-        return with_retry_headers(method, text(507, said), error)
+        return with_retry_headers(method, text_reply(507, message), error)
     if isinstance(error, RequestError):
-        reply = text(503, said)
+        reply = text_reply(503, message)
         if (
             isinstance(error, QuorumError)
             and error.what in _HTML_QUORUM_ERRORS
@@ -121,22 +121,22 @@ def reply_to(error: DynamoError, method: str) -> HttpReply:
             reply = reply._replace(head=HTML)
         return with_retry_headers(method, reply, error)
     if isinstance(error, CodecError):
-        return with_retry_headers(method, text(503, said), error)
-    return with_retry_headers(method, text(500, f"Error:\n{said}"), error)
+        return with_retry_headers(method, text_reply(503, message), error)
+    return with_retry_headers(method, text_reply(500, f"Error:\n{message}"), error)
 
 
 def _access_refused(error: AccessRefused) -> HttpReply:
     """The refusal with Riak's status and text. Riak has no rate limits, and so no 429."""
     match error:
         case InsecureConnection():
-            return text(426, _NEEDS_TLS)
+            return text_reply(426, _NEEDS_TLS)
         case NotLoggedIn():
             return HttpReply(401, PLAIN + _CHALLENGE, f"{error}\n".encode())
         case TooManyRequests(retry_after_s=wait_s):
             return HttpReply(
                 429, f"{PLAIN}Retry-After: {math.ceil(wait_s)}\r\n", f"{error}\n".encode()
             )
-    return text(403, str(error))
+    return text_reply(403, str(error))
 
 
 def without_challenge(reply: HttpReply) -> HttpReply:

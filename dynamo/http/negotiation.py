@@ -34,7 +34,7 @@ Conditions accept both tags."""
 # -- media types ---------------------------------------------------------------------------------
 
 
-def form_for(
+def negotiate_media_type(
     headers: Headers, offers: tuple[str, ...], *, has_encoding: bool = False
 ) -> str | None:
     """The media type to answer with; None if the client accepts none of them.
@@ -47,15 +47,17 @@ def form_for(
     """
     if not has_encoding and accepts_no_coding(headers.get("Accept-Encoding")):
         return None
-    return choose(headers.get("Accept"), offers)
+    return choose_media_type(headers.get("Accept"), offers)
 
 
 def accepts_anything(headers: Headers) -> bool:
     """Whether the client accepts every media type and charset."""
-    return "Accept-Charset" not in headers and form_for(headers, (ANYTHING,)) is not None
+    return (
+        "Accept-Charset" not in headers and negotiate_media_type(headers, (ANYTHING,)) is not None
+    )
 
 
-def choose(accept: str | None, offers: tuple[str, ...]) -> str | None:
+def choose_media_type(accept: str | None, offers: tuple[str, ...]) -> str | None:
     """The media type in `offers` that the `Accept` header prefers; None if it allows none.
 
     Of types with equal quality the last one wins, as in Riak: its Java client sends
@@ -116,7 +118,7 @@ def quality_of(entry: str) -> float:
     return quality
 
 
-def charset_admitted(accept_charset: str | None, content_type: str) -> bool:
+def accepts_charset(accept_charset: str | None, content_type: str) -> bool:
     """Whether the client accepts the charset of a stored content type, if that names one."""
     if accept_charset is None:
         return True
@@ -177,7 +179,7 @@ def has_read_conditions(headers: Headers) -> bool:
     )
 
 
-def guards_write(headers: Headers) -> bool:
+def has_write_conditions(headers: Headers) -> bool:
     """Whether a write has conditions."""
     return "If-None-Match" in headers or "If-Match" in headers or "If-Unmodified-Since" in headers
 
@@ -187,7 +189,7 @@ def parse_condition(headers: Headers) -> Condition:
     return Condition(
         _plain_tags(headers.get("If-Match"), weak=False),
         _plain_tags(headers.get("If-None-Match"), weak=True),
-        seconds_of(headers.get("If-Unmodified-Since")),
+        parse_http_date_s(headers.get("If-Unmodified-Since")),
     )
 
 
@@ -197,7 +199,7 @@ def precondition_status(headers: Headers, current: ResourceState, *, now_ms: int
         return NOT_MODIFIED if mismatch is Mismatch.IF_NONE_MATCH else FAILED
     if "If-None-Match" in headers or not current.exists:
         return None  # a tag is exact, so If-Modified-Since is ignored (RFC 9110, 13.1.3)
-    since_s = seconds_of(headers.get("If-Modified-Since"))
+    since_s = parse_http_date_s(headers.get("If-Modified-Since"))
     if since_s is not None and current.modified_at_ms // 1000 <= since_s <= now_ms // 1000:
         return NOT_MODIFIED
     return None
@@ -215,13 +217,13 @@ def _plain_tags(header: str | None, *, weak: bool) -> tuple[str, ...] | None:
     return tuple(tag for tag in tags if tag != ANY_TAG)
 
 
-def cached_tag(headers: Headers, tag: str) -> str | None:
+def matching_etag(headers: Headers, tag: str) -> str | None:
     """The plain or gzip form of `tag` that `If-None-Match` lists; None if it lists neither."""
     listed = _TAG.findall(headers.get("If-None-Match", ""))
     return next((one for _, one in listed if one.removesuffix(GZIP_TAG) == tag), None)
 
 
-def seconds_of(date: str | None) -> int | None:
+def parse_http_date_s(date: str | None) -> int | None:
     """An HTTP date as seconds since 1970; None if it is missing or not valid."""
     if date is None:
         return None

@@ -15,7 +15,7 @@ from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.expiry.ttl import ALLOWED, lifetime_errors
 from dynamo.errors import BadRequest, DeadlineExceeded
-from dynamo.http.paths import decode
+from dynamo.http.paths import decode_path_part
 
 TIMEOUT_S_MAX = 3600.0
 """The longest timeout of a request for an object; longer ones are shortened."""
@@ -77,7 +77,7 @@ class Parameters(msgspec.Struct, frozen=True):
         if self.asked.ttl_s is not None or self.asked.ttl_jitter is not None:
             raise BadRequest("ttl_s and ttl_jitter are for writes, and for POST .../touch")
 
-    def within_s(self, otherwise_s: float) -> float:
+    def request_timeout_s(self, otherwise_s: float) -> float:
         """The timeout of the whole request in seconds.
 
         Args:
@@ -217,4 +217,4 @@ def _parse_n_val(given: Mapping[str, str]) -> int | None:
 
 
 def _decode_text(part: str) -> str:
-    return decode(part).decode("utf-8", "surrogateescape")
+    return decode_path_part(part).decode("utf-8", "surrogateescape")

@@ -90,10 +90,10 @@ class PathTable(Generic[_T]):
         for part, found, target in below(parent):
             if part == "{key}":
                 return found, PathNames(
-                    target.style, target.bucket_type, target.bucket, decode(last)
+                    target.style, target.bucket_type, target.bucket, decode_path_part(last)
                 )
             if part in _FIELDS:
-                return found, replace(target, **{_FIELDS[part]: decode(last)})
+                return found, replace(target, **{_FIELDS[part]: decode_path_part(last)})
             if part == last:
                 return found, target
         return None
@@ -110,7 +110,9 @@ class PathTable(Generic[_T]):
                 continue
             pairs = [*zip(parts, given, strict=False)]
             if all(part in _FIELDS or part == word for part, word in pairs):
-                names = {_FIELDS[part]: decode(word) for part, word in pairs if part in _FIELDS}
+                names = {
+                    _FIELDS[part]: decode_path_part(word) for part, word in pairs if part in _FIELDS
+                }
                 fitting.append((parts[-1], found, PathNames(_style_of(parts), **names)))
         return fitting
 
@@ -135,7 +137,7 @@ def is_data_path(raw_path: str) -> bool:
     return f"/{path.lstrip('/')}".startswith(DATA_PATHS)
 
 
-def decode(part: str) -> bytes:
+def decode_path_part(part: str) -> bytes:
     """A part of a path as bytes: `%XX` is decoded, `+` is a space; malformed `%` are kept."""
     if "+" in part:
         part = part.replace("+", " ")

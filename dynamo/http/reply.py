@@ -25,7 +25,7 @@ class HttpReply(NamedTuple):
     close: bool = False
 
 
-class Stream(NamedTuple):
+class StreamedReply(NamedTuple):
     """An answer of unknown length. Its status is 200, even if it fails later."""
 
     head: str
@@ -40,9 +40,9 @@ JSON = "Content-Type: application/json\r\n"
 RETRY = "Retry-After: 1\r\n"
 
 
-def text(status: int, said: str) -> HttpReply:
+def text_reply(status: int, message: str) -> HttpReply:
     """An answer in plain text."""
-    return HttpReply(status, PLAIN, said.encode("utf-8", "surrogateescape"))
+    return HttpReply(status, PLAIN, message.encode("utf-8", "surrogateescape"))
 
 
 def html_page(status: int, head: str = "") -> HttpReply:
@@ -82,7 +82,7 @@ PRECONDITION_FAILED = html_page(412)
 UNSUPPORTED_MEDIA_TYPE = html_page(415)
 NOT_IMPLEMENTED = html_page(501)
 
-NOT_FOUND = text(404, "not found\n")
+NOT_FOUND = text_reply(404, "not found\n")
 
 # These have no body but a Content-Type, because Riak's clients always read that header.
 DELETED = HttpReply(204, HTML + VARY)

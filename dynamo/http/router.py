@@ -10,24 +10,24 @@ from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotReady
 from dynamo.http.cors import CorsPolicy
 from dynamo.http.credentials import credentials_in
-from dynamo.http.description import document_bytes
+from dynamo.http.description import openapi_document_bytes
 from dynamo.http.failures import WRITING
 from dynamo.http.paths import PathTable, split_query
 from dynamo.http.reply import (
     NO_PATH,
     NOT_IMPLEMENTED,
     HttpReply,
-    Stream,
+    StreamedReply,
     as_awaitable,
     html_page,
-    text,
+    text_reply,
 )
 from dynamo.http.request import HttpRequest
-from dynamo.http.resources.resources import Handler, Resources
+from dynamo.http.resources.resources import Handler, ResourceHandlers
 from dynamo.http.routes.route import HttpRoute
 from dynamo.http.routes.table import ROUTES
 from dynamo.http.unknown_parameters import warnings_for
-from dynamo.net.browser_guard import host_refusal_reason, hosts_of, refusal_reason
+from dynamo.net.browser_guard import allowed_hosts_of, host_refusal_reason, refusal_reason
 from dynamo.version import VERSION
 
 _KNOWN_METHODS: Final = WRITING | {"GET", "HEAD", "OPTIONS", "TRACE", "CONNECT"}
@@ -44,17 +44,17 @@ class Router:
         """Bind each route to its handler. `metrics` are the HTTP server's own metrics."""
         self._api = api
         self._logins = api.logins
-        self._guard = partial(refusal_reason, hosts=hosts_of(api.config))
-        self._host_guard = partial(host_refusal_reason, hosts=hosts_of(api.config))
+        self._guard = partial(refusal_reason, hosts=allowed_hosts_of(api.config))
+        self._host_guard = partial(host_refusal_reason, hosts=allowed_hosts_of(api.config))
         self.cors = CorsPolicy(api.config.http_origins, self._has_route)
-        resources = Resources(api, metrics, partial(document_bytes, VERSION))
+        resources = ResourceHandlers(api, metrics, partial(openapi_document_bytes, VERSION))
         by_path: dict[str, dict[str, tuple[HttpRoute, Handler]]] = {}
         for route in ROUTES:
             handled = dict.fromkeys(route.methods, (route, route.handler(resources)))
             by_path.setdefault(route.path, {}).update(handled)
         self._paths = PathTable(by_path)
 
-    def reply(self, request: HttpRequest) -> Awaitable[HttpReply | Stream]:
+    def reply(self, request: HttpRequest) -> Awaitable[HttpReply | StreamedReply]:
         """Answer a request, or say why there is no handler for it.
 
         Raises:
@@ -78,16 +78,16 @@ class Router:
         )
         refused = request.derived[self._host_guard if is_allowed_page else self._guard]
         if refused is not None and not route.any_site:
-            return as_awaitable(text(403, f"{refused}\n"))
+            return as_awaitable(text_reply(403, f"{refused}\n"))
         if query:
             request.warnings = warnings_for(query, tuple(route.parameters))
-        if not (self._api.serving or route.before_join):
+        if not (self._api.is_serving or route.before_join):
             raise NotReady("joining")
         if self._logins.applies_to(route.needs or ()):
             credentials = request.derived[credentials_in]
             if route.needs is not None or credentials is not None:
                 scope = (target.bucket_type, target.bucket) if route.names_bucket_type else ANY
-                needs = route.needs_for(query)
+                needs = route.required_permissions(query)
                 if check := self._logins.check(credentials, request.origin, needs, scope):
                     return _handle_after_check(check, partial(handler, request, target, query))
         return handler(request, target, query)
@@ -102,7 +102,7 @@ class Router:
 
 
 async def _handle_after_check(
-    check: Awaitable[None], handle: Callable[[], Awaitable[HttpReply | Stream]]
-) -> HttpReply | Stream:
+    check: Awaitable[None], handle: Callable[[], Awaitable[HttpReply | StreamedReply]]
+) -> HttpReply | StreamedReply:
     await check
     return await handle()

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Final
 from urllib.parse import quote
 
-from dynamo.core.support.typos import suspected_name
+from dynamo.core.support.typos import probably_meant_name
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.parameters import parse_query
 
@@ -15,7 +15,9 @@ _WARNED_PARAMETERS_MAX: Final = 8
 _NAME_CHARS_MAX: Final = 40
 _CACHED_CHARS_MAX: Final = 128
 
-_KNOWN: Final = frozenset(name for name, said in PARAMETERS.items() if said["in"] == "query")
+_KNOWN: Final = frozenset(
+    name for name, parameter in PARAMETERS.items() if parameter["in"] == "query"
+)
 _FLAGS: Final = frozenset(
     name
     for name in _KNOWN
@@ -47,9 +49,9 @@ _warnings_cached = lru_cache(maxsize=256)(_warnings)
 
 @lru_cache(maxsize=256)
 def _warning(name: str, own: frozenset[str]) -> str | None:
-    said = f"unknown-parameter: {quote(name, errors='replace')} has no effect"
-    if meant := suspected_name(name, sorted(own)):
-        return f"{said} (did you mean {meant}?)"
+    message = f"unknown-parameter: {quote(name, errors='replace')} has no effect"
+    if meant := probably_meant_name(name, sorted(own)):
+        return f"{message} (did you mean {meant}?)"
     # No warning for a parameter that other routes know: clients send the same quorums with all
     # requests, and a conditional write does use `r`.
-    return None if name in _KNOWN else said
+    return None if name in _KNOWN else message

@@ -14,7 +14,7 @@ from dynamo.core.values import Link, Value, make_value
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import BadRequest, CodecError
 from dynamo.http.parameters import WHOLE_NUMBER
-from dynamo.http.paths import PathNames, PathStyle, decode
+from dynamo.http.paths import PathNames, PathStyle, decode_path_part
 
 Headers = Mapping[str, str]
 """Names without regard to case; `items()` may have a name more than once."""
@@ -172,9 +172,15 @@ def links_of(lines: Iterable[str], target: PathNames) -> tuple[Link, ...]:
     for entry in ",".join(lines).split(","):
         if match := _LINK.fullmatch(entry):
             bucket, key, old_bucket, old_key, tag = match.groups()
-            links.append((decode(bucket or old_bucket), decode(key or old_key), decode(tag)))
+            links.append(
+                (
+                    decode_path_part(bucket or old_bucket),
+                    decode_path_part(key or old_key),
+                    decode_path_part(tag),
+                )
+            )
         elif match := _LINK_UP.fullmatch(entry):
-            if decode(match[1]) != target.bucket:
+            if decode_path_part(match[1]) != target.bucket:
                 raise _bad_link(target)
         elif entry.strip():
             raise _bad_link(target)

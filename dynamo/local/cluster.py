@@ -18,9 +18,14 @@ from dynamo.core.ids import NodeId
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import ConfigError, StartupError
 from dynamo.local import security
-from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, number_of
+from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, node_number_of
 from dynamo.local.node_process import COMMAND, READY_S_MAX, NodeProcess, ProcessState
-from dynamo.local.readiness import POLL_S, ask_removed, until_connected, why_unsettled
+from dynamo.local.readiness import (
+    POLL_S,
+    ask_for_removed_nodes,
+    wait_until_connected,
+    why_unsettled,
+)
 from dynamo.net.ports import http_port, redis_port, rpc_port
 from dynamo.settings.schema import ClusterConfig, NodeConfig, Seed
 from dynamo.settings.toml_files import Settings, load_shared, write_shared
@@ -120,9 +125,9 @@ class LocalCluster:
         return security.admin_credentials(self.data_dir) if self.is_secure else NO_LOGIN
 
     @property
-    def founders(self) -> int:
+    def founder_count(self) -> int:
         """The number of nodes at the first start. Only known while the cluster runs."""
-        return self._locked_directory().founders
+        return self._locked_directory().founder_count
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -139,7 +144,7 @@ class LocalCluster:
     async def start(self) -> None:
         """Start all nodes, and wait until they serve and are connected to each other.
 
-        A new cluster is also `settled` then. In an old one, partitions may be moving.
+        A new cluster is also `wait_until_settled` then. In an old one, partitions may be moving.
 
         Raises:
             ConfigError: the port numbers get too high, or the stored settings are invalid.
@@ -150,17 +155,19 @@ class LocalCluster:
             self._prepare()
             await self._start(list(self.nodes.values()))
             if self._locked_directory().is_new:
-                await self.settled(SETTLED_S_MAX + _READY_S_EACH * len(self.nodes))
+                await self.wait_until_settled(SETTLED_S_MAX + _READY_S_EACH * len(self.nodes))
             if self.is_secure:
                 await security.make_admin(self.data_dir, self._serving_nodes()[0])
         except BaseException:
             await self.stop()
             raise
 
-    async def add(
+    async def add_nodes(
         self, count: int = 1, adjust: Adjust = lambda config: config
     ) -> list[NodeProcess]:
-        """Start new nodes and wait until they serve. They own their partitions after `settled`.
+        """Start new nodes and wait until they serve.
+
+        They own their partitions after `wait_until_settled`.
 
         Args:
             count: the number of nodes.
@@ -184,7 +191,7 @@ class LocalCluster:
         await self._start(added)
         return added
 
-    async def connected(self, timeout_s: float = READY_S_MAX) -> None:
+    async def wait_until_connected(self, timeout_s: float = READY_S_MAX) -> None:
         """Wait until all nodes that serve reach each other.
 
         Raises:
@@ -193,9 +200,9 @@ class LocalCluster:
         serving = self._serving_nodes()
         async with asyncio.timeout(timeout_s):
             for node in serving:
-                await until_connected(node, {peer.node_id for peer in serving})
+                await wait_until_connected(node, {peer.node_id for peer in serving})
 
-    async def settled(self, timeout_s: float = SETTLED_S_MAX) -> None:
+    async def wait_until_settled(self, timeout_s: float = SETTLED_S_MAX) -> None:
         """Wait until nothing moves, leaving nodes have ended, and all that serve are members.
 
         Nodes with `join = "ask"` may go on waiting.
@@ -210,9 +217,9 @@ class LocalCluster:
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
             raise StartupError(f"the cluster is not settled after {timeout_s:g} s: {why}") from None
-        await self.drop(await ask_removed(self._serving_nodes()[:1]))
+        await self.stop_removed_nodes(await ask_for_removed_nodes(self._serving_nodes()[:1]))
 
-    async def drop(self, removed: Set[str]) -> list[NodeProcess]:
+    async def stop_removed_nodes(self, removed: Set[str]) -> list[NodeProcess]:
         """Stop the nodes that the cluster reports as removed, for good. Returns them."""
         # The disk may be full; the next start detects the removals again.
         with suppress(StartupError):
@@ -252,15 +259,15 @@ class LocalCluster:
         # One by one, since pinging all at once would take CPU from the starting nodes.
         for node in nodes:
             try:
-                await node.ready(max(deadline_s - now_s(), _READY_S_EACH))
+                await node.wait_until_ready(max(deadline_s - now_s(), _READY_S_EACH))
             except StartupError as error:
                 failures[node.node_id] = error
-        await self.drop(await ask_removed(self._serving_nodes()))
+        await self.stop_removed_nodes(await ask_for_removed_nodes(self._serving_nodes()))
         for node_id, failure in failures.items():
             if node_id in self.nodes:
                 raise failure
         with suppress(TimeoutError):  # the chaos lab may have cut connections on purpose
-            await self.connected(CONNECTED_S_MAX)
+            await self.wait_until_connected(CONNECTED_S_MAX)
 
     def _prepare(self) -> None:
         assert self._directory is None, "the cluster runs already"
@@ -303,7 +310,7 @@ class LocalCluster:
         assert self._shared_settings is not None
         directory = self._locked_directory()
         known = dict.fromkeys([_FOUNDER, *directory.node_ids, *node_ids])
-        count = max(map(number_of, known))
+        count = max(map(node_number_of, known))
         highest = self._base_port + RPC_PORT_OFFSET + count - 1
         if self._base_port < 1 or highest > 65535:
             raise ConfigError(
@@ -311,7 +318,7 @@ class LocalCluster:
                 f" {65535 - highest + self._base_port}"
             )
         seeds = tuple(map(self._seed, known))
-        cluster = _limit_replicas(self._shared_settings.cluster, directory.founders)
+        cluster = _limit_replicas(self._shared_settings.cluster, directory.founder_count)
         configs = [replace(self._config(node), seeds=seeds) for node in node_ids]
         if self._serves_redis:
             configs = list(map(_with_redis_port, configs))
@@ -324,7 +331,7 @@ class LocalCluster:
 
     def _config(self, node_id: NodeId) -> NodeConfig:
         assert self._shared_settings is not None
-        port = self._base_port + number_of(node_id) - 1
+        port = self._base_port + node_number_of(node_id) - 1
         return replace(
             self._shared_settings.node,
             node_id=node_id,

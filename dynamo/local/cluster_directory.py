@@ -57,7 +57,7 @@ class _ClusterHistory(msgspec.Struct, frozen=True):
     removed: frozenset[Annotated[str, msgspec.Meta(pattern=rf"\A{_NAME}\Z")]] = frozenset()
 
 
-def number_of(node_id: str) -> int:
+def node_number_of(node_id: str) -> int:
     """The number in a node id: 3 for `n3`."""
     return int(node_id[1:])
 
@@ -101,7 +101,7 @@ class ClusterDirectory:
                     self._delete_data()
                 self.is_new = not any((at / DATA).exists() for _, at in self._node_directories())
                 self._history, self.node_ids = self._begin(nodes) if self.is_new else self._read()
-                self._resize(nodes or self.nodes)
+                self._resize(nodes or self.node_count)
                 self._write_marker()
         except BaseException:
             self.close()
@@ -112,18 +112,18 @@ class ClusterDirectory:
         os.close(self.lock_fd)
 
     @property
-    def nodes(self) -> int:
+    def node_count(self) -> int:
         """The number of nodes in the cluster."""
         return len(self.node_ids)
 
     @property
-    def founders(self) -> int:
+    def founder_count(self) -> int:
         """The number of nodes at the first start."""
         return self._history.founders
 
     def unused_ids(self, count: int) -> list[NodeId]:
         """The ids for the next new nodes."""
-        highest = max(map(number_of, [*self.node_ids, *self._history.removed]))
+        highest = max(map(node_number_of, [*self.node_ids, *self._history.removed]))
         return _ids(highest + count)[highest:]
 
     def add(self, node_ids: Iterable[NodeId]) -> None:
@@ -142,7 +142,7 @@ class ClusterDirectory:
             StartupError: the directory is not writable.
         """
         if removed := set(node_ids).intersection(self.node_ids):
-            self._save(_ClusterHistory(self.founders, self._history.removed | removed))
+            self._save(_ClusterHistory(self.founder_count, self._history.removed | removed))
             self.node_ids = [node for node in self.node_ids if node not in removed]
 
     @property
@@ -233,14 +233,14 @@ class ClusterDirectory:
 
     def _write_marker(self) -> None:
         """Write the process id and the number of nodes, for error messages and users."""
-        text = json.dumps({"process": os.getpid(), "nodes": self.nodes}) + "\n"
+        text = json.dumps({"process": os.getpid(), "nodes": self.node_count}) + "\n"
         # Overwrites before it truncates, so that it also works on a full disk.
         os.ftruncate(self.lock_fd, os.pwrite(self.lock_fd, text.encode(), 0))
 
     def _node_directories(self) -> Iterator[tuple[int, Path]]:
         for entry in self.path.iterdir():
             if re.fullmatch(_NAME, entry.name):
-                yield number_of(entry.name), entry
+                yield node_number_of(entry.name), entry
 
     def _delete_data(self) -> None:
         for _, directory in list(self._node_directories()):
@@ -280,14 +280,14 @@ class ClusterDirectory:
         self._history = history
 
     def _resize(self, nodes: int) -> None:
-        if nodes < self.nodes:
+        if nodes < self.node_count:
             raise StartupError(
-                f"{self.path} has {self.nodes} nodes that hold data, so it cannot run with {nodes};"
-                f" start {self.nodes}, then run `dynamo cluster change --leave"
+                f"{self.path} has {self.node_count} nodes that hold data, so it cannot run with"
+                f" {nodes}; start {self.node_count}, then run `dynamo cluster change --leave"
                 f" {','.join(self.node_ids[nodes:])}`, or delete the data with --fresh"
             )
-        if nodes > self.nodes:
-            self.add(self.unused_ids(nodes - self.nodes))
+        if nodes > self.node_count:
+            self.add(self.unused_ids(nodes - self.node_count))
 
 
 def _ids(count: int) -> list[NodeId]:

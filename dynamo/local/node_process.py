@@ -21,14 +21,14 @@ from dynamo.errors import DynamoError, StartupError
 from dynamo.local.admin_login import local_url
 from dynamo.local.discovery import node_url
 from dynamo.local.server_process import READY_S_MAX, STOP_S_MAX, ProcessState, ServerProcess
-from dynamo.process.installation import own_command
+from dynamo.process.installation import dynamo_command
 from dynamo.settings.schema import NodeConfig
 from dynamo.settings.toml_files import Settings, write
 from dynamo.settings.variables import without_settings
 
 __all__ = ["COMMAND", "READY_S_MAX", "STOP_S_MAX", "NodeProcess", "ProcessState"]
 
-COMMAND: Final = own_command()
+COMMAND: Final = dynamo_command()
 """The command that runs a node, followed by `serve --config FILE`."""
 
 _PING_S_MAX: Final = 1.0
@@ -132,7 +132,7 @@ class NodeProcess(ServerProcess):
         if wiped:
             self.wipe()
         await self.start()
-        await self.ready()
+        await self.wait_until_ready()
 
     def reconfigure(self, change: Callable[[NodeConfig], NodeConfig]) -> None:
         """Change the settings for the next start. The id and the data directory cannot change."""

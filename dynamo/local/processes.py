@@ -13,10 +13,10 @@ from itertools import combinations
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from dynamo.core.ids import is_node_id, process_id
+from dynamo.core.ids import is_node_id, process_node_id
 from dynamo.errors import ConfigError, StartupError
 from dynamo.settings.schema import NodeConfig, Seed
-from dynamo.storage.disk.directory import PROCESSES, further_processes
+from dynamo.storage.disk.directory import PROCESSES, other_process_directories
 
 REMOVED_STATUS: Final = 3
 """The exit status with which a process tells its supervisor that its node is no member any more."""
@@ -49,7 +49,7 @@ def _config_of_process(config: NodeConfig, number: int) -> NodeConfig:
     advertised_port = config.redis_advertise_port
     return replace(
         config,
-        node_id=process_id(config.node_id, number),
+        node_id=process_node_id(config.node_id, number),
         data_dir=config.data_dir / PROCESSES / str(number),
         certs_dir=config.certs_dir and str(Path(config.certs_dir, str(number))),
         http_port=config.http_port + number - 1,
@@ -61,7 +61,7 @@ def _config_of_process(config: NodeConfig, number: int) -> NodeConfig:
 
 
 def _check_fit(config: NodeConfig, processes: int) -> None:
-    if not is_node_id(last := process_id(config.node_id, processes)):
+    if not is_node_id(last := process_node_id(config.node_id, processes)):
         raise ConfigError(f"[node] node_id is too long: {last} has more than 64 characters")
     ports = {name: port for name in _PORTS if (port := getattr(config, name))}
     need = f"{processes} processes need {processes} ports from each on"
@@ -82,9 +82,9 @@ def require_all_run(config: NodeConfig, processes: int) -> None:
     Raises:
         StartupError: the directory has data of more processes.
     """
-    found = further_processes(config.data_dir)
+    found = other_process_directories(config.data_dir)
     if left_out := [number for number in found if number > processes]:
-        names = ",".join(process_id(config.node_id, number) for number in left_out)
+        names = ",".join(process_node_id(config.node_id, number) for number in left_out)
         raise StartupError(
             f"{config.data_dir} has the data of {max(left_out)} processes: start it with"
             f" --processes {max(left_out)}. To run fewer, first retire the others with `dynamo"

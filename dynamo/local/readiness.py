@@ -18,22 +18,22 @@ POLL_S: Final = 0.05
 _ASK_S_MAX: Final = 3.0
 
 
-def removed_in(reports: Iterable[MemberList]) -> set[str]:
+def removed_nodes_in(reports: Iterable[MemberList]) -> set[str]:
     """The nodes that have left or were removed, by any of these reports."""
     return {one.node for report in reports for one in report.members if one.state == "removed"}
 
 
-async def ask_removed(nodes: Iterable[NodeProcess]) -> set[str]:
+async def ask_for_removed_nodes(nodes: Iterable[NodeProcess]) -> set[str]:
     """The nodes that have left or were removed, as far as those that answer know."""
     reports = []
     for node in nodes:
         with suppress(DynamoError):
             async with node.client(_ASK_S_MAX) as client:
                 reports.append(await members_of(client))
-    return removed_in(reports)
+    return removed_nodes_in(reports)
 
 
-async def until_connected(node: NodeProcess, peers: Set[str]) -> None:
+async def wait_until_connected(node: NodeProcess, peers: Set[str]) -> None:
     """Wait until a node reaches all these peers. The caller sets the deadline."""
     while True:
         with suppress(DynamoError):
@@ -60,7 +60,7 @@ async def why_unsettled(nodes: Iterable[NodeProcess], expected: Set[str]) -> str
             return f"{node.node_id} does not answer: {error}"
         if table.moving:
             return f"{table.moving} partitions move"
-        if gone := removed_in([report]) & set().union(*table.replicas):
+        if gone := removed_nodes_in([report]) & set().union(*table.replicas):
             return f"the partitions of {min(gone)} have not moved"
         members = {one.node for one in report.members if one.state == "member"}
         if missing := {*expected, *table.members} - (members & table.members.keys()):

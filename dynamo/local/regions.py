@@ -51,7 +51,7 @@ class DelayProxy:
         try:
             server = await asyncio.start_server(lambda *ends: self._relay(target, *ends), *address)
         except OSError as error:
-            raise Port(address, "the delay", "[node] rpc_host", "--base-port").explain(
+            raise Port(address, "the delay", "[node] rpc_host", "--base-port").explain_listen_error(
                 error
             ) from error
         try:
@@ -105,14 +105,14 @@ def with_link_port(config: NodeConfig) -> NodeConfig:
     return replace(config, link_port=config.rpc_port + NODES_MAX)
 
 
-def first_of(cluster: LocalCluster) -> NodeProcess:
+def first_node_of(cluster: LocalCluster) -> NodeProcess:
     """The cluster's first node, to which admin requests are sent."""
     return next(iter(cluster.nodes.values()))
 
 
-def admin_of(cluster: LocalCluster) -> Client:
+def admin_client_of(cluster: LocalCluster) -> Client:
     """A client that may change the regions of a running cluster."""
-    return first_of(cluster).client(ASK_S_MAX, as_admin=True)
+    return first_node_of(cluster).client(ASK_S_MAX, as_admin=True)
 
 
 def _make_directory(data_dir: Path) -> None:
@@ -123,7 +123,7 @@ def _make_directory(data_dir: Path) -> None:
 
 
 @asynccontextmanager
-async def local_regions(
+async def run_local_regions(
     data_dir: Path,
     names: Sequence[str],
     base_port: int,
@@ -149,10 +149,10 @@ async def local_regions(
                 far_port = node.config.link_port + NODES_MAX
                 far = distance.listen_for(node.config.link_address, far_port)
                 addresses.append(str(await running.enter_async_context(far)))
-            async with admin_of(one) as client:
+            async with admin_client_of(one) as client:
                 cards[name] = await client.regions.card(name, addresses)
         for name, other in permutations(names, 2):
-            async with admin_of(regions[name]) as client:
+            async with admin_client_of(regions[name]) as client:
                 removed = {
                     r.name for r in (await client.regions.status()).regions if r.state == "removed"
                 }

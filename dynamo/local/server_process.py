@@ -74,7 +74,7 @@ class ServerProcess(ABC):
         """The exit status of the last process, negative for a signal; None if it has not ended."""
         return None if self._process is None else self._process.returncode
 
-    def last_words(self) -> str:
+    def last_log_line(self) -> str:
         """The last line of the server's log."""
         try:
             with self.log_path.open("rb") as file:
@@ -85,7 +85,7 @@ class ServerProcess(ABC):
         return lines[-1] if lines else "(the log is empty)"
 
     async def start(self) -> None:
-        """Start the process. `ready` waits until it serves.
+        """Start the process. `wait_until_ready` waits until it serves.
 
         Raises:
             StartupError: its files cannot be written, or the process cannot be created.
@@ -101,7 +101,7 @@ class ServerProcess(ABC):
             raise StartupError(f"cannot start {self.name}: {error}") from error
         self._state = ProcessState.STARTING
 
-    async def ready(self, timeout_s: float = READY_S_MAX) -> None:
+    async def wait_until_ready(self, timeout_s: float = READY_S_MAX) -> None:
         """Wait until the server answers requests.
 
         Raises:
@@ -119,7 +119,7 @@ class ServerProcess(ABC):
         # Check that our process is still alive: the answer may have come from another process on
         # the same port.
         if self.pid is None:
-            why = self.last_words().removeprefix("Error: ")  # avoids printing "Error: " twice
+            why = self.last_log_line().removeprefix("Error: ")  # avoids printing "Error: " twice
             raise StartupError(f"{self.name} did not start: {why}")
         self._state = ProcessState.SERVING
 

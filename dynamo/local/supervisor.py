@@ -19,12 +19,12 @@ from dynamo.core.support.backoff import next_pause_s
 from dynamo.errors import StartupError
 from dynamo.local.processes import REMOVED_STATUS, configs_of, require_all_run
 from dynamo.net.ports import require_free_ports
-from dynamo.process.installation import own_command
+from dynamo.process.installation import dynamo_command
 from dynamo.process.logs import log_to_stderr
 from dynamo.process.signals import STOP_SIGNALS, handle_signals
 from dynamo.process.standard_streams import (
     call_at_end_of_input,
-    open_missing,
+    open_missing_streams,
     print_line,
     write_in_background,
 )
@@ -52,7 +52,7 @@ def supervise(path: Path, processes: int, *, stop_on_eof: bool) -> None:
         ConfigError: a setting or a certificate is wrong.
         StartupError: the nodes cannot start.
     """
-    open_missing()
+    open_missing_streams()
     settings = load(path, os.environ)
     configs = configs_of(settings.node, processes)
     # Check all nodes before starting any, so that no machine joins with only some of its nodes.
@@ -63,7 +63,7 @@ def supervise(path: Path, processes: int, *, stop_on_eof: bool) -> None:
     write_in_background()
     log_to_stderr(settings.node.node_id, settings.node.log_level, settings.node.log_format)
     handle_signals()
-    command = (*own_command(), "serve", f"--config={path}")
+    command = (*dynamo_command(), "serve", f"--config={path}")
     asyncio.run(_run(configs, (*command, f"--processes={processes}"), stop_on_eof=stop_on_eof))
 
 
@@ -78,7 +78,7 @@ async def _run(configs: Sequence[NodeConfig], command: Sequence[str], *, stop_on
     await supervisor.run()
 
 
-def pause_after(pause_s: float, ran_s: float) -> float:
+def next_restart_delay_s(pause_s: float, ran_s: float) -> float:
     """The next restart delay, given the previous delay and how long the process ran."""
     return next_pause_s(0 if ran_s >= 2 * PAUSE_S_MAX else pause_s, PAUSE_S_MIN, PAUSE_S_MAX)
 
@@ -126,9 +126,9 @@ class Supervisor:
                 log.warning("a node has left, and is not started again", extra={"member": node})
                 return
             if not self._stopping.is_set():
-                pause_s = pause_after(pause_s, clock_s() - started_s)
-                said = {"member": node, "status": status, "pause_s": pause_s}
-                log.error("a process has exited, and is started again", extra=said)
+                pause_s = next_restart_delay_s(pause_s, clock_s() - started_s)
+                log_fields = {"member": node, "status": status, "pause_s": pause_s}
+                log.error("a process has exited, and is started again", extra=log_fields)
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._stopping.wait(), pause_s)
 

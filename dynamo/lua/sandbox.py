@@ -16,17 +16,17 @@ from lupa import lua51
 
 from dynamo.core.commands.replies import (
     Failure,
-    NoArray,
+    NullArray,
     PairsReply,
     Reply,
     SetReply,
     StatusReply,
     float_text,
-    unsupported,
+    unsupported_error,
 )
 from dynamo.core.commands.scripts import NOT_COMPILED, STEPS_MAX, TOO_LONG, Call, sha_of
 from dynamo.core.datatypes.operations import Script
-from dynamo.core.support.work_units import Steps
+from dynamo.core.support.work_units import WorkCounter
 
 BYTES_MAX: Final = 4 * 2**20
 """The memory guaranteed to a script, and the size limit of its arguments and of each reply."""
@@ -88,12 +88,12 @@ class Sandbox:
         self._given_bytes = 0
         self._internal_error: BaseException | None = None
 
-    def compile(self, source: bytes, work: Steps) -> None:
+    def compile(self, source: bytes, work: WorkCounter) -> None:
         """Raise a `Failure` unless this is a script that can be run."""
         with self._charge_cpu_time(work):
             self._require_compiled(source)
 
-    def run(self, script: Script, call: Call, seed: int, work: Steps) -> bytes:
+    def run(self, script: Script, call: Call, seed: int, work: WorkCounter) -> bytes:
         """Run a script and return its encoded reply; see `Interpreter`."""
         with self._charge_cpu_time(work):
             self._require_compiled(script.source)
@@ -117,7 +117,7 @@ class Sandbox:
         raise Failure(f"{_failure_text(failure)} script: {sha_of(script.source).decode()}, {where}")
 
     @contextmanager
-    def _charge_cpu_time(self, work: Steps) -> Iterator[None]:
+    def _charge_cpu_time(self, work: WorkCounter) -> Iterator[None]:
         """Charge CPU time to `work`. Python's GC is off, so a script never pays for its pauses."""
         if work.steps >= STEPS_MAX:
             raise Failure(TOO_LONG)
@@ -149,11 +149,11 @@ class Sandbox:
         if source in self._compiled_sources:
             return
         if source.startswith((b"\x1b", b"#!")):
-            raise unsupported("a script is Lua's source, with no #! line and no bytecode")
+            raise unsupported_error("a script is Lua's source, with no #! line and no bytecode")
         if (failure := self._compile(source)) is not None:
             raise Failure(f"{NOT_COMPILED}: {_failure_text(failure)}")
         if b"..." in source and _MANY_PARAMETERS.search(_COMMENTS_AND_STRINGS.sub(b" ", source)):
-            raise unsupported("a function with ... has at most 3 other parameters")
+            raise unsupported_error("a function with ... has at most 3 other parameters")
         self._compiled_sources.add(source)
 
     def _renew_runtime(self) -> None:
@@ -213,7 +213,7 @@ class Sandbox:
                 return reply
             case int():
                 return float(reply)
-            case None | NoArray():
+            case None | NullArray():
                 return False
             case StatusReply(text):
                 return table({b"ok": text})

@@ -37,7 +37,7 @@ _UNKNOWN_HOST: Final = (
 )
 
 
-def hosts_of(config: NodeConfig) -> frozenset[str] | None:
+def allowed_hosts_of(config: NodeConfig) -> frozenset[str] | None:
     """The names that `Host` may have; None if it is not checked."""
     if _normalize_host(config.http_host) != "localhost" and not _is_loopback(config.http_host):
         return None
@@ -50,7 +50,7 @@ def refusal_reason(headers: Headers, hosts: frozenset[str] | None) -> str | None
 
     Args:
         headers: of the request.
-        hosts: from `hosts_of`.
+        hosts: from `allowed_hosts_of`.
     """
     host = headers.get("Host", "")
     site = headers.get("Sec-Fetch-Site", _NO_PAGE)

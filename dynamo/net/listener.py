@@ -157,7 +157,7 @@ class Listener:
                 )
         except OSError as error:  # the client has gone, or one side refused the other
             client.close()
-            if isinstance(error, ssl.SSLError) and not self._log_rates.take(
+            if isinstance(error, ssl.SSLError) and not self._log_rates.try_acquire(
                 host, 1, self._loop.time()
             ):
                 why = getattr(error, "verify_message", "") or error.reason or error.strerror

@@ -73,9 +73,9 @@ class Port(NamedTuple):
             for probe in bind_all(socket.getaddrinfo(*self.address, type=socket.SOCK_STREAM)):
                 probe.close()
         except OSError as error:
-            raise self.explain(error) from error
+            raise self.explain_listen_error(error) from error
 
-    def explain(self, error: OSError) -> StartupError:
+    def explain_listen_error(self, error: OSError) -> StartupError:
         """The error for a failed attempt to listen, with its cause and remedy."""
         if isinstance(error, socket.gaierror):
             why = f"the host name does not resolve ({error.strerror}); correct {self.host_setting}"

@@ -29,7 +29,7 @@ class Send(Protocol):
     ) -> None: ...
 
 
-def checked(outcome: _T | DynamoError) -> _T:
+def raise_if_error(outcome: _T | DynamoError) -> _T:
     """Return an outcome, or raise a copy of it if it is an error.
 
     An error that is raised from a variable or a future is in a reference cycle with the frames of
@@ -47,10 +47,10 @@ async def call(send: Send, node: NodeId, request: Request[R], timeout_s: float) 
         DynamoError: there was no answer, or it was an error.
     """
     [reply] = await fan_out(send, [(node, request)], timeout_s)
-    return checked(reply)
+    return raise_if_error(reply)
 
 
-async def committed(begin: Callable[[OnCommit], None]) -> None:
+async def await_commit(begin: Callable[[OnCommit], None]) -> None:
     """Start a commit with `begin`, and wait until it is on disk.
 
     Raises:
@@ -63,18 +63,21 @@ async def committed(begin: Callable[[OnCommit], None]) -> None:
             ended.set_result(error)
 
     begin(on_commit)
-    checked(await ended)
+    raise_if_error(await ended)
 
 
-async def committed_step(steps: StepRunner, begin: Callable[[OnCommit], _T]) -> _T:
-    """As `committed`, for a `begin` that reads first, and so runs as a step. Returns its result."""
+async def await_commit_in_step(steps: StepRunner, begin: Callable[[OnCommit], _T]) -> _T:
+    """As `await_commit`, for a `begin` that reads first, and so runs as a step.
+
+    Returns its result.
+    """
     ended: asyncio.Queue[StorageError | None] = asyncio.Queue(1)
     result = await steps.run(begin, ended.put_nowait)
-    checked(await ended.get())
+    raise_if_error(await ended.get())
     return result
 
 
-def held_clock(data: bytes) -> DottedVersionVector:
+def decode_clock_reply(data: bytes) -> DottedVersionVector:
     """Decode the answer to a request for the clock of a key; empty if the key is missing.
 
     Raises:
@@ -83,7 +86,9 @@ def held_clock(data: bytes) -> DottedVersionVector:
     return decode_clock(data) if data != MISSING else DottedVersionVector(entries={})
 
 
-async def has(send: Send, node: NodeId, key: bytes, clock: bytes, timeout_s: float) -> bool:
+async def has_stored_state(
+    send: Send, node: NodeId, key: bytes, clock: bytes, timeout_s: float
+) -> bool:
     """Whether `node` has stored every write of `key` that the encoded `clock` covers.
 
     Raises:
@@ -98,7 +103,7 @@ async def has(send: Send, node: NodeId, key: bytes, clock: bytes, timeout_s: flo
     return held.data == clock or decode_clock(held.data).covers(decode_clock(clock))
 
 
-async def give(send: Send, node: NodeId, key: bytes, state: bytes, timeout_s: float) -> None:
+async def send_state(send: Send, node: NodeId, key: bytes, state: bytes, timeout_s: float) -> None:
     """Let a node merge a state into its own copy, and wait until it is on disk.
 
     Raises:

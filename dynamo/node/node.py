@@ -13,7 +13,7 @@ from typing import Protocol
 from dynamo.core.cluster.backups import Backup
 from dynamo.core.cluster.facts import MEMBER, PROPERTIES, TYPE, Fact
 from dynamo.core.cluster.levels import LEVEL_MAX
-from dynamo.core.cluster.membership import member_name
+from dynamo.core.cluster.membership import member_fact_name
 from dynamo.errors import (
     CodecError,
     Overloaded,
@@ -21,9 +21,9 @@ from dynamo.errors import (
 )
 from dynamo.node.assembly.assembly import Assembly
 from dynamo.node.context import new_context
-from dynamo.node.membership.clone_check import check_old_address, forget_originals
-from dynamo.node.placement.planner import Planner
-from dynamo.node.tasks import woken
+from dynamo.node.membership.clone_check import check_old_address, forget_original_starts
+from dynamo.node.placement.planner import PlacementPlanner
+from dynamo.node.tasks import wait_for_event
 from dynamo.process.ticks import until_tick_s
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
@@ -36,7 +36,7 @@ from dynamo.storage.level_lock import LevelLock
 log = logging.getLogger(__name__)
 
 CHECK_S = 0.5
-"""Interval at which `until_unfit` checks the node."""
+"""Interval at which `wait_until_removed` checks the node."""
 
 JOIN_RETRY_S = 0.1
 
@@ -89,7 +89,7 @@ class Node(Assembly):
         frame_bytes_max: int = FRAME_BYTES_MAX,
         level_max: int = LEVEL_MAX,
         backup: Backup | None = None,
-        planner: Planner | None = None,
+        planner: PlacementPlanner | None = None,
         region_wire: RegionWire | None = None,
     ) -> None:
         """Create the node on the running event loop; `start` starts it.
@@ -135,7 +135,7 @@ class Node(Assembly):
             region_wire=region_wire or PlainRegionWire(wire),
             level_max=level_max,
             backup=backup,
-            planner=planner or Planner(),
+            planner=planner or PlacementPlanner(),
         )
         self.servers: list[ClientServer] = []
         self.is_withdrawn = False
@@ -144,7 +144,7 @@ class Node(Assembly):
         self._serves = False
 
     async def start(self) -> None:
-        """Accept connections of peers, and begin to join; `joined` waits until the node serves.
+        """Accept connections of peers, and begin to join; see `wait_until_joined`.
 
         Raises:
             OSError: the address for peers cannot be used.
@@ -152,14 +152,14 @@ class Node(Assembly):
                 at another address.
             StorageError: the disk cannot be read.
         """
-        if self._own.displaced:
-            raise StartupError(self._own.displaced)
-        await forget_originals(self._lineage_tracker, self._facts)
+        if self._own.why_displaced:
+            raise StartupError(self._own.why_displaced)
+        await forget_original_starts(self._lineage_tracker, self._facts)
         for fact in self._facts.load():
             try:
-                self.view.learn(fact)
-                self._senders.epochs.stored(fact)
-                self.view.generations.stored(fact)
+                self.view.merge_fact(fact)
+                self._senders.epochs.on_fact_stored(fact)
+                self.view.generations.note_stored(fact)
             except (CodecError, Overloaded) as error:  # gossip brings it again if it is valid
                 log.error("a stored fact is not valid", extra={"reason": str(error)})
         self.reports.journal.changes.clear()  # facts loaded from disk are not new
@@ -175,11 +175,11 @@ class Node(Assembly):
             taken_s_max=self._name_taken_s_max,
         )
         self._restore.announce()
-        self.elasticity.voter.store_id()
+        self.rebalancing.voter.store_disk_id()
         await self.links.listen()
         await self.regions.start()
         self._own.announce()
-        self.links.keep()
+        self.links.update_connections()
         if self.config.redis_port:  # other nodes start polling when they first use a channel
             self.broker.polls.start()
         for part in self._parts:
@@ -192,7 +192,7 @@ class Node(Assembly):
             await self._joiner.join()
             await self._restore.compare()
             await self._store_membership()
-            await self.time.compare()
+            await self.time.compare_clocks()
             # Wait for the peers to connect back. Until then they would send this node no messages,
             # and would take over its Paxos terms without asking it.
             await self._until(self.links.have_peers_connected_back, CONNECT_BACK_WAIT_S_MAX)
@@ -214,13 +214,13 @@ class Node(Assembly):
         """
         while True:
             try:
-                self.stores.refill.joined()
-                await self._facts.save_durably(member_name(self.view.me))
+                self.stores.refill.on_joined()
+                await self._facts.save_durably(member_fact_name(self.view.me))
                 return
             except Overloaded:
                 await asyncio.sleep(JOIN_RETRY_S)
 
-    async def joined(self) -> None:
+    async def wait_until_joined(self) -> None:
         """Wait until this node serves.
 
         Raises:
@@ -229,14 +229,14 @@ class Node(Assembly):
         while not self._joined.is_set():
             if self.stores.engine.failure is not None:  # the placement could never be stored
                 raise StartupError(f"{self.view.me} stops: {self.stores.engine.failure}")
-            await woken(self._joined, CHECK_S)
+            await wait_for_event(self._joined, CHECK_S)
         if self._join_failure is not None:
             raise StartupError(
                 f"{self.view.me} cannot join the cluster: {self._join_failure}"
             ) from self._join_failure
 
     @property
-    def serving(self) -> bool:
+    def is_serving(self) -> bool:
         """Whether this node accepts requests: it has joined, and is still able to serve."""
         return self._serves and self._unfit() is None
 
@@ -247,15 +247,15 @@ class Node(Assembly):
                 "it has left the cluster or was removed, and its name cannot be used again; to"
                 " serve, it needs a new [node] node_id and an empty data_dir"
             )
-        if self._own.displaced:
-            return self._own.displaced
+        if self._own.why_displaced:
+            return self._own.why_displaced
         if self._restore.refusal:
             return self._restore.refusal
         if self.stores.engine.failure is not None:
             return str(self.stores.engine.failure)
         return None
 
-    async def until_unfit(self) -> None:
+    async def wait_until_removed(self) -> None:
         """Wait until this node has left its cluster. It is drained just before it leaves.
 
         It should be stopped then, because other nodes send it requests as long as it runs.
@@ -281,11 +281,13 @@ class Node(Assembly):
         """Disconnect the clients, then stop serving. Every planned stop begins with this."""
         # 1. Fail `/ready`, and withdraw this node's address from all nodes' Sentinel answers.
         self.is_withdrawn = True
-        if self.serving:
+        if self.is_serving:
             await self.redis_addresses.withdraw()
             # 2. Wait for clients that were just directed here, unless the whole cluster is
             # stopping.
-            await self._until(lambda: not self.redis_addresses.ready(), LATE_CLIENTS_WAIT_S)
+            await self._until(
+                lambda: not self.redis_addresses.ready_addresses(), LATE_CLIENTS_WAIT_S
+            )
         # 3. Close the ports, and each connection once its current request is answered.
         for server in reversed(self.servers):
             await server.stop()
@@ -314,8 +316,8 @@ class Node(Assembly):
 
     def _on_fact(self, fact: Fact) -> None:
         if fact.name[:1] == MEMBER:
-            self.links.keep()
+            self.links.update_connections()
         # Save by name, because another callback may already have replaced `fact` by a newer one.
         self._facts.save(fact.name)
         if fact.name[:1] in (PROPERTIES, TYPE):
-            self.stores.trees.properties_changed()
+            self.stores.trees.on_properties_changed()

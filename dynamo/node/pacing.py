@@ -33,7 +33,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
-from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.node.part import Job, Part
 
 WINDOW_S = 0.5
@@ -154,7 +154,9 @@ class Pacer(Part):
 
     def metrics(self) -> Sequence[Metric]:
         return [
-            Count("pacing_units", "admitted units of background work", lambda: int(self.units)),
+            CounterMetric(
+                "pacing_units", "admitted units of background work", lambda: int(self.units)
+            ),
             Gauge(
                 "pacing_rate", "permitted units of background work per second", lambda: self.rate
             ),
@@ -167,12 +169,12 @@ class Pacer(Part):
             Gauge(
                 "pacing_target_p99_seconds",
                 "99th percentile that background work may cause",
-                lambda: self.target_s,
+                lambda: self.target_p99_s,
             ),
         ]
 
     @property
-    def target_s(self) -> float:
+    def target_p99_s(self) -> float:
         """The highest 99th percentile of latencies that background work may cause."""
         factor = MOVING_TARGET_FACTOR if self._is_moving else TARGET_FACTOR
         return min(max(factor * self.quiet_p99_s, self._p99_s_min), self._p99_s_max)
@@ -182,15 +184,15 @@ class Pacer(Part):
         return self._clock_s() < self._move_active_until_s
 
     @property
-    def is_light(self) -> bool:
+    def is_load_light(self) -> bool:
         """Whether clients leave the node nearly idle."""
         return self._is_light
 
-    def burst(self, rate_min: float = 0.0) -> float:
+    def burst_units(self, rate_min: float = 0.0) -> float:
         """How many units of background work may be done without a pause."""
         return max(self.rate, rate_min) * _BURST_S
 
-    def observe(self, latency_s: float) -> None:
+    def observe_latency(self, latency_s: float) -> None:
         """Record the latency of a client's request."""
         self._requests += 1 if latency_s <= self._p99_s_max else LIGHT_REQUESTS_MAX
         if self._is_light:
@@ -203,11 +205,11 @@ class Pacer(Part):
         if len(latencies_s) < _SAMPLES_MAX:
             latencies_s.append(latency_s)
 
-    def observe_all(self, latencies_s: list[float]) -> None:
-        """`observe` for each latency. The list must not be empty."""
+    def observe_latencies(self, latencies_s: list[float]) -> None:
+        """`observe_latency` for each latency. The list must not be empty."""
         if self._is_light or max(latencies_s) > self._p99_s_max:
             for latency_s in latencies_s:
-                self.observe(latency_s)
+                self.observe_latency(latency_s)
             return
         self._requests += len(latencies_s)
         kept_s = self._lull_latencies_s if self._is_lull else self._latencies_s
@@ -302,7 +304,7 @@ class Pacer(Part):
             return
         # The percentile of one window is noisy. The fraction of slow requests averages out over
         # many.
-        slow_fraction = 1 - bisect_right(latencies_s, self.target_s) / len(latencies_s)
+        slow_fraction = 1 - bisect_right(latencies_s, self.target_p99_s) / len(latencies_s)
         factor = max(GROWTH ** (1 - slow_fraction / _SLOW_FRACTION), 1 / _SLOWDOWN_MAX)
         # With less work than permitted, low latencies do not show that the rate could be higher.
         if factor < 1 or units > self.rate * window_s / 2:
@@ -318,7 +320,7 @@ def _p99_s(sorted_s: Sequence[float]) -> float:
     return sorted_s[int(len(sorted_s) * (1 - _SLOW_FRACTION))]
 
 
-class Allowance:
+class MinimumRate:
     """A minimum rate for background work that clients cause, such as collecting their deletes.
 
     Each event earns some units of work, as each allocation pays for a part of an incremental

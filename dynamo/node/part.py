@@ -56,12 +56,12 @@ class Part:
         return ()
 
 
-def answered_by(answer: Callable[[Any], Reply]) -> Handler:
+def immediate_handler(answer: Callable[[Any], Reply]) -> Handler:
     """A handler that answers immediately."""
     return lambda request, asked: asked.respond(answer(request))
 
 
-def merged(parts: Iterable[Part]) -> HandlerTable:
+def merge_handlers(parts: Iterable[Part]) -> HandlerTable:
     """The handlers of all parts."""
     handlers: HandlerTable = {}
     for part in parts:

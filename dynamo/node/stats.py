@@ -18,7 +18,7 @@ from functools import partial
 from typing import Annotated, get_type_hints
 
 from dynamo.core.encoding.codec import uncompressed_bytes
-from dynamo.core.support.metrics import Count, Gauge, Histogram, HistogramBuckets, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Histogram, HistogramBuckets, Metric
 from dynamo.core.versioning.siblings import Siblings
 
 WINDOW_S = 60
@@ -78,7 +78,7 @@ class Counters:
         """The metrics of all counters."""
         hints = get_type_hints(type(self), include_extras=True)
         return [
-            Count(name, annotated.__metadata__[0], partial(getattr, self, name))
+            CounterMetric(name, annotated.__metadata__[0], partial(getattr, self, name))
             for name, annotated in hints.items()
         ]
 
@@ -267,7 +267,7 @@ class Stats:
             ),
         ]
 
-    def answered(self, states: Iterable[Siblings]) -> list[int]:
+    def record_answered_states(self, states: Iterable[Siblings]) -> list[int]:
         """Record the sibling counts and sizes of states that were read. Returns the sizes."""
         counts, sizes_bytes = [], []
         for state in states:

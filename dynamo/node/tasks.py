@@ -9,7 +9,7 @@ import contextlib
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 
-from dynamo.core.support.metrics import Count, Metric
+from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.part import Part
 
@@ -33,7 +33,9 @@ class Tasks(Part):
         self.failures = 0
 
     def metrics(self) -> Sequence[Metric]:
-        return [Count("task_failures", "background jobs that failed", lambda: self.failures)]
+        return [
+            CounterMetric("task_failures", "background jobs that failed", lambda: self.failures)
+        ]
 
     def __len__(self) -> int:
         return len(self._tasks)
@@ -84,7 +86,7 @@ class Tasks(Part):
             await asyncio.wait(self._tasks)
 
 
-async def woken(event: asyncio.Event, timeout_s: float) -> None:
+async def wait_for_event(event: asyncio.Event, timeout_s: float) -> None:
     """Wait until an event is set, or the time is up."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):

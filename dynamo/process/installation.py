@@ -12,7 +12,7 @@ from urllib.parse import unquote, urlsplit
 _DISTRIBUTION: Final = "dynamo-kv"
 
 
-def own_command() -> tuple[str, ...]:
+def dynamo_command() -> tuple[str, ...]:
     """The command `dynamo` for a child process, which must run the same code as this one.
 
     `python -m` prefers the modules in the working directory, and `-P` prevents that. It is left
@@ -24,7 +24,7 @@ def own_command() -> tuple[str, ...]:
     return (sys.executable, *([] if is_in_checkout else ["-P"]), "-m", "dynamo")
 
 
-def command_for_extra(extra: str) -> str:
+def install_command_for_extra(extra: str) -> str:
     """The command line that installs an extra, and leaves the version as it is."""
     try:
         installed = metadata.distribution(_DISTRIBUTION)

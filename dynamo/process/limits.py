@@ -16,7 +16,7 @@ THREADS_MIN: Final = 12
 """Threads for the disk, the output, compression, and the event loop's own look-ups."""
 
 
-def require_enough(config: NodeConfig) -> None:
+def require_sufficient_limits(config: NodeConfig) -> None:
     """Check that a node can run within the limits of this process.
 
     Raises:
@@ -42,7 +42,7 @@ def require_enough(config: NodeConfig) -> None:
         )
 
 
-def warnings(config: NodeConfig) -> Iterator[str]:
+def limit_warnings(config: NodeConfig) -> Iterator[str]:
     """A sentence for each limit that a node may reach later."""
     if (file_bytes := _limit_if_below(resource.RLIMIT_FSIZE, config.map_bytes_max)) is not None:
         yield (

@@ -26,7 +26,7 @@ _INPUT = 0
 _INPUT_BYTES = 2**16
 
 
-def open_missing() -> None:
+def open_missing_streams() -> None:
     """Open the null device in place of closed streams.
 
     Otherwise the next opened files would get their numbers, and libraries would print into them.

@@ -123,7 +123,10 @@ class RedisConnection(asyncio.Protocol):
             session.feed(data)
             self._apply_backpressure(session)
             if self._is_idle and not (self._counted_bytes or self._clients.is_draining):
-                self._is_idle, self._has_key_request = False, session.begin(self._on_done)
+                self._is_idle, self._has_key_request = (
+                    False,
+                    session.begin_single_operation(self._on_done),
+                )
                 if self._has_key_request and not session.has_input:
                     return
             self._wake()
@@ -134,7 +137,7 @@ class RedisConnection(asyncio.Protocol):
         assert session is not None, "otherwise the key request is cancelled"
         try:
             is_next = not (self.client.mailbox or self._transport.get_write_buffer_size())
-            reply = session.end(may_send=is_next)
+            reply = session.end_single_operation(may_send=is_next)
         except Exception:
             log.exception("a Redis command failed")
             self._send_error(_BROKEN)
@@ -203,9 +206,9 @@ class RedisConnection(asyncio.Protocol):
         self._totals.clients[client.number] = client, partial(self._backlog, session)
         try:
             while not (self._is_broken or self._transport.is_closing()):
-                if not session.is_begun and (client.is_closing or self._is_over_limit):
+                if not session.has_running_operation and (client.is_closing or self._is_over_limit):
                     break
-                if session.is_begun or session.has_input:
+                if session.has_running_operation or session.has_input:
                     await self._answer_batch(session)
                     client.memory.release()
                 elif self._has_ended or (self._clients.is_draining and self._may_close(session)):
@@ -219,10 +222,10 @@ class RedisConnection(asyncio.Protocol):
             self._send_error(_BROKEN)
         finally:
             del self._totals.clients[client.number]
-            session.end(may_send=False)
+            session.end_single_operation(may_send=False)
             client.memory.release()
             client.on_wait = lambda: None  # breaks a reference cycle
-            subscriptions.end_all(client)
+            subscriptions.unsubscribe_all(client)
             if client.mailbox:
                 client.mailbox.flush()
                 client.mailbox.close()
@@ -243,12 +246,12 @@ class RedisConnection(asyncio.Protocol):
     async def _answer_batch(self, session: RedisSession) -> None:
         """Run one batch, and wait until the client takes its replies."""
         before = session.commands
-        replies = await session.answer()
+        replies = await session.answer_next_batch()
         self._totals.commands += session.commands - before
         if session.commands > before and not (session.is_in_multi or session.awaits_login):
             self._set_timer(None)
         if mailbox := self.client.mailbox:
-            mailbox.hold()
+            mailbox.hold_messages()
             while self._is_blocked:  # wait until earlier pub/sub messages are written
                 await self._wait(session)
         for start in range(0, len(replies), _PIECE_BYTES):
@@ -258,7 +261,7 @@ class RedisConnection(asyncio.Protocol):
             while self._is_blocked:
                 await self._wait(session)
         if mailbox:
-            mailbox.release()
+            mailbox.release_messages()
         if session.has_input:
             self._apply_backpressure(session)
             # Let other clients run, since commands without keys never await anything.
@@ -277,7 +280,7 @@ class RedisConnection(asyncio.Protocol):
         elif self._timer is None:
             self._set_timer(STALL_S_MAX)
         self._wakeup = self._loop.create_future()
-        self._is_idle = self._timer is None and not session.is_begun
+        self._is_idle = self._timer is None and not session.has_running_operation
         await self._wakeup
 
     def _on_wait(self) -> None:
@@ -323,11 +326,11 @@ class RedisConnection(asyncio.Protocol):
         transport = self._transport
         output_bytes = 0 if transport.is_closing() else transport.get_write_buffer_size()
         output_bytes += self.client.mailbox.size_bytes if self.client.mailbox else 0
-        return ConnectionBacklog(session.held_bytes, output_bytes, session.queued)
+        return ConnectionBacklog(session.buffered_bytes, output_bytes, session.queued_command_count)
 
     def _apply_backpressure(self, session: RedisSession) -> None:
         """Account for the buffered input, and pause or resume reading."""
-        held_bytes = session.held_bytes
+        held_bytes = session.buffered_bytes
         is_large = held_bytes > FREE_BYTES
         if is_large or self._counted_bytes:
             has_grown = held_bytes - FREE_BYTES > self._counted_bytes

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from dynamo.core.support.metrics import Count, Metric
+from dynamo.core.support.metrics import CounterMetric, Metric
 
 log = logging.getLogger(__name__)
 
@@ -38,9 +38,9 @@ class ErrorStats:
     def metrics(self) -> Sequence[Metric]:
         """A counter of all error replies, and one for each code that an operator can act on."""
         return [
-            Count("redis_errors", "error replies to Redis clients", self.by_code.total),
+            CounterMetric("redis_errors", "error replies to Redis clients", self.by_code.total),
             *(
-                Count(
+                CounterMetric(
                     f"redis_errors_{code.lower()}",
                     f"error replies with the code {code}",
                     partial(self.by_code.__getitem__, code),

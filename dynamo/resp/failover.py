@@ -70,7 +70,7 @@ class SentinelFailover:
     def _disconnect_clients(self) -> None:
         """Disconnect the clients of each database that this node cannot serve well.
 
-        A database must be in `Readiness.databases_to_leave` at two checks in a row.
+        A database must be in `ReadinessCheck.databases_to_leave` at two checks in a row.
         """
         lacking = self._readiness.databases_to_leave()
         given_up, self._lacking_quorum = lacking & self._lacking_quorum, lacking

@@ -11,7 +11,7 @@ The codes matter for phpredis: it returns `false` for an ERR, which applications
 but raises an exception for other codes.
 """
 
-from dynamo.core.commands.replies import Failure, unsupported
+from dynamo.core.commands.replies import Failure, unsupported_error
 from dynamo.errors import (
     BadRequest,
     DynamoError,
@@ -32,20 +32,20 @@ def reply_to(error: DynamoError) -> Failure:
             return Failure(f"ERR outcome unknown: {error.reason}")
         # Avoids the wording of TRYAGAIN, which clients match to decide on a retry.
         return Failure(f"OOM {error.reason}; nothing was stored")
-    said = str(error)
+    message = str(error)
     if isinstance(error, QuorumError):
-        said = f"too few replicas ({said}){error.reason and '; '}{error.reason}"
+        message = f"too few replicas ({message}){error.reason and '; '}{error.reason}"
     if not error.definite:
-        return Failure(f"ERR outcome unknown: {said}")
+        return Failure(f"ERR outcome unknown: {message}")
     match error:
         case NotLoggedIn():
             return Failure("NOAUTH Authentication required.")
         case InsecureConnection():
-            return Failure(f"NOAUTH {said}")
+            return Failure(f"NOAUTH {message}")
         case PermissionDenied():
-            return Failure(f"NOPERM {said}")
+            return Failure(f"NOPERM {message}")
         case NotPresent():
-            return Failure(f"ERR {said}")
+            return Failure(f"ERR {message}")
         case BadRequest() | LevelTooLow():
-            return unsupported(said)
-    return Failure(f"TRYAGAIN the command had no effect: {said}")
+            return unsupported_error(message)
+    return Failure(f"TRYAGAIN the command had no effect: {message}")

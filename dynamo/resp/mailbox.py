@@ -88,7 +88,9 @@ class Mailbox:
         self._new_pieces: list[bytes] = []  # received in this turn of the event loop
         self._waiting_pieces = deque[bytes]()
         self._written_bytes = 0  # how much of `_waiting_pieces[0]` is already written
-        self._due_bytes = 0  # queued bytes that may be written; the rest wait for `release`
+        self._due_bytes = (
+            0  # queued bytes that may be written; the rest wait for `release_messages`
+        )
         self._is_held = self._is_closed = False
 
     def receive(self, delivery: Delivery) -> None:
@@ -100,12 +102,12 @@ class Mailbox:
             self._loop.call_soon(self.flush)
         self._new_pieces += pieces
 
-    def hold(self) -> None:
-        """Keep further messages back until `release`, because a reply has to come before them."""
+    def hold_messages(self) -> None:
+        """Keep further messages back until `release_messages`, as a reply must come before them."""
         self.flush()
         self._is_held = True
 
-    def release(self) -> None:
+    def release_messages(self) -> None:
         """Resume sending messages, once the reply is written."""
         self._is_held = False
         self.flush()

@@ -32,25 +32,25 @@ async def encode_replies(
     `on_error` is called for each error reply, also inside an EXEC's reply, with the index of its
     command in the batch.
     """
-    output, memory, pace = bytearray(), client.memory, client.pace
+    output, memory, work_counter = bytearray(), client.memory, client.work_counter
     published = client.published
     for at, (plan, reply) in enumerate(zip(batch, replies, strict=True)):
-        start, steps_max = len(output), pace.steps + REPLY_STEPS_MAX
+        start, steps_max = len(output), work_counter.steps + REPLY_STEPS_MAX
         try:
             for pieces in encode(reply, client.protocol):
                 if pieces[0][:1] == b"-":
                     on_error(at, pieces[0])
                 size_bytes = sum(map(len, pieces))
-                pace.steps += len(pieces) + size_bytes // _COPIED_BYTES_PER_STEP
-                if pace.steps > steps_max:
+                work_counter.steps += len(pieces) + size_bytes // _COPIED_BYTES_PER_STEP
+                if work_counter.steps > steps_max:
                     raise BadRequest("the reply takes too much work; ask for less at once")
                 end = len(output) + size_bytes
                 if end - start > _SMALL_BYTES and end > memory.size_bytes:
                     memory.add(end - memory.size_bytes)
                 for piece in pieces:
                     output += piece
-                if pace.is_due:
-                    await pace.pause()
+                if work_counter.is_due:
+                    await work_counter.pause()
         except DynamoError as error:
             unknown = OutcomeUnknown(f"the command was run, but {error}")
             had_effect = plans.may_write(plan) or client.published > published

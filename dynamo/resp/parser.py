@@ -65,13 +65,13 @@ class Parser:
         self._words_left = 0
 
     @property
-    def held_bytes(self) -> int:
-        """The memory used by input that `take` has not returned yet."""
+    def buffered_bytes(self) -> int:
+        """The memory used by input that `next_command` has not returned yet."""
         return self._chunks_bytes + len(self._data) + (self._words_left and self.command_bytes)
 
     @property
     def has_input(self) -> bool:
-        """Whether enough input has arrived for `take` to make progress."""
+        """Whether enough input has arrived for `next_command` to make progress."""
         return len(self._data) - self._offset + self._chunks_bytes >= self._wanted_bytes
 
     def feed(self, data: bytes) -> None:
@@ -82,7 +82,7 @@ class Parser:
             self._chunks.append(data)
         self._chunks_bytes += len(data)
 
-    def take(self, limits: CommandLimits) -> list[bytes] | None:
+    def next_command(self, limits: CommandLimits) -> list[bytes] | None:
         """The words of the next command; [] if it is empty, None if it is incomplete.
 
         Raises:

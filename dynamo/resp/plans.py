@@ -3,11 +3,11 @@
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
 
-from dynamo.api.operations import Done, Step, failure_of, is_read
-from dynamo.api.pipeline_order import AnnouncementOrder
+from dynamo.api.operations import Done, Step, combined_error_of, is_read
+from dynamo.api.pipeline_order import PipelineOrder
 from dynamo.core.commands.command import CommandPlan
-from dynamo.core.commands.replies import Failure, Lazy, Reply
-from dynamo.core.datatypes.operations import Operation, Outcome, Script, announces
+from dynamo.core.commands.replies import Failure, LazyArray, Reply
+from dynamo.core.datatypes.operations import Operation, Outcome, Script, is_list_push
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
@@ -19,9 +19,9 @@ async def run(client: RedisClient, plans: Sequence[CommandPlan]) -> Iterable[Rep
     of_plans = [_key_requests(plan) for plan in plans]
     key_requests = [key_request for some in of_plans for key_request in some]
     order = None
-    if any(announces(one) or type(one) is Script for plan in plans for _, one in plan.steps):
+    if any(is_list_push(one) or type(one) is Script for plan in plans for _, one in plan.steps):
         ends = zip(accumulate(map(len, of_plans)), of_plans, strict=True)
-        order = AnnouncementOrder([end for end, some in ends for _ in some])
+        order = PipelineOrder([end for end, some in ends for _ in some])
     done = (
         await client.api.operations.run(key_requests, TIMEOUT_S, client.memory, order)
         if key_requests
@@ -50,7 +50,9 @@ def join_plans(plans: Sequence[CommandPlan]) -> CommandPlan:
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
         rest = iter(outcomes)
-        return Lazy(len(plans), (plan.render([next(rest) for _ in plan.steps]) for plan in plans))
+        return LazyArray(
+            len(plans), (plan.render([next(rest) for _ in plan.steps]) for plan in plans)
+        )
 
     steps = [step for plan in plans for step in plan.steps]
     return CommandPlan(steps, render)
@@ -83,9 +85,9 @@ def _key_requests(plan: CommandPlan) -> list[Step]:
     for key, operation in plan.steps:
         by_key.setdefault(key, []).append(operation)
     if len(by_key) > 1:
-        pushed = {key for key, operation in plan.steps if announces(operation)}
+        pushed = {key for key, operation in plan.steps if is_list_push(operation)}
         for key, operation in plan.steps:
-            if announces(operation) or (type(operation) is Script and key not in pushed):
+            if is_list_push(operation) or (type(operation) is Script and key not in pushed):
                 by_key[key] = by_key.pop(key)
     return list(by_key.items())
 
@@ -96,7 +98,7 @@ def reply_of(
     """The reply to a plan, given the results of its key requests."""
     if len(done) == 1 and not isinstance(done[0], DynamoError):
         return plan.render(done[0])
-    if (error := failure_of(key_requests, done)) is not None:
+    if (error := combined_error_of(key_requests, done)) is not None:
         return failure_reply(client, error)
     by_key = {
         key: iter(outcomes)

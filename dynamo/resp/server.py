@@ -3,7 +3,7 @@
 import asyncio
 
 from dynamo.api.api import Api
-from dynamo.core.support.metrics import Count, Gauge
+from dynamo.core.support.metrics import CounterMetric, Gauge
 from dynamo.net.listener import Listener, MakeListener
 from dynamo.net.ports import redis_port
 from dynamo.resp.commands.command import ConnectionTotals
@@ -37,15 +37,19 @@ class RespServer:
         self._listener = listener(lambda: RedisConnection(api, clients, totals), backlog, api.tls)
         api.admin.statistics.add(
             [
-                Gauge("redis_connections", "connections of Redis clients", lambda: totals.open),
-                Count("redis_commands", "commands of Redis clients", lambda: totals.commands),
+                Gauge(
+                    "redis_connections", "connections of Redis clients", lambda: totals.open_count
+                ),
+                CounterMetric(
+                    "redis_commands", "commands of Redis clients", lambda: totals.commands
+                ),
                 *totals.errors.metrics(),
                 Gauge(
                     "subscriber_backlog_bytes",
                     "messages that subscribers have not read",
                     lambda: totals.mailboxes.size_bytes,
                 ),
-                Count(
+                CounterMetric(
                     "slow_subscribers_closed",
                     "subscribers that were closed because too many messages waited",
                     lambda: totals.mailboxes.closed,
@@ -68,7 +72,7 @@ class RespServer:
         try:
             await self._listener.open(self._port.address)
         except OSError as error:
-            raise self._port.explain(error) from error
+            raise self._port.explain_listen_error(error) from error
         self._failover.start()
 
     async def stop(self) -> None:

@@ -14,8 +14,15 @@ from typing import Final
 
 from dynamo.api.databases import DATABASES
 from dynamo.api.keys import KeyRequest
-from dynamo.core.commands.command import CommandPlan, Words, ready
-from dynamo.core.commands.replies import OK, Failure, Reply, StatusReply, short, unsupported
+from dynamo.core.commands.command import CommandPlan, Words, constant_plan
+from dynamo.core.commands.replies import (
+    OK,
+    Failure,
+    Reply,
+    StatusReply,
+    encode_short_reply,
+    unsupported_error,
+)
 from dynamo.core.datatypes.operations import Outcome
 from dynamo.core.users.permissions import ANY, OF_CLUSTER, Permission, Scope
 from dynamo.errors import DynamoError, Overloaded, TooManyRequests
@@ -23,7 +30,7 @@ from dynamo.resp import output, plans
 from dynamo.resp.activity import Call
 from dynamo.resp.commands import slowlog, subscriptions, watching
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
-from dynamo.resp.commands.table import Command, find
+from dynamo.resp.commands.table import Command, find_command
 from dynamo.resp.parser import CommandLimits, MalformedCommand, Parser
 from dynamo.resp.transaction import Transaction
 
@@ -81,20 +88,20 @@ class RedisSession:
         self._replies: list[Reply] | None = None  # set if the batch has run but is not encoded yet
 
     @property
-    def is_begun(self) -> bool:
+    def has_running_operation(self) -> bool:
         """Whether commands were taken from the input, and are not answered."""
         return bool(self._batch or self._waiting_command)
 
     @property
     def has_input(self) -> bool:
-        """Whether `answer` may have something to do."""
+        """Whether `answer_next_batch` may have something to do."""
         return self._put_back_words is not None or self._parser.has_input
 
     @property
-    def held_bytes(self) -> int:
+    def buffered_bytes(self) -> int:
         """The memory of all input that is not answered or waits for an EXEC."""
         queued_bytes = self._transaction.size_bytes if self._transaction else 0
-        return self._parser.held_bytes + self._batch_bytes + queued_bytes
+        return self._parser.buffered_bytes + self._batch_bytes + queued_bytes
 
     @property
     def is_in_multi(self) -> bool:
@@ -104,10 +111,10 @@ class RedisSession:
     @property
     def is_between_commands(self) -> bool:
         """Whether no command is partly received, and no MULTI or WATCH is open."""
-        return not (self.held_bytes or self.is_in_multi or self._client.watched)
+        return not (self.buffered_bytes or self.is_in_multi or self._client.watched)
 
     @property
-    def queued(self) -> int:
+    def queued_command_count(self) -> int:
         """How many commands wait for an EXEC; -1 outside of a MULTI."""
         return len(self._transaction.queued) if self._transaction else -1
 
@@ -116,15 +123,15 @@ class RedisSession:
         """Whether the client has to log in, and has not."""
         return self._logins.is_required and self._client.credentials is None
 
-    def begin(self, on_done: Callable[[object], None]) -> bool:
+    def begin_single_operation(self, on_done: Callable[[object], None]) -> bool:
         """Fast path: if the next batch is a single operation, start it without an asyncio task.
 
-        After True the caller must call `end`, and after False `answer`.
+        After True the caller must call `end_single_operation`, and after False `answer_next_batch`.
         """
         client, batch = self._client, self._batch
         self._collect_batch()
         if len(batch) == 1 == len(batch[0].steps) and not (
-            self._waiting_command or client.pace.is_due
+            self._waiting_command or client.work_counter.is_due
         ):
             key, operation = batch[0].steps[0]
             self._key_request = self._operations.begin(
@@ -132,10 +139,11 @@ class RedisSession:
             )
         return self._key_request is not None
 
-    def end(self, *, may_send: bool) -> bytes | None:
-        """Finish the operation that `begin` started, and return its encoded reply.
+    def end_single_operation(self, *, may_send: bool) -> bytes | None:
+        """Finish the operation that `begin_single_operation` started, and return its encoded reply.
 
-        Returns None if the reply is large or may not be sent yet; the caller then calls `answer`.
+        Returns None if the reply is large or may not be sent yet; the caller then calls
+        `answer_next_batch`.
         """
         client, key_request, self._key_request = self._client, self._key_request, None
         if key_request is None:
@@ -147,7 +155,7 @@ class RedisSession:
         else:
             reply = plan.render(done)
         may_send = may_send and not (client.is_closing or client.deliveries)
-        if not may_send or (data := short(reply, client.protocol)) is None:
+        if not may_send or (data := encode_short_reply(reply, client.protocol)) is None:
             self._replies = [reply]
             return None
         if data[:1] == b"-":
@@ -156,10 +164,10 @@ class RedisSession:
         self._end_batch()
         return data
 
-    async def answer(self) -> bytearray:
+    async def answer_next_batch(self) -> bytearray:
         """Run the next batch, and return its encoded replies, charged to `RedisClient.memory`."""
         client, batch = self._client, self._batch
-        if not self.is_begun:
+        if not self.has_running_operation:
             self._collect_batch()
         replies, self._replies = self._replies, None
         if self._waiting_command is not None:
@@ -171,10 +179,10 @@ class RedisSession:
                     self._add(command, words)
                 else:
                     replies = [await self._run_unbatched(command, words)]
-                    batch.append(ready(replies[0]))
+                    batch.append(constant_plan(replies[0]))
             except (Failure, DynamoError) as error:
                 self._refuse(command, words, error)
-        await client.pace.pause()
+        await client.work_counter.pause()
         encoded = await output.encode_replies(
             client, batch, replies or await plans.run(client, batch), self._count_error
         )
@@ -214,7 +222,7 @@ class RedisSession:
                     return
                 if not words:
                     continue
-                command = find(words)
+                command = find_command(words)
                 if command.run is not None and self._batch:
                     self._put_back_words = words
                     return
@@ -224,7 +232,7 @@ class RedisSession:
                 self._add(command, words)
             except (Failure, DynamoError) as error:
                 self._refuse(command, words, error)
-            if not self._parser.has_input or client.is_closing or client.pace.is_due:
+            if not self._parser.has_input or client.is_closing or client.work_counter.is_due:
                 return
 
     def _add(self, command: Command, words: Words) -> None:
@@ -243,7 +251,7 @@ class RedisSession:
     ) -> None:
         if words:
             self._refused[len(self._batch)] = words[0][:32].lower().decode(errors="replace")
-        self._batch.append(ready(plans.failure_reply(self._client, error)))
+        self._batch.append(constant_plan(plans.failure_reply(self._client, error)))
         self._abort(command)
         if command and command.changes_connection and isinstance(error, _OVERLOAD_ERRORS):
             self._client.is_closing = True
@@ -253,7 +261,7 @@ class RedisSession:
             self._put_back_words = None
             return words
         try:
-            words = self._parser.take(BEFORE_LOGIN if self.awaits_login else self._limits)
+            words = self._parser.next_command(BEFORE_LOGIN if self.awaits_login else self._limits)
             if words and words[0].lower() in _HTTP_WORDS:
                 raise MalformedCommand("this port speaks the Redis protocol, not HTTP")
         except MalformedCommand as error:
@@ -262,7 +270,7 @@ class RedisSession:
             raise Failure(f"ERR Protocol error: {error}{when}") from None
         if words is not None:
             self._batch_bytes += self._parser.command_bytes
-            self._client.pace.steps += len(words)
+            self._client.work_counter.steps += len(words)
         return words
 
     def _check(self, command: Command, words: Words) -> Awaitable[None] | None:
@@ -273,12 +281,12 @@ class RedisSession:
         client = self._client
         client.last_command, client.last_active_at_s = command.name, self._began_s
         if client.subscriptions:
-            subscriptions.require_allowed(client, command.name)
+            subscriptions.require_allowed_for_subscriber(client, command.name)
         if command.needs is None:
             if command.name == "reset":
                 self._end_transaction()
             return None
-        needs = command.needs_for(words)
+        needs = command.required_permissions(words)
         if command.name == "exec" and self._transaction:  # a grant may be revoked meanwhile
             needs = sorted(self._transaction.needs)
         if needs and not self.awaits_login:
@@ -293,7 +301,7 @@ class RedisSession:
 
     def _count(self, keys: int) -> None:
         if self._checks_logins:
-            self._logins.count(self._client.credentials, self._client.origin, keys)
+            self._logins.charge_for_keys(self._client.credentials, self._client.origin, keys)
 
     async def _run_unbatched(self, command: Command, words: Words) -> Reply:
         assert command.run is not None
@@ -318,14 +326,14 @@ class RedisSession:
             case "multi" if transaction is None:
                 self._transaction = Transaction()
             case "multi":
-                return ready(Failure("ERR MULTI calls can not be nested"))
+                return constant_plan(Failure("ERR MULTI calls can not be nested"))
             case "exec" if len(words) > 1:
                 why = "wrong number of arguments for 'exec' command"
                 raise Failure(f"EXECABORT Transaction discarded because of: {why}")
             case _ if transaction is None:
                 raise Failure(f"ERR {command.name.upper()} without MULTI")
             case "watch":
-                return ready(Failure("ERR WATCH inside MULTI is not allowed"))
+                return constant_plan(Failure("ERR WATCH inside MULTI is not allowed"))
             case "discard":
                 self._end_transaction()
             case "exec":
@@ -335,12 +343,12 @@ class RedisSession:
                 return plan if watched is None else watching.plan_if_unchanged(plan, watched)
             case _:
                 self._queue(transaction, command, words)
-                return ready(_QUEUED)
-        return ready(OK)
+                return constant_plan(_QUEUED)
+        return constant_plan(OK)
 
     def _queue(self, transaction: Transaction, command: Command, words: Words) -> None:
         if command.plan is None:
-            raise unsupported(
+            raise unsupported_error(
                 f"{command.name.upper()} is not supported inside MULTI; send it alone"
             )
         if not transaction.is_aborted:

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass, field
 
-from dynamo.core.commands.command import CommandPlan, Words, ready
-from dynamo.core.commands.replies import Failure, unsupported
+from dynamo.core.commands.command import CommandPlan, Words, constant_plan
+from dynamo.core.commands.replies import Failure, unsupported_error
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import DynamoError
 from dynamo.resp import plans
@@ -27,11 +27,11 @@ class Transaction:
         self.words += len(words)
         self.size_bytes += size_bytes
         if self.words > limits.words_max or self.size_bytes > limits.bytes_max:
-            raise unsupported(
+            raise unsupported_error(
                 f"a MULTI has at most {limits.words_max} words and {limits.bytes_max} bytes"
             )
         self.queued.append((command, words))
-        self.needs.update(command.needs_for(words))
+        self.needs.update(command.required_permissions(words))
 
     def plan(self, client: RedisClient) -> CommandPlan:
         """The plan for EXEC. Raises a `Failure` if the transaction is aborted."""
@@ -43,5 +43,5 @@ class Transaction:
             try:
                 all_plans.append(command.plan(client, words))
             except (Failure, DynamoError) as error:
-                all_plans.append(ready(plans.failure_reply(client, error)))
+                all_plans.append(constant_plan(plans.failure_reply(client, error)))
         return plans.join_plans(all_plans)

@@ -25,9 +25,9 @@ from dynamo.errors import (
 )
 from dynamo.rpc.connection import PeerConnection, PeerConnections
 from dynamo.rpc.failures import to_error
-from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_reply
-from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Greeter, PeerProcess
-from dynamo.rpc.instances import Instances, NodeIdHolder
+from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, FrameEncoder, parse_reply
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX, HandshakeParty, PeerProcess
+from dynamo.rpc.instances import NodeIdHolder, PeerProcessRegistry
 from dynamo.rpc.messages.base import Failed, GoAway, R, Reply, Request
 
 log = logging.getLogger(__name__)
@@ -59,7 +59,7 @@ class PeersLimits:
     dial_timeout_s: float = HANDSHAKE_S_MAX
 
 
-class CallerOwner(PeerConnections):
+class OutgoingState(PeerConnections):
     """The state that all `OutgoingConnection`s of a node share.
 
     Attributes:
@@ -69,8 +69,8 @@ class CallerOwner(PeerConnections):
 
     def __init__(
         self,
-        identity: Greeter,
-        instances: Instances,
+        identity: HandshakeParty,
+        instances: PeerProcessRegistry,
         limits: PeersLimits,
         on_outcome: Callable[[NodeId, bool], None],
     ) -> None:
@@ -79,11 +79,11 @@ class CallerOwner(PeerConnections):
         self.instances = instances
         self.limits = limits
         self.on_outcome = on_outcome
-        self.encoder = Encoder(limits.frame_bytes_max)
+        self.encoder = FrameEncoder(limits.frame_bytes_max)
         self.requests_out = 0
         self.replies_late = 0
 
-    def lost(self, caller: "OutgoingConnection") -> None:
+    def on_connection_lost(self, caller: "OutgoingConnection") -> None:
         """The connection of `caller` has ended. Its open calls fail after this."""
         raise NotImplementedError
 
@@ -97,7 +97,7 @@ class OutgoingConnection(PeerConnection):
         is_announced: `on_connected` was called, so `on_lost` must follow.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, owner: CallerOwner, node: NodeId) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, owner: OutgoingState, node: NodeId) -> None:
         super().__init__(loop, owner, owner.limits.frame_bytes_max)
         self._caller_owner = owner
         self._encoder = owner.encoder
@@ -125,7 +125,7 @@ class OutgoingConnection(PeerConnection):
             self.abort()
             return
         self._hello_s = self._loop.time()
-        self.write(self._caller_owner.identity.hello(self.node))
+        self.write(self._caller_owner.identity.encode_hello(self.node))
         self.flush()
 
     def handle_hello(self, body: Body) -> None:
@@ -144,7 +144,7 @@ class OutgoingConnection(PeerConnection):
             # This process itself must have been paused, else the dial would have timed out.
             raise PeerUnreachable(f"{self.node} at {self.address} greeted after {took_s:.3g} s")
         claim = NodeIdHolder(node=self.node, process=process, heard_s=now_s, end=self.abort)
-        rival = self._caller_owner.instances.enter(claim)
+        rival = self._caller_owner.instances.register_connection(claim)
         if rival is not None:
             raise HandshakeRefused(
                 f"{self.node} runs already at {rival.process.address}, and another process under"
@@ -153,11 +153,11 @@ class OutgoingConnection(PeerConnection):
         self._id_holder = claim
         self._level_max = process.program.can
 
-    def protocol_broken(self, error: ProtocolError) -> None:
+    def on_protocol_error(self, error: ProtocolError) -> None:
         self._end_handshake(
             PeerUnreachable(f"{self.node} at {self.address} broke the protocol: {error}")
         )
-        super().protocol_broken(error)
+        super().on_protocol_error(error)
 
     def _end_handshake(self, outcome: PeerError | None) -> None:
         if not self.handshake_done.done():
@@ -181,7 +181,7 @@ class OutgoingConnection(PeerConnection):
         now_s = self._loop.time()
         sent_ms = int((now_s - self._hello_s) * 1000)
         try:
-            frame = self._encoder.request(
+            frame = self._encoder.encode_request(
                 call_id, request, int(timeout_s * 1000) or 1, sent_ms, self._level_max == 1
             )
         except BadRequest as error:
@@ -296,13 +296,13 @@ class OutgoingConnection(PeerConnection):
         if self._sweep_timer is not None:
             self._sweep_timer.cancel()
         if self._id_holder is not None:
-            self._caller_owner.instances.leave(self._id_holder)
+            self._caller_owner.instances.unregister_connection(self._id_holder)
         # With TLS 1.3, only the listener learns that it has refused a certificate, and why.
         hint = "" if self.proven is None else "; its log says if it refuses this node's certificate"
         self._end_handshake(
             PeerUnreachable(f"{self.node} at {self.address} hung up in the handshake{hint}")
         )
-        self._caller_owner.lost(self)
+        self._caller_owner.on_connection_lost(self)
         calls, self._calls = self._calls, {}
         if calls:
             self._caller_owner.on_outcome(self.node, False)

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import cast
 
 from dynamo.errors import ProtocolError
-from dynamo.rpc.frames import Body, Decoder
+from dynamo.rpc.frames import Body, FrameDecoder
 from dynamo.rpc.handshake import HELLO_BYTES_MAX
 from dynamo.tls.names import proven_uri
 
@@ -68,15 +68,15 @@ class PeerConnections:
         self._open: dict[PeerConnection, None] = {}
 
     @property
-    def connections(self) -> int:
+    def connection_count(self) -> int:
         """The number of open connections, including unfinished handshakes."""
         return len(self._open)
 
-    def opened(self, connection: "PeerConnection") -> None:
+    def on_opened(self, connection: "PeerConnection") -> None:
         """Add `connection`, which has got its transport."""
         self._open[connection] = None
 
-    def ended(self, connection: "PeerConnection") -> None:
+    def on_ended(self, connection: "PeerConnection") -> None:
         """Remove `connection`, which has lost its transport."""
         self._open.pop(connection, None)
 
@@ -85,13 +85,13 @@ class PeerConnections:
         connections = list(self._open)
         for connection in connections:
             connection.close()
-        await all_lost(connections)
+        await wait_until_closed(connections)
         for connection in connections:
             connection.abort()
-        await all_lost(connections)
+        await wait_until_closed(connections)
 
 
-async def all_lost(connections: Iterable["PeerConnection"]) -> None:
+async def wait_until_closed(connections: Iterable["PeerConnection"]) -> None:
     """Wait until the connections are gone, at most `CLOSE_GRACE_S`."""
     waiting = [connection.lost for connection in connections if not connection.lost.done()]
     if waiting:
@@ -113,7 +113,7 @@ class PeerConnection(asyncio.Protocol):
         self._loop = loop
         self._owner = owner
         self._frame_bytes_max = frame_bytes_max
-        self._decoder = Decoder(HELLO_BYTES_MAX)
+        self._decoder = FrameDecoder(HELLO_BYTES_MAX)
         self._greeted = False
         self._transport: asyncio.Transport | None = None
         self._ended = False
@@ -147,7 +147,7 @@ class PeerConnection(asyncio.Protocol):
         if isinstance(peername, tuple) and len(peername) >= 2:
             self.address = f"{peername[0]}:{peername[1]}"
         self.proven = self._owner.proven_by(transport)
-        self._owner.opened(self)
+        self._owner.on_opened(self)
         if self._ended or self._owner.closed:
             self.abort()
 
@@ -164,7 +164,7 @@ class PeerConnection(asyncio.Protocol):
             if bodies and not self._ended:
                 self.handle_frames(bodies)
         except ProtocolError as error:
-            self.protocol_broken(error)
+            self.on_protocol_error(error)
 
     def eof_received(self) -> bool:
         # Half-closed connections are not used: a proxy might not pass them on.
@@ -173,7 +173,7 @@ class PeerConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._ended = True
-        self._owner.ended(self)
+        self._owner.on_ended(self)
         if not self.lost.done():
             self.lost.set_result(None)
             self.handle_end()
@@ -213,7 +213,7 @@ class PeerConnection(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def protocol_broken(self, error: ProtocolError) -> None:
+    def on_protocol_error(self, error: ProtocolError) -> None:
         """End the connection because the peer sent malformed bytes."""
         self._owner.protocol_errors += 1
         self._owner.warnings.log(

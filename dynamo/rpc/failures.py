@@ -9,6 +9,7 @@ import enum
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.errors import (
     BadRequest,
+    BallotTooLow,
     ChunksMissing,
     CodecError,
     CommitFailed,
@@ -16,16 +17,15 @@ from dynamo.errors import (
     DeadlineExceeded,
     DynamoError,
     HintsFull,
-    NoRoom,
+    NoDiskSpace,
     NotReady,
     OutOfSpace,
-    Outranked,
     Overloaded,
-    PlacementAhead,
-    PlacementPassed,
     QuorumError,
     RequestError,
+    StaleEpoch,
     StorageError,
+    UnknownEpoch,
     out_of_space,
 )
 from dynamo.rpc.messages.base import Failed
@@ -68,12 +68,12 @@ _CODES: dict[type, FailureCode] = {
     CommitFailed: FailureCode.COMMIT,
     Corrupted: FailureCode.CORRUPTED,
     CodecError: FailureCode.CODEC,
-    PlacementPassed: FailureCode.PLACEMENT_PASSED,
-    PlacementAhead: FailureCode.PLACEMENT_AHEAD,
-    NoRoom: FailureCode.NO_ROOM,
+    StaleEpoch: FailureCode.PLACEMENT_PASSED,
+    UnknownEpoch: FailureCode.PLACEMENT_AHEAD,
+    NoDiskSpace: FailureCode.NO_ROOM,
     HintsFull: FailureCode.HINTS_FULL,
     OutOfSpace: FailureCode.OUT_OF_SPACE,
-    Outranked: FailureCode.OUTRANKED,
+    BallotTooLow: FailureCode.OUTRANKED,
 }
 
 _CLASSES: dict[int, type[DynamoError]] = {
@@ -86,11 +86,11 @@ _CLASSES: dict[int, type[DynamoError]] = {
     FailureCode.COMMIT: CommitFailed,
     FailureCode.CORRUPTED: Corrupted,
     FailureCode.CODEC: CodecError,
-    FailureCode.PLACEMENT_PASSED: PlacementPassed,
-    FailureCode.PLACEMENT_AHEAD: PlacementAhead,
-    FailureCode.NO_ROOM: NoRoom,
+    FailureCode.PLACEMENT_PASSED: StaleEpoch,
+    FailureCode.PLACEMENT_AHEAD: UnknownEpoch,
+    FailureCode.NO_ROOM: NoDiskSpace,
     FailureCode.HINTS_FULL: HintsFull,
-    FailureCode.OUTRANKED: Outranked,
+    FailureCode.OUTRANKED: BallotTooLow,
 }
 
 

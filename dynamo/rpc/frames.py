@@ -62,12 +62,12 @@ _REQUESTS = {number: msgspec.msgpack.Decoder(cls).decode for number, cls in REQU
 _REPLIES = {number: msgspec.msgpack.Decoder(cls).decode for number, cls in REPLIES.items()}
 
 
-def frame(body: bytes) -> bytes:
+def encode_frame(body: bytes) -> bytes:
     """The frame of `body`: its length, then the body."""
     return _SIZE.pack(len(body)) + body
 
 
-class Decoder:
+class FrameDecoder:
     """Cuts a stream into bodies, in linear time however the bytes arrive.
 
     Attributes:
@@ -128,13 +128,13 @@ class Decoder:
         return ProtocolError(f"a frame of {size} bytes, the most is {self.frame_bytes_max}")
 
 
-class Encoder:
+class FrameEncoder:
     """Encodes frames, within the limits that the decoder checks."""
 
     def __init__(self, frame_bytes_max: int) -> None:
         self._frame_bytes_max = frame_bytes_max
 
-    def request(
+    def encode_request(
         self,
         call_id: int,
         request: Request[Any],
@@ -155,7 +155,7 @@ class Encoder:
             self._check(body, request)
         return _SIZE.pack(len(body)) + body
 
-    def reply(self, call_id: int, reply: Reply) -> bytes:
+    def encode_reply(self, call_id: int, reply: Reply) -> bytes:
         """The frame of a reply.
 
         Raises:

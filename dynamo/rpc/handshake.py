@@ -11,8 +11,8 @@
 Each is the first frame of its direction. The version and the first three parts of an answer never
 change place, so that any two versions can tell each other why they cannot talk. Whatever is new
 goes into the map `extras`, which release 0.1.0 neither sends nor reads. It has the fields of
-`Program`, and the encoded `MembershipStatement` by which the `HandshakeGate` judges the other end.
-A refusal has it only if the gate refused. A reason names both nodes, because both log it.
+`ReleaseInfo`, and the encoded `MembershipStatement` by which the `HandshakeGate` judges the other
+end. A refusal has it only if the gate refused. A reason names both nodes, because both log it.
 
 Starts distinguish two processes with one node id (`instances.py`), and a detached clone from its
 original (`core/cluster/lineage.py`). Release 0.1.0 is checked by its starts alone; every later
@@ -28,13 +28,13 @@ from typing import NamedTuple, Protocol
 import msgpack
 import msgspec
 
-from dynamo.core.cluster.levels import Program
-from dynamo.core.cluster.lineage import Lineage, LineagePoint, is_of_original
+from dynamo.core.cluster.levels import ReleaseInfo
+from dynamo.core.cluster.lineage import Lineage, LineagePoint, is_start_of_original
 from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.peer_admission import MembershipStatement
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.errors import HandshakeRefused, ProtocolError
-from dynamo.rpc.frames import Body, frame
+from dynamo.rpc.frames import Body, encode_frame
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
 from dynamo.settings.schema import BUCKET_SETTINGS
 from dynamo.tls.names import node_uri
@@ -55,10 +55,12 @@ _SET_TLS = 'set [node] certs_dir, and peer_tls to "offer" or "require",'
 class HandshakeGate(Protocol):
     """Decides which nodes belong to the cluster (`node/membership/gate.py`)."""
 
-    def standing(self, peer: NodeId) -> MembershipStatement | None:
+    def membership_statement(self, peer: NodeId) -> MembershipStatement | None:
         """The membership statement that this node sends to a peer."""
 
-    def judge(self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool) -> str:
+    def why_refused(
+        self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool
+    ) -> str:
         """Why this node does not talk to a peer, by its hello or its answer; "" if it does."""
 
 
@@ -85,7 +87,7 @@ class Identity:
     address: str
     record_of: Callable[[NodeId], MemberRecord | None]
     gate: HandshakeGate
-    program: Callable[[], Program] = Program
+    program: Callable[[], ReleaseInfo] = ReleaseInfo
     requires_tls: bool = False
 
     def last_start_of(self, node: NodeId) -> bytes:
@@ -96,17 +98,17 @@ class Identity:
     def certificate_refusal(self, node: str, proven: str | None) -> str:
         return certificate_refusal(self, node, proven)
 
-    def hello(self, wanted: NodeId) -> bytes:
-        return hello(self, wanted)
+    def encode_hello(self, wanted: NodeId) -> bytes:
+        return encode_hello(self, wanted)
 
     def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> "PeerProcess":
         return check_answer(self, body, wanted, proven)
 
-    def judge(self, body: Body, proven: str | None) -> "HelloVerdict":
-        return judge(self, body, proven)
+    def judge_hello(self, body: Body, proven: str | None) -> "HelloVerdict":
+        return judge_hello(self, body, proven)
 
-    def welcome(self, node: NodeId, standing: MembershipStatement | None) -> bytes:
-        return welcome(self, self.last_start_of(node), standing)
+    def encode_welcome(self, node: NodeId, statement: MembershipStatement | None) -> bytes:
+        return encode_welcome(self, self.last_start_of(node), statement)
 
 
 class PeerProcess(NamedTuple):
@@ -114,8 +116,8 @@ class PeerProcess(NamedTuple):
 
     start: bytes
     address: str
-    program: Program = Program()
-    standing: MembershipStatement | None = None
+    program: ReleaseInfo = ReleaseInfo()
+    statement: MembershipStatement | None = None
 
 
 class HelloVerdict(NamedTuple):
@@ -127,7 +129,7 @@ class HelloVerdict(NamedTuple):
         incompatible: refused for settings, a version or data that two nodes must have in common.
         process: the dialler's process; None if it is refused.
         name_taken_at: address of another process with the dialler's id, if it is refused for that.
-        standing: the membership statement for the answer, if the gate was asked.
+        statement: the membership statement for the answer, if the gate was asked.
     """
 
     node: NodeId | None
@@ -135,11 +137,11 @@ class HelloVerdict(NamedTuple):
     incompatible: bool = False
     process: PeerProcess | None = None
     name_taken_at: str = ""
-    standing: MembershipStatement | None = None
+    statement: MembershipStatement | None = None
 
 
-class Greeter(Protocol):
-    """One end of a handshake: an `Identity` within a cluster, or a `RegionGreeter`.
+class HandshakeParty(Protocol):
+    """One end of a handshake: an `Identity` within a cluster, or a `RegionHandshakeParty`.
 
     Its methods are documented at this module's functions of the same names.
     """
@@ -151,30 +153,30 @@ class Greeter(Protocol):
 
     def certificate_refusal(self, node: str, proven: str | None) -> str: ...
 
-    def hello(self, wanted: NodeId) -> bytes: ...
+    def encode_hello(self, wanted: NodeId) -> bytes: ...
 
     def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> PeerProcess: ...
 
-    def judge(self, body: Body, proven: str | None) -> HelloVerdict: ...
+    def judge_hello(self, body: Body, proven: str | None) -> HelloVerdict: ...
 
-    def welcome(self, node: NodeId, standing: MembershipStatement | None) -> bytes: ...
+    def encode_welcome(self, node: NodeId, statement: MembershipStatement | None) -> bytes: ...
 
 
-def hello(me: Identity, wanted: NodeId) -> bytes:
+def encode_hello(me: Identity, wanted: NodeId) -> bytes:
     """Encode the hello, the first frame that the dialling node sends."""
     who = (me.cluster, me.cluster_fingerprint, me.node_id, wanted)
     data = (me.lineage.last_start, me.address, me.lineage.originals, me.last_start_of(wanted))
-    extras = me.program()._asdict() | _standing_field(me.gate.standing(wanted))
-    return frame(msgpack.packb((PROTOCOL_VERSION, *who, *data, extras)))
+    extras = me.program()._asdict() | _statement_field(me.gate.membership_statement(wanted))
+    return encode_frame(msgpack.packb((PROTOCOL_VERSION, *who, *data, extras)))
 
 
-def judge(me: Identity, body: Body, proven: str | None = None) -> HelloVerdict:
+def judge_hello(me: Identity, body: Body, proven: str | None = None) -> HelloVerdict:
     """Decide whether to accept a hello. `proven` is the name in its certificate, if it has one.
 
     Raises:
         ProtocolError: not a hello of any version.
     """
-    version, rest = parts_of(body, "hello")
+    version, rest = split_first_frame(body, "hello")
     if version != PROTOCOL_VERSION:
         return HelloVerdict(
             None,
@@ -207,7 +209,7 @@ def judge(me: Identity, body: Body, proven: str | None = None) -> HelloVerdict:
         )
     if refusal := certificate_refusal(me, dialler, proven):
         return HelloVerdict(None, refusal, incompatible=True)
-    node, theirs = NodeId(dialler), _standing_in(more)
+    node, theirs = NodeId(dialler), _statement_in(more)
     if cluster != me.cluster:
         refusal = f"{me.node_id} is of cluster {_quote(me.cluster)}, {node} of {_quote(cluster)}"
         # A dialler that already belongs to a cluster keeps trying, since this node may have taken
@@ -221,11 +223,11 @@ def judge(me: Identity, body: Body, proven: str | None = None) -> HelloVerdict:
         return HelloVerdict(
             node, f"{node} dialled {wanted}, but {me.node_id} listens there: {advice}"
         )
-    if is_of_original(my_start, me.lineage.originals) or is_of_original(
+    if is_start_of_original(my_start, me.lineage.originals) or is_start_of_original(
         me.last_start_of(node), originals
     ):
         return _refuse_copy(me, node, address)
-    if me.lineage.lacks(my_start):
+    if me.lineage.lacks_start(my_start):
         return HelloVerdict(node, _other_data_refusal(me.node_id, known_by=node))
     if node == me.node_id:
         return HelloVerdict(node, f"{node} runs already at {me.address}", name_taken_at=me.address)
@@ -242,19 +244,19 @@ def certificate_refusal(me: Identity, node: str, proven: str | None) -> str:
 
 
 def _admit(me: Identity, node: NodeId, process: PeerProcess, proven: str | None) -> HelloVerdict:
-    mine = me.gate.standing(node)
-    if refusal := me.gate.judge(node, process.standing, is_answer=False):
-        return HelloVerdict(node, refusal, standing=mine)
+    mine = me.gate.membership_statement(node)
+    if refusal := me.gate.why_refused(node, process.statement, is_answer=False):
+        return HelloVerdict(node, refusal, statement=mine)
     if refusal := _program_refusal(me, node, process, proven):
         return HelloVerdict(node, refusal, incompatible=True)
-    return HelloVerdict(node, "", process=process, standing=mine)
+    return HelloVerdict(node, "", process=process, statement=mine)
 
 
-def _standing_field(standing: MembershipStatement | None) -> dict[str, object]:
-    return {} if standing is None else {"standing": msgspec.msgpack.encode(standing)}
+def _statement_field(statement: MembershipStatement | None) -> dict[str, object]:
+    return {} if statement is None else {"standing": msgspec.msgpack.encode(statement)}
 
 
-def _standing_in(more: list[object]) -> MembershipStatement | None:
+def _statement_in(more: list[object]) -> MembershipStatement | None:
     """The membership statement in the last parts of a hello or an answer.
 
     Raises:
@@ -269,17 +271,17 @@ def _standing_in(more: list[object]) -> MembershipStatement | None:
     return None
 
 
-def _program_in(more: list[object]) -> Program:
+def _program_in(more: list[object]) -> ReleaseInfo:
     """The program that the last parts of a hello or welcome name."""
     match more:
         case [{"version": str(version), "can": int(can), "at": int(at)}, *_] if 0 < at <= can:
-            return Program(_printable(version), can, at)
-    return Program()
+            return ReleaseInfo(_printable(version), can, at)
+    return ReleaseInfo()
 
 
 def _program_refusal(me: Identity, node: NodeId, process: PeerProcess, proven: str | None) -> str:
     """Why one of two nodes is too old for the other, or only pretends to be; "" if neither."""
-    if process.standing is None and (proven is not None or process.program != Program()):
+    if process.statement is None and (proven is not None or process.program != ReleaseInfo()):
         return f"{node} is newer than version 0.1.0, but has not told {me.node_id} its standing"
     (old, old_node), (new, new_node) = sorted(
         [(process.program, node), (me.program(), me.node_id)], key=lambda side: side[0].can
@@ -327,38 +329,40 @@ def _without_bucket_types(fingerprint: str) -> list[str]:
     return [part for part in fingerprint.split(" ") if not part.startswith(f"{BUCKET_SETTINGS}=")]
 
 
-def welcome(
-    me: Identity, last_start: bytes = b"", standing: MembershipStatement | None = None
+def encode_welcome(
+    me: Identity, last_start: bytes = b"", statement: MembershipStatement | None = None
 ) -> bytes:
     """The listener's frame that accepts a dialler, with the last known start of the dialler."""
     who = (me.node_id, me.lineage.last_start, me.address)
-    extras = me.program()._asdict() | _standing_field(standing)
-    return frame(msgpack.packb((PROTOCOL_VERSION, True, *who, last_start, extras)))
+    extras = me.program()._asdict() | _statement_field(statement)
+    return encode_frame(msgpack.packb((PROTOCOL_VERSION, True, *who, last_start, extras)))
 
 
-def refuse(
+def encode_refusal(
     refusal: str,
     *,
     incompatible: bool = False,
     name_taken_at: str = "",
     last_start: bytes = b"",
-    standing: MembershipStatement | None = None,
+    statement: MembershipStatement | None = None,
 ) -> bytes:
     """The listener's frame that refuses a dialler."""
-    why = (refusal, incompatible, name_taken_at, last_start, _standing_field(standing))
-    return frame(msgpack.packb((PROTOCOL_VERSION, False, *why)))
+    why = (refusal, incompatible, name_taken_at, last_start, _statement_field(statement))
+    return encode_frame(msgpack.packb((PROTOCOL_VERSION, False, *why)))
 
 
 def check_answer(
     me: Identity, body: Body, wanted: NodeId, proven: str | None = None
 ) -> PeerProcess:
-    """Check the answer to a hello, and return the listening process. `proven` is as for `judge`.
+    """Check the answer to a hello, and return the listening process.
+
+    `proven` is as for `judge_hello`.
 
     Raises:
         HandshakeRefused: the listener refused, or is not the wanted node.
         ProtocolError: not an answer of any version.
     """
-    version, rest = parts_of(body, "answer to a hello")
+    version, rest = split_first_frame(body, "answer to a hello")
     match rest:
         case [bool(welcomed), str(text), *more]:
             pass
@@ -367,9 +371,9 @@ def check_answer(
     of_another_version = version != PROTOCOL_VERSION
     my_start = more[2] if len(more) > 2 and isinstance(more[2], bytes) else b""
     outdated = me.lineage.is_behind(LineagePoint(my_start))
-    theirs = None if of_another_version else _standing_in(more[3:])
+    theirs = None if of_another_version else _statement_in(more[3:])
     is_judged = text == wanted if welcomed else theirs is not None
-    refusal = me.gate.judge(wanted, theirs, is_answer=True) if is_judged else ""
+    refusal = me.gate.why_refused(wanted, theirs, is_answer=True) if is_judged else ""
     if not welcomed:
         taken_at = more[1] if len(more) > 1 else ""
         raise HandshakeRefused(
@@ -382,7 +386,7 @@ def check_answer(
         raise HandshakeRefused(f"{wanted} speaks protocol version {version}", incompatible=True)
     if text != wanted:
         raise HandshakeRefused(f"{_quote(text)} listens where {wanted} was dialled")
-    if refusal or me.lineage.lacks(my_start):
+    if refusal or me.lineage.lacks_start(my_start):
         refusal = refusal or _other_data_refusal(me.node_id, known_by=wanted)
         raise HandshakeRefused(refusal, outdated=outdated)
     match more:
@@ -394,7 +398,7 @@ def check_answer(
     raise ProtocolError("a welcome has six parts")
 
 
-def parts_of(body: Body, what: str) -> tuple[int, list[object]]:
+def split_first_frame(body: Body, what: str) -> tuple[int, list[object]]:
     """The version in a first frame, and its other parts. Raises `ProtocolError` if it has none."""
     try:
         # Other versions may send anything after the version, so maps and extensions are allowed.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
 
-from dynamo.core.cluster.levels import Program
+from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.ids import NodeId
 from dynamo.rpc.handshake import PeerProcess
 
@@ -35,7 +35,7 @@ class NodeIdHolder:
     end: Callable[[], None]
 
 
-class Instances:
+class PeerProcessRegistry:
     """The processes at the other ends of all connections.
 
     Attributes:
@@ -45,7 +45,7 @@ class Instances:
 
     def __init__(self, silence_s: float) -> None:
         self.silence_s = silence_s
-        self.on_enter: list[Callable[[Program], None]] = []
+        self.on_enter: list[Callable[[ReleaseInfo], None]] = []
         self._id_holders: dict[NodeId, dict[NodeIdHolder, None]] = {}
         self._duplicates: dict[NodeId, tuple[str, float]] = {}
 
@@ -53,7 +53,7 @@ class Instances:
         """The nodes with a connection to or from this one."""
         return self._id_holders.keys()
 
-    def enter(self, claim: NodeIdHolder) -> NodeIdHolder | None:
+    def register_connection(self, claim: NodeIdHolder) -> NodeIdHolder | None:
         """Register a new connection, unless another process holds the node id.
 
         Returns:
@@ -63,7 +63,7 @@ class Instances:
         others = [other for other in known if other.process.start != claim.process.start]
         for other in others:
             if claim.heard_s - other.heard_s < self.silence_s:
-                self.saw_duplicate(claim.node, claim.process.address, claim.heard_s)
+                self.record_duplicate(claim.node, claim.process.address, claim.heard_s)
                 return other
         for other in others:
             other.end()
@@ -72,34 +72,34 @@ class Instances:
             entered(claim.process.program)
         return None
 
-    def program_of(self, node: NodeId) -> Program | None:
+    def release_of(self, node: NodeId) -> ReleaseInfo | None:
         """The program of a node, as of its last handshake; None without a connection."""
         claims = self._id_holders.get(node)
         return next(reversed(claims)).process.program if claims else None
 
-    def end_below(self, level: int) -> None:
+    def disconnect_below_level(self, level: int) -> None:
         """End the connections of programs that do not know a level."""
-        self.end(lambda claim: claim.process.program.can < level)
+        self.disconnect_unwanted(lambda claim: claim.process.program.can < level)
 
-    def end(self, is_refused: Callable[[NodeIdHolder], bool]) -> None:
+    def disconnect_unwanted(self, is_refused: Callable[[NodeIdHolder], bool]) -> None:
         """End the connections that are not wanted any more."""
         for claim in [claim for claims in self._id_holders.values() for claim in claims]:
             if is_refused(claim):
                 claim.end()
 
-    def leave(self, claim: NodeIdHolder) -> None:
+    def unregister_connection(self, claim: NodeIdHolder) -> None:
         """Remove the claim of a connection that ended."""
         known = self._id_holders.get(claim.node, {})
         known.pop(claim, None)
         if not known:
             self._id_holders.pop(claim.node, None)
 
-    def saw_duplicate(self, node: NodeId, address: str, now_s: float) -> None:
+    def record_duplicate(self, node: NodeId, address: str, now_s: float) -> None:
         """Record a second process with the id of `node`, at `address` by its own account."""
         self._forget_duplicates(now_s)
         self._duplicates[node] = (address, now_s)
 
-    def duplicates(self, now_s: float) -> Mapping[NodeId, str]:
+    def duplicate_nodes(self, now_s: float) -> Mapping[NodeId, str]:
         """The nodes with a second process within the last `SEEN_S`, and its address."""
         self._forget_duplicates(now_s)
         return {node: address for node, (address, _) in self._duplicates.items()}

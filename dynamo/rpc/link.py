@@ -42,9 +42,9 @@ class Dialler(Protocol):
 
     def add_caller(self, caller: OutgoingConnection) -> None: ...
 
-    def dial_failed(self, node: NodeId, error: PeerError) -> None: ...
+    def on_dial_failed(self, node: NodeId, error: PeerError) -> None: ...
 
-    def pause_s(self, redial_s: float) -> float: ...
+    def redial_backoff_s(self, redial_s: float) -> float: ...
 
 
 class PeerLink:
@@ -92,7 +92,7 @@ class PeerLink:
                 redial_s = REDIAL_S_MIN
             del caller  # frees its buffers
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._peers.pause_s(redial_s)):
+                async with asyncio.timeout(self._peers.redial_backoff_s(redial_s)):
                     await self._has_restarted.wait()
                 self._has_restarted.clear()
                 redial_s, was_silent = REDIAL_S_MIN, False
@@ -105,7 +105,7 @@ class PeerLink:
             self._peers.add_caller(caller)
         except Exception as error:
             self.failure = self._failure(error)
-            self._peers.dial_failed(self._node, self.failure)
+            self._peers.on_dial_failed(self._node, self.failure)
             return None
         finally:
             self._end_attempt()

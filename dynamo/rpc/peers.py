@@ -16,9 +16,9 @@ from functools import partial
 
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError, HandshakeRefused, PeerError, PeerUnreachable
-from dynamo.rpc.caller import CallerOwner, OnReply, OutgoingConnection, PeersLimits
-from dynamo.rpc.handshake import Greeter
-from dynamo.rpc.instances import Instances
+from dynamo.rpc.caller import OnReply, OutgoingConnection, OutgoingState, PeersLimits
+from dynamo.rpc.handshake import HandshakeParty
+from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.link import REDIALS_AT_ONCE, PeerLink
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.wire import Wire
@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 DEFAULT_LIMITS = PeersLimits()
 
 
-class Peers(CallerOwner):
+class Peers(OutgoingState):
     """Calls to other nodes.
 
     Counters: `requests_out`, `replies_late`, `bytes_in`, `bytes_out`, `protocol_errors`,
@@ -38,8 +38,8 @@ class Peers(CallerOwner):
     def __init__(
         self,
         wire: Wire,
-        identity: Greeter,
-        instances: Instances,
+        identity: HandshakeParty,
+        instances: PeerProcessRegistry,
         *,
         resolve: Callable[[NodeId], Address | None],
         rng: random.Random,
@@ -48,7 +48,7 @@ class Peers(CallerOwner):
         on_lost: Callable[[NodeId], None] | None = None,
         limits: PeersLimits = DEFAULT_LIMITS,
     ) -> None:
-        """Start without connections; `keep` names the peers to dial.
+        """Start without connections; `keep_connected_to` names the peers to dial.
 
         Args:
             wire: the network.
@@ -82,7 +82,7 @@ class Peers(CallerOwner):
         self._tasks: dict[asyncio.Task[None], NodeId] = {}
 
     @property
-    def connected(self) -> Set[NodeId]:
+    def connected_peers(self) -> Set[NodeId]:
         """The connected peers, as a live view."""
         return self._callers.keys()
 
@@ -113,7 +113,7 @@ class Peers(CallerOwner):
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + timeout_s
         if node not in self._callers:
-            await self.dialled(node, timeout_s)
+            await self.wait_for_dial(node, timeout_s)
         answer: asyncio.Future[R] = loop.create_future()
         self.send(node, request, deadline_s - loop.time(), partial(_resolve_future, answer))
         try:
@@ -123,19 +123,19 @@ class Peers(CallerOwner):
             # in memory until the next garbage collection.
             del answer
 
-    async def dialled(self, node: NodeId, timeout_s: float | None = None) -> None:
+    async def wait_for_dial(self, node: NodeId, timeout_s: float | None = None) -> None:
         """Wait until the dial to a peer has ended, if one is in progress."""
         link = self._link(node)
         if link is not None and link.attempt is not None:
             await asyncio.wait([link.attempt], timeout=timeout_s)
 
-    def keep(self, nodes: Iterable[NodeId]) -> None:
+    def keep_connected_to(self, nodes: Iterable[NodeId]) -> None:
         """Keep connections to exactly these peers. This node itself is ignored."""
         self._wanted_peers = set(nodes) - {self.identity.node_id}
         for node in [node for node in self._links if node not in self._wanted_peers]:
             self._links.pop(node).task.cancel()
             self._dialled_addresses.pop(node, None)
-            self.reset(node)
+            self.reset_connection(node)
         for node in sorted(self._wanted_peers):
             self._link(node)
 
@@ -149,15 +149,15 @@ class Peers(CallerOwner):
         link = self._links.get(node)
         return link is not None and link.tried
 
-    def incompatible(self) -> dict[NodeId, str]:
+    def incompatible_peers(self) -> dict[NodeId, str]:
         """The peers that refuse this node for its settings, version or data, with their reasons."""
         return {node: str(why) for node, why in self._refusals().items() if why.incompatible}
 
-    def name_taken(self) -> dict[NodeId, HandshakeRefused]:
+    def name_taken_refusals(self) -> dict[NodeId, HandshakeRefused]:
         """The refusals of peers that hear another process with this node's id."""
         return {node: why for node, why in self._refusals().items() if why.name_taken_at}
 
-    def outdated(self) -> dict[NodeId, HandshakeRefused]:
+    def outdated_refusals(self) -> dict[NodeId, HandshakeRefused]:
         """The refusals of peers that know a later start of this node than its own data does."""
         return {node: why for node, why in self._refusals().items() if why.outdated}
 
@@ -169,7 +169,7 @@ class Peers(CallerOwner):
         }
         return dict(sorted(refusals.items()))
 
-    def reset(self, node: NodeId) -> None:
+    def reset_connection(self, node: NodeId) -> None:
         """End the connection to a peer and its open calls, and dial again."""
         caller = self._callers.pop(node, None)
         if caller is not None:
@@ -270,7 +270,7 @@ class Peers(CallerOwner):
         caller.is_announced = True
         self._call_hook(self._on_connected, caller.node)
 
-    def lost(self, caller: OutgoingConnection) -> None:
+    def on_connection_lost(self, caller: OutgoingConnection) -> None:
         if self._callers.get(caller.node) is caller:
             del self._callers[caller.node]
         if caller.is_announced:
@@ -285,13 +285,13 @@ class Peers(CallerOwner):
             # A failing hook must not keep the link from dialling again.
             log.exception("a hook failed", extra={"peer": node})
 
-    def dial_failed(self, node: NodeId, error: PeerError) -> None:
+    def on_dial_failed(self, node: NodeId, error: PeerError) -> None:
         """Count, log and report a failed dial."""
         self.dials_failed += 1
         if isinstance(error, HandshakeRefused):
             now_s = asyncio.get_running_loop().time()
             if error.name_taken_at:
-                self.instances.saw_duplicate(self.identity.node_id, error.name_taken_at, now_s)
+                self.instances.record_duplicate(self.identity.node_id, error.name_taken_at, now_s)
             self.warnings.log(
                 "handshake refused",
                 peer=node,
@@ -301,7 +301,7 @@ class Peers(CallerOwner):
             )
         self.on_outcome(node, False)
 
-    def pause_s(self, redial_s: float) -> float:
+    def redial_backoff_s(self, redial_s: float) -> float:
         """The pause before the next dial, randomized so that nodes do not all dial at once."""
         return redial_s * self._rng.uniform(0.5, 1.0)
 

@@ -16,11 +16,11 @@ from typing import Any
 
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import BadRequest, DynamoError, NotReady, ProtocolError, RequestError
-from dynamo.rpc.connection import PeerConnection, PeerConnections, all_lost
+from dynamo.rpc.connection import PeerConnection, PeerConnections, wait_until_closed
 from dynamo.rpc.failures import to_failed
-from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Encoder, parse_request
-from dynamo.rpc.handshake import Greeter, refuse
-from dynamo.rpc.instances import Instances, NodeIdHolder
+from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, FrameEncoder, parse_request
+from dynamo.rpc.handshake import HandshakeParty, encode_refusal
+from dynamo.rpc.instances import NodeIdHolder, PeerProcessRegistry
 from dynamo.rpc.messages.base import GoAway, Reply, Request
 from dynamo.rpc.transit import SendTimeEstimator
 from dynamo.rpc.wire import ListeningPort, Wire
@@ -76,8 +76,8 @@ class RpcServer(PeerConnections):
     def __init__(
         self,
         wire: Wire,
-        identity: Greeter,
-        instances: Instances,
+        identity: HandshakeParty,
+        instances: PeerProcessRegistry,
         handle: Handle,
         *,
         limits: ServerLimits = DEFAULT_LIMITS,
@@ -87,7 +87,7 @@ class RpcServer(PeerConnections):
         self.instances = instances
         self.handle = handle
         self.limits = limits
-        self.encoder = Encoder(limits.frame_bytes_max)
+        self.encoder = FrameEncoder(limits.frame_bytes_max)
         self.requests_in = 0
         self.requests_expired = 0
         self.refused = 0
@@ -120,7 +120,7 @@ class RpcServer(PeerConnections):
         connections = [one for one in self._open if isinstance(one, _PeerConnection)]
         for connection in connections:
             connection.send_go_away()
-        await all_lost(connections)
+        await wait_until_closed(connections)
 
     async def close(self) -> None:
         """Stop listening, end all connections and wait until they are gone."""
@@ -129,7 +129,7 @@ class RpcServer(PeerConnections):
             self._listener.close()
         await self.close_connections()
 
-    def first_request(self, node: NodeId, connection: "_PeerConnection") -> None:
+    def on_first_request(self, node: NodeId, connection: "_PeerConnection") -> None:
         """`connection` received its first request, so end an older connection of the same node.
 
         A node uses one connection to each peer. One that it gave up during a network partition may
@@ -141,7 +141,7 @@ class RpcServer(PeerConnections):
         if older is not None:
             older.abort()
 
-    def disconnected(self, node: NodeId, connection: "_PeerConnection") -> None:
+    def on_disconnected(self, node: NodeId, connection: "_PeerConnection") -> None:
         """`connection` has ended."""
         if self._in_use.get(node) is connection:
             del self._in_use[node]
@@ -174,7 +174,7 @@ class _PeerConnection(PeerConnection):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         limits = self._server.limits
-        if self._server.connections > limits.connections_max:
+        if self._server.connection_count > limits.connections_max:
             self.abort()
         if self._transport is not None and not self._ended:
             self._transport.set_write_buffer_limits(high=limits.reply_buffer_bytes_max)
@@ -183,20 +183,22 @@ class _PeerConnection(PeerConnection):
     def handle_hello(self, body: Body) -> None:
         identity = self._server.identity
         now_s = self._loop.time()
-        node, refusal, incompatible, process, taken_at, standing = identity.judge(body, self.proven)
+        node, refusal, incompatible, process, taken_at, statement = identity.judge_hello(
+            body, self.proven
+        )
         last_start = b"" if node is None else identity.last_start_of(node)
         if self._handshake_timer is not None:
             self._handshake_timer.cancel()
         if node is not None and process is not None:
             claim = NodeIdHolder(node=node, process=process, heard_s=now_s, end=self.abort)
-            rival = self._server.instances.enter(claim)
+            rival = self._server.instances.register_connection(claim)
             if rival is None:
                 self._id_holder, self._node = claim, node
                 self._send_times = SendTimeEstimator(now_s)
-                self.write(identity.welcome(node, standing))
+                self.write(identity.encode_welcome(node, statement))
                 self._server.on_hello(node, process.start)
                 return
-            taken_at, standing = rival.process.address, None
+            taken_at, statement = rival.process.address, None
             refusal = f"{node} runs already at {taken_at}"
         self._server.refused += 1
         self._server.warnings.log(
@@ -207,12 +209,12 @@ class _PeerConnection(PeerConnection):
             now_s=now_s,
         )
         self.write(
-            refuse(
+            encode_refusal(
                 refusal,
                 incompatible=incompatible,
                 name_taken_at=taken_at,
                 last_start=last_start,
-                standing=standing,
+                statement=statement,
             )
         )
         self.close()
@@ -243,7 +245,7 @@ class _PeerConnection(PeerConnection):
             ):
                 self._handle(*backlog.popleft())
         except ProtocolError as error:
-            self.protocol_broken(error)
+            self.on_protocol_error(error)
 
     def _is_full(self) -> bool:
         return len(self._in_flight) >= self._in_flight_max or self._is_reply_buffer_full()
@@ -262,7 +264,7 @@ class _PeerConnection(PeerConnection):
         node = self._node
         if not self._has_sent_request:
             self._has_sent_request = True
-            self._server.first_request(node, self)
+            self._server.on_first_request(node, self)
         self._in_flight.add(call_id)
         self._last_id = call_id
         self._server.requests_in += 1
@@ -283,7 +285,7 @@ class _PeerConnection(PeerConnection):
         if isinstance(reply, DynamoError):
             reply = to_failed(reply)
         try:
-            frame = self._server.encoder.reply(call_id, reply)
+            frame = self._server.encoder.encode_reply(call_id, reply)
         except Exception as error:
             frame = self._encoding_failure_reply(call_id, error)
         self._buffer_free_bytes -= len(frame)
@@ -304,7 +306,7 @@ class _PeerConnection(PeerConnection):
         else:
             log.error("a reply cannot be sent", extra={"peer": self._node}, exc_info=error)
         text = f"the reply of {self._server.identity.node_id} cannot be sent: {error}"
-        return self._server.encoder.reply(call_id, to_failed(RequestError(text)))
+        return self._server.encoder.encode_reply(call_id, to_failed(RequestError(text)))
 
     def _fail(self, call_id: int, request: Request[Any], error: Exception) -> None:
         if not isinstance(error, DynamoError):
@@ -371,7 +373,7 @@ class _PeerConnection(PeerConnection):
             self.abort()
             return
         self._backlog.clear()
-        self.write(self._server.encoder.reply(0, GoAway(self._last_id)))
+        self.write(self._server.encoder.encode_reply(0, GoAway(self._last_id)))
 
     def handle_end(self) -> None:
         if self._handshake_timer is not None:
@@ -379,5 +381,5 @@ class _PeerConnection(PeerConnection):
         self._backlog.clear()
         self._in_flight.clear()
         if self._id_holder is not None:
-            self._server.instances.leave(self._id_holder)
-            self._server.disconnected(self._id_holder.node, self)
+            self._server.instances.unregister_connection(self._id_holder)
+            self._server.on_disconnected(self._id_holder.node, self)

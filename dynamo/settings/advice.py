@@ -91,7 +91,7 @@ def warnings_about_size(nodes: int, defaults: Properties) -> Iterator[str]:
         quorum = defaults.write_quorum()
     except BadRequest:  # it is above n_val, and no number of nodes helps
         return
-    if nodes < (needed := max(quorum.needed, quorum.pw)):
+    if nodes < (needed := max(quorum.required_acks, quorum.pw)):
         yield (
             f"writes fail until more nodes join: they need {needed} nodes (n_val is {quorum.n}),"
             f" and the cluster has {nodes}; start more nodes with this one in [node] seeds, or set"

@@ -24,13 +24,13 @@ from dynamo.core.buckets.property_rules import (
     TYPE_DEFAULTS,
     allowed_values,
     coerce_properties,
-    complete_type,
-    contradictions,
+    find_contradictions,
     known_names,
     nearest_name,
-    own_errors,
+    non_riak_property_errors,
+    with_type_defaults,
 )
-from dynamo.core.buckets.property_settings import misplaced_errors
+from dynamo.core.buckets.property_settings import ineffective_property_errors
 from dynamo.core.ids import Address, Bucket, NodeId, is_node_id
 from dynamo.errors import ConfigError
 from dynamo.files.text_files import NotText, read_text
@@ -71,9 +71,14 @@ def load(path: Path, environment: Mapping[str, str] | None = None) -> Settings:
         ConfigError: the file cannot be read, or a setting is wrong.
     """
     tables, environment = _read(path), environment or {}
-    given = {variable: variables.VARIABLES[variable] for variable in variables.given(environment)}
+    given = {
+        variable: variables.VARIABLES[variable]
+        for variable in variables.given_variables(environment)
+    }
     for variable, setting in given.items():
-        tables[setting.table][setting.name] = variables.value_of(variable, environment[variable])
+        tables[setting.table][setting.name] = variables.parse_variable(
+            variable, environment[variable]
+        )
     try:
         settings = _node_settings(path, tables)
     except ConfigError as error:
@@ -252,16 +257,16 @@ def _check_properties(
                 f" the nearest known is {nearest_name(name)}"
             )
     good, reasons = coerce_properties(given)
-    for name in reasons | own_errors(good):
+    for name in reasons | non_riak_property_errors(good):
         raise ConfigError(
             f"{where} {name} is {_shown(given[name])}, but must be {allowed_values(name)}"
         )
     bucket_type = title.partition(".")[2].encode()
-    for name, reason in misplaced_errors(Bucket(bucket_type, b""), good).items():
+    for name, reason in ineffective_property_errors(Bucket(bucket_type, b""), good).items():
         raise ConfigError(f"{where} {name} {reason}")
     is_typed = defaults is TYPE_DEFAULTS
-    made = complete_type(good) if is_typed else {**defaults, **good}
-    for name, reason in contradictions(made, typed=is_typed).items():
+    made = with_type_defaults(good) if is_typed else {**defaults, **good}
+    for name, reason in find_contradictions(made, typed=is_typed).items():
         if made.get("consistent"):
             raise ConfigError(f"{where} {name} is {_shown(made[name])}: {reason}")
         right = {

@@ -48,7 +48,7 @@ VARIABLES: Final = {
 }
 
 
-def given(environment: Mapping[str, str]) -> list[str]:
+def given_variables(environment: Mapping[str, str]) -> list[str]:
     """The names of the setting variables that are set.
 
     Empty variables are ignored, since templates leave many empty.
@@ -73,7 +73,7 @@ def without_settings(environment: Mapping[str, str]) -> dict[str, str]:
     return {name: text for name, text in environment.items() if name not in VARIABLES}
 
 
-def value_of(variable: str, text: str) -> object:
+def parse_variable(variable: str, text: str) -> object:
     """Parse a variable into its setting's type; return the text unchanged if that fails.
 
     Raises:
@@ -111,7 +111,7 @@ def check_data_dir(environment: Mapping[str, str], directory: Path) -> None:
 
 def _warning_about(variable: str, text: str) -> str:
     """What is odd about the text of a variable, or about an item of its list; or ""."""
-    value = value_of(variable, text)
+    value = parse_variable(variable, text)
     items = (value or [text]) if isinstance(value, list) else [value]
     for leftover, pattern in _LEFTOVERS.items():
         if any(isinstance(item, str) and pattern.search(item) for item in items):
@@ -119,7 +119,7 @@ def _warning_about(variable: str, text: str) -> str:
     return ""
 
 
-def warnings(environment: Mapping[str, str]) -> Iterator[str]:
+def variable_warnings(environment: Mapping[str, str]) -> Iterator[str]:
     """Warnings about `DYNAMO_` variables that are unknown, ignored, or look mistyped.
 
     They are no errors, because other programs set such names too, and a cluster may be running with

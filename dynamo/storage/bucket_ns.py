@@ -8,7 +8,7 @@ from dynamo.core.ids import Bucket
 _BUCKETS_MAX: Final = 10_000
 
 
-class BucketNs:
+class BucketReplicaCounts:
     """The numbers of replicas of the buckets that were asked for. Keys and buckets are encoded.
 
     Attributes:
@@ -43,7 +43,7 @@ class BucketNs:
             self._last = key[:bucket_end], n
         return n
 
-    def confirm(self, known: dict[bytes, int]) -> bool:
+    def refresh(self, known: dict[bytes, int]) -> bool:
         """Look these buckets up again, in place of all others; returns whether no n has changed."""
         self.by_bucket, self._last = {}, (b"", 0)
         return all(self.n_of(bucket) == n for bucket, n in known.items())

@@ -43,7 +43,7 @@ class Candidate(NamedTuple):
     object_storage_key: bytes
 
 
-def candidates(
+def find_candidates(
     engine: Engine, query: RangeQuery, partitions: Sequence[int], expected: int
 ) -> Iterator[Candidate]:
     """Lazily yield the durable candidates, sorted by stem. Terms are not filtered by partition.
@@ -65,7 +65,7 @@ def candidates(
     ranges = [*compress(ranges, engine.may_hold(Table.OBJECTS, ranges))]
     row_at, each = PARTITION_BYTES + len(query.bucket), expected // max(len(ranges), 1)
     count = min(each + 2, _STORAGE_KEYS_AT_ONCE_MAX)
-    engine.steps.require_ranges(
+    engine.steps.require_ranges_cached(
         *[KeyRange(Table.OBJECTS, *one, count, values=False) for one in ranges]
     )
     return heapq.merge(*(_within(engine, query, row_at, *one, each) for one in ranges))

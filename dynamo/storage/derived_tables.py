@@ -38,10 +38,12 @@ class ObjectChange(msgspec.Struct, gc=False):
 OnQueued = Callable[[], OnCommit | None] | None
 
 
-class Companion(Protocol):
+class DerivedTable(Protocol):
     """A table whose changes are stored in the same batch as those of the objects."""
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
+    def add_derived_operations(
+        self, changes: Sequence[ObjectChange], batch: list[Operation]
+    ) -> OnQueued:
         """Append this table's operations to the batch. `changes` has one change for each key.
 
         The engine may refuse the batch, so this must have no other effect. A returned function is
@@ -50,7 +52,7 @@ class Companion(Protocol):
         """
         ...
 
-    def remembers(self, key: bytes) -> bool:
+    def proves_object_exists(self, key: bytes) -> bool:
         """Whether this table proves that the key has an object. Called when no object is found."""
         ...
 

@@ -73,7 +73,7 @@ KEY_BYTES_MAX = 511
 """LMDB's limit. All engines have it, so that simulations run into it too."""
 
 
-class Size(NamedTuple):
+class StoreSize(NamedTuple):
     """The size of a store.
 
     Attributes:
@@ -196,7 +196,7 @@ class Engine(PageCache, Protocol):
         ...
 
     @property
-    def size(self) -> Size:
+    def size(self) -> StoreSize:
         """How much is stored, all committed batches included. Reads no data."""
         ...
 

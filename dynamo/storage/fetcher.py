@@ -93,7 +93,7 @@ class Fetcher:
         return self._engine.is_cold
 
     @property
-    def is_needed(self) -> bool:
+    def is_fetch_needed(self) -> bool:
         """Whether `would_wait` may be true for any key."""
         return self._engine.is_cold or self._large.exist
 
@@ -101,24 +101,24 @@ class Fetcher:
         """Whether an object, or its clock, should be fetched before it is read."""
         if key in self._ready:
             return False
-        if self._engine.is_cold and self.uncached([key], ()):
+        if self._engine.is_cold and self.uncached_keys([key], ()):
             return True
         if self._large.exist and key in self._large:
             return not (clock_only and self._large.clock(key))
         return False
 
-    def unfetched(self, keys: Sequence[bytes]) -> set[bytes]:
+    def keys_to_fetch(self, keys: Sequence[bytes]) -> set[bytes]:
         """The keys that should be fetched before they are written here.
 
         A write also reads the key's hints, and its row in the index of the hash trees.
         """
-        missing = self.uncached(keys, keys) if self._engine.is_cold else set()
+        missing = self.uncached_keys(keys, keys) if self._engine.is_cold else set()
         if self._large.exist:
             missing.update(filterfalse(self._ready.__contains__, filter(self.is_large, keys)))
         return missing
 
-    def uncached(self, keys: Sequence[bytes], written: Sequence[bytes]) -> set[bytes]:
-        """The keys for which `for_batch` would read from the disk, and has not just done so."""
+    def uncached_keys(self, keys: Sequence[bytes], written: Sequence[bytes]) -> set[bytes]:
+        """The keys for which `fetch_for_batch` would read the disk, and has not just done so."""
         missing = self._uncached_among([*filterfalse(self._ready.__contains__, keys)], ())
         if written := [key for key in written if key not in missing and key not in self._ready]:
             missing |= self._uncached_among((), written)
@@ -149,20 +149,20 @@ class Fetcher:
             rows[Table.TREES] = {self._index.storage_key(key): key for key in written}
         return rows
 
-    def require(self, keys: Sequence[bytes], *, clock_only: bool = False) -> list[bytes]:
-        """`StepRunner.require` for objects. Returns the large ones, which need a `fetch`."""
+    def require_cached(self, keys: Sequence[bytes], *, clock_only: bool = False) -> list[bytes]:
+        """`StepRunner.require_cached` for objects. Returns the large ones, which need a `fetch`."""
         self._require_rows(keys)
         large = filter(self._large.__contains__, keys) if self._large.exist else ()
         return [key for key in large if self.would_wait(key, clock_only)]
 
     def _require_rows(self, keys: Sequence[bytes]) -> None:
         for table, rows in self._small_rows(keys, ()).items() if self.steps.may_restart else ():
-            self.steps.require(table, [*rows])
+            self.steps.require_cached(table, [*rows])
 
-    def require_index(self, keys: Iterable[bytes]) -> None:
-        """`StepRunner.require` for the rows of some keys in the index of the hash trees."""
+    def require_index_cached(self, keys: Iterable[bytes]) -> None:
+        """`StepRunner.require_cached` for the rows of some keys in the index of the hash trees."""
         if self.steps.may_restart:
-            self.steps.require(Table.TREES, [*map(self._index.storage_key, keys)])
+            self.steps.require_cached(Table.TREES, [*map(self._index.storage_key, keys)])
 
     def fetch(
         self,
@@ -178,7 +178,7 @@ class Fetcher:
             keys: the encoded keys.
             until_s: the deadline, by the loop's clock.
             on_done: may read them without waiting, and so may a task that it wakes.
-            written: the keys that will be written, as for `unfetched`.
+            written: the keys that will be written, as for `keys_to_fetch`.
         """
         large = [*filter(self._large.__contains__, keys)] if self._large.exist else []
         fetch = _Fetch(keys, large[0] if large else None, until_s, on_done)
@@ -196,13 +196,13 @@ class Fetcher:
         else:
             self._read_large(fetch)
 
-    async def fetched(self, keys: Sequence[bytes], until_s: float) -> bool:
+    async def await_fetch(self, keys: Sequence[bytes], until_s: float) -> bool:
         """Await `fetch` before changing the objects. Returns False if the deadline passed."""
         ended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self.fetch(keys, until_s, partial(_resolve, ended), written=keys)
         return await ended
 
-    def for_batch(
+    def fetch_for_batch(
         self,
         keys: Sequence[bytes],
         written: Sequence[bytes],

@@ -1,6 +1,6 @@
 """Tracks the free disk space of a store, and delays writes while space is being freed.
 
-    short    free space is below the target (`wanted_of`): `node/extensions/space/reclaimer.py` runs
+    short    free space is below `target_free_bytes`: `node/extensions/space/reclaimer.py` runs
     low      it is below half the target: writes wait, so that they cannot outrun the reclaimer
     full     there is probably no space for another key
 
@@ -39,12 +39,12 @@ _RESERVE_ACCESS_KEYS_MAX: Final = 1000
 """The most keys that may use the disk reserve at a time."""
 
 
-def wanted_of(size_bytes: int) -> int:
+def target_free_bytes(size_bytes: int) -> int:
     """How much of a store should be free: a quarter up to 2 GiB, and at least an eighth."""
     return max(min(size_bytes // 4, _LOG_BYTES), size_bytes // 8)
 
 
-def is_near(free_bytes: int, wanted_bytes: int) -> bool:
+def is_nearly_full(free_bytes: int, wanted_bytes: int) -> bool:
     """Whether a store may run short of free space within seconds."""
     return free_bytes < wanted_bytes + 2 * _LOG_BYTES
 
@@ -78,14 +78,14 @@ class FreeSpace:
         """The usable free bytes once the queued writes are stored, and the target for them."""
         held_bytes, room_bytes, _ = self._engine.size
         taken_bytes = self._engine.queued_bytes + self._admitted_bytes + self._scattered_bytes
-        return max(room_bytes - taken_bytes, 0), wanted_of(held_bytes + room_bytes)
+        return max(room_bytes - taken_bytes, 0), target_free_bytes(held_bytes + room_bytes)
 
     def refresh(self) -> None:
         """Measure the free space, and release the waiting writes that now fit."""
         if self._scattered_bytes and asyncio.get_running_loop().time() >= self._scattered_until_s:
             self._take_as_scattered(self._scattered_bytes // 2)
         free_bytes, wanted_bytes = self._measured()
-        self.is_near = is_near(free_bytes, wanted_bytes)
+        self.is_near = is_nearly_full(free_bytes, wanted_bytes)
         if free_bytes >= wanted_bytes:
             self._waits_below_bytes = math.inf
         for name, waiting in [*self._waiting.items()]:
@@ -93,10 +93,10 @@ class FreeSpace:
                 free_bytes -= waiting.size_bytes
                 self._end_wait(name)
 
-    def did_not_fit(self) -> None:
+    def record_no_space(self) -> None:
         """Note that a write did not fit. If much space is free, count it as scattered."""
         free_bytes, wanted_bytes = self._measured()
-        self.is_near = is_near(free_bytes, wanted_bytes)
+        self.is_near = is_nearly_full(free_bytes, wanted_bytes)
         if self.is_near:
             more_bytes = max(free_bytes - wanted_bytes // 4, 0)
             self._take_as_scattered(min(self._scattered_bytes + more_bytes, 2 * wanted_bytes))
@@ -164,7 +164,7 @@ class FreeSpace:
             self.demand.set()
         return free_bytes - size_bytes < min(wanted_bytes // 2, self._waits_below_bytes)
 
-    def wait(self, size_bytes: int, until_s: float, then: Callable[[], None]) -> None:
+    def call_when_free(self, size_bytes: int, until_s: float, then: Callable[[], None]) -> None:
         """Call `then` once there is space or none can be freed, at latest halfway to `until_s`."""
         loop = asyncio.get_running_loop()
         wait_s = min((until_s - loop.time()) / 2, WAIT_S_MAX)
@@ -173,11 +173,14 @@ class FreeSpace:
         self._waiting_bytes += size_bytes
         self.demand.set()
 
-    async def waited(self, size_bytes: int, until_s: float) -> None:
-        """Await free space for a write, as in `wait`. Returns at once unless it `would_wait`."""
+    async def wait_for_space(self, size_bytes: int, until_s: float) -> None:
+        """Await free space for a write, as in `call_when_free`.
+
+        Returns at once unless it `would_wait`.
+        """
         if self.would_wait(size_bytes):
             ended = asyncio.Event()
-            self.wait(size_bytes, until_s, ended.set)
+            self.call_when_free(size_bytes, until_s, ended.set)
             await ended.wait()
 
     @property

@@ -34,7 +34,7 @@ _SIZE_BYTES: Final = 8
 
 
 class LargeObjects:
-    """The heads of the large objects, as a `Companion`. Keys are encoded.
+    """The heads of the large objects, as a `DerivedTable`. Keys are encoded.
 
     Attributes:
         exist: false until the first large object, so that all further checks can be skipped.
@@ -75,7 +75,7 @@ class LargeObjects:
             return head and head[1]
         return None
 
-    def correct(self, key: bytes, state: bytes) -> None:
+    def correct_head(self, key: bytes, state: bytes) -> None:
         """Rewrite a key's head if it does not match the newest state (b"": no object)."""
         is_large = len(state) >= LARGE_BYTES_MIN
         if self._head(key) != _head_of(state) if is_large else key in self:
@@ -83,7 +83,9 @@ class LargeObjects:
                 self._engine.commit([_head_for(key, state)], lambda _error: None)
                 self._note(key, state)
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
+    def add_derived_operations(
+        self, changes: Sequence[ObjectChange], batch: list[Operation]
+    ) -> OnQueued:
         """Add the heads of the objects that are or were large to their batch."""
         large = [
             change
@@ -108,7 +110,7 @@ class LargeObjects:
         else:
             self._has_all = False
 
-    def remembers(self, key: bytes) -> bool:
+    def proves_object_exists(self, key: bytes) -> bool:
         """Always false: a head may be stale, so it does not prove that the object exists."""
         return False
 

@@ -19,9 +19,9 @@ from functools import partial
 from itertools import accumulate, filterfalse
 from typing import TypeVar
 
-from dynamo.errors import CommitFailed, NoRoom, StorageError
+from dynamo.errors import CommitFailed, NoDiskSpace, StorageError
 from dynamo.storage.commits import CommitQueue, QueuedCommit, added_bytes, may_use_reserve
-from dynamo.storage.engine import CommitCounts, OnCommit, Operation, PutRow, Size
+from dynamo.storage.engine import CommitCounts, OnCommit, Operation, PutRow, StoreSize
 from dynamo.storage.memory_cache import MemoryCache
 from dynamo.storage.steps import StepRunner
 from dynamo.storage.tables import KeyRange, Table, TableKeys
@@ -47,7 +47,9 @@ class Disk:
         self.reserve_bytes = 2**20
         self._reserve_used_bytes = 0
         self.full = self.exhausted = False
-        self._kept: Disk | None = None  # what a power cut leaves, if `lie` was called
+        self._kept: Disk | None = (
+            None  # what a power cut leaves, if `start_losing_fsyncs` was called
+        )
         self._values: dict[Table, dict[bytes, bytes]] = {table: {} for table in Table}
         self.sorted_keys: dict[Table, list[bytes]] = {table: [] for table in Table}
 
@@ -79,13 +81,13 @@ class Disk:
         """Erase the disk."""
         self.restore(Disk())
 
-    def lie(self) -> None:
+    def start_losing_fsyncs(self) -> None:
         """From now on, acknowledge commits as durable that are only in a cache."""
         if self._kept is None:
             self._kept = self.copy()
 
-    def lose_tail(self) -> None:
-        """Lose power, and with it all commits since `lie` was called; later ones are durable."""
+    def lose_unsynced_commits(self) -> None:
+        """Lose power, and with it all commits since `start_losing_fsyncs`, but no later ones."""
         if self._kept is not None:
             self.restore(self._kept)
 
@@ -147,7 +149,7 @@ class Disk:
             del keys[bisect_left(keys, key)]
 
 
-class Fault(enum.Enum):
+class CommitFault(enum.Enum):
     """How a commit fails.
 
     FULL: the batch does not fit; others may.
@@ -192,7 +194,7 @@ class MemoryEngine:
         self._queue = CommitQueue(queued_bytes_max)
         self._next_step: asyncio.Handle | None = None  # None: no group is under way
         self._under_way: list[QueuedCommit] = []
-        self._faults: deque[Fault | None] = deque()  # one per batch to come
+        self._faults: deque[CommitFault | None] = deque()  # one per batch to come
         self._failure: CommitFailed | None = None
         self._is_closing = False
         self._idle: asyncio.Future[None] | None = None
@@ -208,7 +210,7 @@ class MemoryEngine:
 
     def get_all(self, table: Table, keys: Sequence[bytes]) -> list[bytes | None]:
         if self.is_cold:
-            self.steps.require(table, keys)
+            self.steps.require_cached(table, keys)
         return [self.get(table, key) for key in keys]
 
     def scan(
@@ -237,12 +239,12 @@ class MemoryEngine:
         return self._disk.count(table)
 
     def _miss(self, table: Table, keys: Sequence[bytes]) -> None:
-        self.steps.require(table, keys)
+        self.steps.require_cached(table, keys)
         self.on_stall(table)
         self.cache.load(table, keys)
 
     def _read_ranges(self, *ranges: KeyRange) -> None:
-        self.steps.require_ranges(*ranges)
+        self.steps.require_ranges_cached(*ranges)
         for rows in filterfalse(self.is_range_cached, ranges):
             self.on_stall(rows.table)
             self.cache.load(rows.table, self._keys_in(rows))
@@ -311,9 +313,9 @@ class MemoryEngine:
         return self._queue.delay_s
 
     @property
-    def size(self) -> Size:
+    def size(self) -> StoreSize:
         """How much is stored."""
-        return Size(self._disk.held_bytes, self._disk.room_bytes)
+        return StoreSize(self._disk.held_bytes, self._disk.room_bytes)
 
     @property
     def spare_bytes(self) -> int:
@@ -330,7 +332,7 @@ class MemoryEngine:
             await self._idle
 
     @property
-    def under_way(self) -> int:
+    def pending_commit_count(self) -> int:
         """How many commits may survive a crash now: those of the group that is being committed.
 
         After a failed flush this still counts the failed group, any part of which may have reached
@@ -350,12 +352,12 @@ class MemoryEngine:
         for commit in self._under_way[:survivors]:
             self._disk.store(commit.batch)
 
-    def fail_next_commit(self, fault: Fault, *, after: int = 0) -> None:
+    def fail_next_commit(self, fault: CommitFault, *, after: int = 0) -> None:
         """Make one batch fail, after `after` others. A further call counts from that batch on."""
         self._faults.extend([*[None] * after, fault])
 
     def _start_group(self) -> None:
-        group = self._queue.take()
+        group = self._queue.take_group()
         if self._failure is None:
             self._under_way = group
         delay_s = self._delay_s()
@@ -375,18 +377,18 @@ class MemoryEngine:
             self._next_step = None
             if self._idle is not None:
                 self._idle.set_result(None)
-        self._queue.end(group, errors)
+        self._queue.finish_group(group, errors)
 
     def _store(self, group: Sequence[QueuedCommit]) -> list[StorageError | None]:
         faults = [self._faults.popleft() if self._faults else None for _ in group]
-        if Fault.FLUSH in faults:
+        if CommitFault.FLUSH in faults:
             self._failure = CommitFailed("the disk failed to flush")
         if self._failure is not None:
             return [self._failure] * len(group)
         errors: list[StorageError | None] = []
         for commit, fault in zip(group, faults, strict=True):
-            is_stored = fault is not Fault.FULL and self._disk.store(commit.batch)
+            is_stored = fault is not CommitFault.FULL and self._disk.store(commit.batch)
             if is_stored and self.is_cold:
                 self.cache.load_changed(commit.batch)
-            errors.append(None if is_stored else NoRoom("no room on the disk"))
+            errors.append(None if is_stored else NoDiskSpace("no room on the disk"))
         return errors

@@ -159,11 +159,11 @@ class ObjectReader:
         return bool(self._lost) and self._is_lost(self._storage_key(key))
 
     @property
-    def has_lost(self) -> bool:
+    def has_lost_records(self) -> bool:
         """Whether any record was found lost, and not replaced since."""
         return bool(self._lost)
 
-    def partitions_with_lost(self) -> list[int]:
+    def partitions_with_lost_records(self) -> list[int]:
         """The partitions that have such a record, in order. A damaged key may name any number."""
         return sorted({int.from_bytes(lost[:PARTITION_BYTES]) for lost in self._lost})
 
@@ -256,7 +256,9 @@ class ObjectReader:
             raise Corrupted(f"a record of {storage_key[:64]!r}... is lost, and its key with it")
         return found[0]
 
-    def listed(self, partition: int, bucket: bytes, after: bytes, limit: int) -> Page:
+    def keys_including_corrupt(
+        self, partition: int, bucket: bytes, after: bytes, limit: int
+    ) -> Page:
         """Like `keys`, but includes the keys of corrupt records, with b"" as their state.
 
         Raises:
@@ -287,7 +289,7 @@ class ObjectReader:
 
         Raises:
             CodecError: `after` is no encoded key.
-            Corrupted: as `listed`.
+            Corrupted: as `keys_including_corrupt`.
             StorageError: the disk cannot be read.
         """
         prefix = partition_prefix(partition)
@@ -345,7 +347,7 @@ class ObjectReader:
                 return keys, states, next_storage_key(storage_key)
         return keys, states, b""
 
-    def not_empty(self, partitions: Iterable[int]) -> list[int]:
+    def non_empty_partitions(self, partitions: Iterable[int]) -> list[int]:
         """The given partitions that have a durable record, readable or not.
 
         After `PAGE_BYTES_MAX` of records were read, all further partitions count as not empty.
@@ -356,7 +358,7 @@ class ObjectReader:
         found: list[int] = []
         free_bytes = PAGE_BYTES_MAX
         ranges = {partition: _range_of(partition, b"", b"") for partition in partitions}
-        self.steps.require_ranges(*[KeyRange(_TABLE, *one, 1) for one in ranges.values()])
+        self.steps.require_ranges_cached(*[KeyRange(_TABLE, *one, 1) for one in ranges.values()])
         for partition, (start, stop) in ranges.items():
             rows = self._engine.scan(_TABLE, start, stop, 1) if free_bytes > 0 else None
             if rows:
@@ -391,7 +393,9 @@ class ObjectReader:
             key = storage_key[PARTITION_BYTES:]
             try:
                 decode_key(key)
-            except CodecError:  # damaged storage key; `Companion.remembers` detects the loss
+            except (
+                CodecError
+            ):  # damaged storage key; `DerivedTable.proves_object_exists` detects the loss
                 continue
             lost.append((storage_key, key))
         return lost

@@ -35,11 +35,11 @@ from dynamo.core.encoding.codec import (
 from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
 from dynamo.core.objects.conflicts import is_live
 from dynamo.core.objects.dead_keys import death_ms
-from dynamo.core.versioning.actors import Minter
+from dynamo.core.versioning.actors import DotGenerator
 from dynamo.core.versioning.siblings import EMPTY, Siblings
-from dynamo.errors import NoRoom, StorageError, if_unused
+from dynamo.errors import NoDiskSpace, StorageError, if_unused
 from dynamo.storage.chunks.store import ChunkStore
-from dynamo.storage.derived_tables import UNREAD, Companion, ObjectChange
+from dynamo.storage.derived_tables import UNREAD, DerivedTable, ObjectChange
 from dynamo.storage.dropped_buckets import DroppedBuckets
 from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, PutRow, RemovalBatch
 from dynamo.storage.free_space import FreeSpace
@@ -95,7 +95,7 @@ class ObjectStore(ObjectReader):
     """The objects that this node holds as an owner of their partitions. Keys are encoded.
 
     Attributes:
-        minter: mints the dots of its writes.
+        dot_generator: mints the dots of its writes.
         chunks: the chunks of the large collections.
         space: tracks the free disk space, and delays writes while it is low.
         unverified: the keys whose lost records were replaced, perhaps by older states.
@@ -113,7 +113,7 @@ class ObjectStore(ObjectReader):
         engine: Engine,
         partition_of: Callable[[bytes], int],
         rng: random.Random,
-        companions: Sequence[Companion] = (),
+        derived_tables: Sequence[DerivedTable] = (),
         owner: str = "",
         index: TreeIndex | None = None,
     ) -> None:
@@ -123,41 +123,41 @@ class ObjectStore(ObjectReader):
             engine: the storage engine.
             partition_of: the partition of an encoded key.
             rng: generates actor ids. It must never give two processes the same numbers.
-            companions: the tables that are updated together with the objects.
+            derived_tables: the tables that are updated together with the objects.
             owner: "cluster/node", which is hashed into the actors so that reports can find their
                 node.
             index: that of the hash trees, if they may have a journal.
         """
         super().__init__(engine, partition_of, self._mark_suspect, index)
-        self.minter = Minter(lambda: rng.randbytes(ACTOR_BYTES), owner)
+        self.dot_generator = DotGenerator(lambda: rng.randbytes(ACTOR_BYTES), owner)
         self.space = FreeSpace(engine)
         self.chunks = ChunkStore(engine, self._storage_key, self.space)
         self.unverified = UnverifiedKeys(engine, self.is_lost)
-        self._companions = [self.chunks, *companions, self.large]
+        self._derived_tables = [self.chunks, *derived_tables, self.large]
         self.on_written: Callable[[Collection[bytes]], None] | None = None
         self.on_concurrent: Callable[[bytes, Siblings, Siblings], None] = lambda *_: None
         self.is_flushed: Callable[[bytes], bool] = lambda _key: False
         self.shortened: tuple[bytes, ...] = ()
         self._pending: dict[bytes, _Pending] = {}
         self._collected = RecentlyCollected()
-        self._dropped = DroppedBuckets(self.minter.renew)
+        self._dropped = DroppedBuckets(self.dot_generator.renew_actor)
 
     def _mark_suspect(self, storage_key: bytes) -> None:
-        """Renew the actor and tell the companions: a lost state may have held minted dots."""
-        self.minter.renew()
-        for companion in self._companions:
-            companion.mark_suspect(storage_key)
+        """Renew the actor and tell the derived tables: a lost state may have held own dots."""
+        self.dot_generator.renew_actor()
+        for derived_table in self._derived_tables:
+            derived_table.mark_suspect(storage_key)
 
-    def add_companion(self, companion: Companion) -> None:
-        """Register a companion for all later changes."""
-        self._companions.append(companion)
+    def add_derived_table(self, derived_table: DerivedTable) -> None:
+        """Register a derived table for all later changes."""
+        self._derived_tables.append(derived_table)
 
     @property
     def has_free_space(self) -> bool:
         """Whether the disk is far from full, so that a batch is unlikely to fail as a whole."""
         return self._engine.size.room_bytes > self._engine.queued_bytes + _FREE_BYTES_MIN
 
-    def newest(self, key: bytes) -> bytes | None:
+    def newest_state(self, key: bytes) -> bytes | None:
         """The state that the next write builds on, durable or not.
 
         Raises:
@@ -165,8 +165,8 @@ class ObjectStore(ObjectReader):
         """
         return self._newest(self._storage_key(key)) or None
 
-    def newest_at(self, storage_keys: Sequence[bytes]) -> Iterable[bytes]:
-        """`newest` for some storage keys, with b"" for nothing; valid in this turn of the loop.
+    def newest_states_at(self, storage_keys: Sequence[bytes]) -> Iterable[bytes]:
+        """`newest_state` for some storage keys, with b"" for nothing; valid until the next await.
 
         If objects may be large, they are read one at a time, while the result is iterated.
         """
@@ -179,14 +179,14 @@ class ObjectStore(ObjectReader):
         pending[1].is_used = True
         return pending[0]
 
-    def inspect(self, key: bytes) -> bytes | None:
+    def get_and_repair_index(self, key: bytes) -> bytes | None:
         """Like `get`, and also repairs the key's entry in the table of large objects."""
         state = self.get(key)
         if self._storage_key(key) not in self._pending:
-            self.large.correct(key, state or b"")
+            self.large.correct_head(key, state or b"")
         return state
 
-    def after_newest(self, key: bytes, on_done: OnCommit) -> None:
+    def call_when_durable(self, key: bytes, on_done: OnCommit) -> None:
         """Call `on_done`, never at once, when the commit of the newest state has ended."""
         self._commit([ObjectChange(self._storage_key(key), key, b"", b"")], on_done, {})
 
@@ -266,7 +266,7 @@ class ObjectStore(ObjectReader):
         """The state to store for a key that this node does not have; b"" to store nothing."""
         # Decoded although it is stored as it came: a state or key that does not decode now never
         # will, and would break reads and listings.
-        if self.minter.actor in (theirs := decode_siblings(incoming)).entries:
+        if self.dot_generator.actor in (theirs := decode_siblings(incoming)).entries:
             self._check_own_dots(theirs, EMPTY)
         check_encoded_key(key)
         if self._is_collected(key, incoming) or self.is_flushed(key):
@@ -278,16 +278,16 @@ class ObjectStore(ObjectReader):
         ):
             # Refuse a tombstone or expiring value before the commit. A failed commit would restart
             # the grace period after which the key is collected.
-            refusal = NoRoom("no room on the disk")
+            refusal = NoDiskSpace("no room on the disk")
             refusal.definite = True
             raise refusal
         return incoming
 
     def _check_own_dots(self, theirs: Siblings, ours: Siblings) -> None:
-        counter, live = theirs.entries.get(actor := self.minter.actor, (0, ()))
+        counter, live = theirs.entries.get(actor := self.dot_generator.actor, (0, ()))
         if live and counter > ours.version_vector().get(actor, 0):
             # Only a restore brings back this actor's dot. Its next dots may be in use too.
-            self.minter.renew()
+            self.dot_generator.renew_actor()
 
     def _merged(self, key: bytes, held: bytes, incoming: bytes, concurrent: list[_Merge]) -> bytes:
         """The merge of two encoded states. Adds it to `concurrent` if `on_concurrent` needs it."""
@@ -330,7 +330,7 @@ class ObjectStore(ObjectReader):
             self._dropped.before_write(change.storage_key, key)
             state = decode_siblings(held)
             # Minted only now: a loss or a drop found above has changed the actor.
-            after = encode_siblings(make_state(state, *self.minter.mint()))
+            after = encode_siblings(make_state(state, *self.dot_generator.next_dot()))
             size_bytes += len(held) + len(after)
             if states and size_bytes > _BATCH_BYTES_MAX:
                 break
@@ -347,9 +347,11 @@ class ObjectStore(ObjectReader):
 
     def _is_missed(self, key: bytes) -> bool:
         """Whether a record is gone without a trace, as when the disk damaged its key."""
-        return any(companion.remembers(key) for companion in self._companions)
+        return any(
+            derived_table.proves_object_exists(key) for derived_table in self._derived_tables
+        )
 
-    def forget(self, key: bytes, expected: bytes, on_done: OnCommit) -> bool:
+    def remove_if_unchanged(self, key: bytes, expected: bytes, on_done: OnCommit) -> bool:
         """Remove an object if its newest state is still `expected`; returns whether it is.
 
         All other replicas must hold that state. `on_done` is called once the object is durably
@@ -359,7 +361,7 @@ class ObjectStore(ObjectReader):
             Overloaded: too much waits for the disk; nothing was removed.
             StorageError: the disk cannot be read.
         """
-        if highest_counter([clock := clock_of(expected)], self.minter.actor):
+        if highest_counter([clock := clock_of(expected)], self.dot_generator.actor):
             self._before_removal([clock], has_values=is_live(decode_siblings(expected)))
         change = self._change_of(key, {})
         is_expected = change.before == expected
@@ -424,8 +426,8 @@ class ObjectStore(ObjectReader):
         # Deleting needs free space too, and on a full disk only a small batch may fit.
         bytes_max = _BATCH_BYTES_MAX if self.has_free_space else 0
         for table in (_TABLE, Table.TOMBSTONES, Table.EXPIRIES):  # there may be several commits
-            self.steps.require(table, storage_keys)
-        states = self.newest_at(storage_keys)
+            self.steps.require_cached(table, storage_keys)
+        states = self.newest_states_at(storage_keys)
         for key, storage_key, state in zip(keys, storage_keys, states, strict=True):
             if state and not is_agreed(key, state):
                 kept.append(key)
@@ -447,14 +449,16 @@ class ObjectStore(ObjectReader):
         self._queue(batch, awaited)
 
     def _before_removal(self, clocks: Iterable[bytes], *, has_values: bool) -> None:
-        actor = self.minter.actor
-        if has_values or not self.minter.has_minted({actor: highest_counter(clocks, actor)}):
+        actor = self.dot_generator.actor
+        if has_values or not self.dot_generator.has_generated(
+            {actor: highest_counter(clocks, actor)}
+        ):
             # The key's next write starts from an empty state. With the same actor, its clock would
             # supersede a value that still exists elsewhere, and replicas that know higher dots of
             # the actor would discard the write as already seen.
-            self.minter.renew()
+            self.dot_generator.renew_actor()
 
-    def give_up(self, key: bytes, on_done: OnCommit) -> None:
+    def mark_lost(self, key: bytes, on_done: OnCommit) -> None:
         """Mark a record as lost, because its chunks cannot be repaired. Raises `Overloaded`."""
 
         def stored(error: StorageError | None) -> None:
@@ -522,9 +526,12 @@ class ObjectStore(ObjectReader):
             ):
                 operations = RemovalBatch(operations)
             followers = _Followers()
-            on_queued = [companion.along(changes, operations) for companion in self._companions]
+            on_queued = [
+                derived_table.add_derived_operations(changes, operations)
+                for derived_table in self._derived_tables
+            ]
             if self._lost:
-                on_queued.append(self.unverified.along(changes, operations))
+                on_queued.append(self.unverified.add_derived_operations(changes, operations))
             self._engine.commit(operations, partial(self._ended, changes, followers))
             for queued in filter(None, on_queued):
                 if ended := queued():
@@ -549,7 +556,7 @@ class ObjectStore(ObjectReader):
         self, changes: list[ObjectChange], followers: list[OnCommit], error: StorageError | None
     ) -> None:
         pending = self._pending
-        self.chunks.ended(changes, error)
+        self.chunks.on_commit_ended(changes, error)
         for change in changes:
             storage_key = change.storage_key
             if pending[storage_key][1] is followers:
@@ -559,7 +566,7 @@ class ObjectStore(ObjectReader):
             elif self._lost and self._is_lost(storage_key):
                 self._lost.remove(storage_key)
                 self.repaired += bool(change.after)
-                self.chunks.at(storage_key).sweep_later()
+                self.chunks.chunks_at(storage_key).sweep_later()
         for follower in followers:
             try:
                 follower(error)

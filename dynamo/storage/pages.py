@@ -33,8 +33,10 @@ def read_page(
     found: list[tuple[bytes, bytes]] = []
     size_bytes = 0
     count = min(limit + 1, _ROWS_AT_ONCE)
-    engine.steps.require_ranges(KeyRange(table, start, stop, limit + count + 2, PAGE_BYTES_MAX))
-    while rows := rows_behind(engine, table, start, stop, count, PAGE_BYTES_MAX - size_bytes):
+    engine.steps.require_ranges_cached(
+        KeyRange(table, start, stop, limit + count + 2, PAGE_BYTES_MAX)
+    )
+    while rows := rows_after(engine, table, start, stop, count, PAGE_BYTES_MAX - size_bytes):
         for storage_key, record in rows:
             if len(found) == limit or size_bytes > PAGE_BYTES_MAX:
                 return found, True
@@ -46,7 +48,7 @@ def read_page(
     return found, False
 
 
-def rows_behind(
+def rows_after(
     engine: Engine, table: Table, start: bytes, stop: bytes | None, limit: int, bytes_max: int
 ) -> list[tuple[bytes, bytes]]:
     """Some pairs with start < key < stop, in order; none if there are none.

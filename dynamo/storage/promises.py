@@ -4,9 +4,9 @@ The promises are a term (a Paxos ballot number) for each partition, and one *flo
 for the stamps that order new writes (`core/versioning/stamps.py`). Both only rise. They are rows of
 `META`, so they can be stored on a full disk.
 
-The floor rises in the same commit (`Companion`) whenever a key loses a stamp that no higher stamp
-replaces: when a dead key is garbage-collected, or a restore or a plain object overwrites it. So the
-key's next stamp is higher than any that other replicas still hold.
+The floor rises in the same commit (`DerivedTable`) whenever a key loses a stamp that no higher
+stamp replaces: when a dead key is garbage-collected, or a restore or a plain object overwrites it.
+So the key's next stamp is higher than any that other replicas still hold.
 """
 
 from collections.abc import Mapping, Sequence
@@ -14,7 +14,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.encoding.codec import are_all_stamped, stamps_in
-from dynamo.core.versioning.stamps import INSTANT_US_MAX, latest_instant
+from dynamo.core.versioning.stamps import INSTANT_US_MAX, latest_timestamp_us
 from dynamo.errors import StorageError
 from dynamo.storage.derived_tables import ObjectChange, OnQueued
 from dynamo.storage.engine import Engine, OnCommit, Operation, PutRow
@@ -79,9 +79,11 @@ class PromiseStore:
     def _raise_floor(self, floor_us: int) -> None:
         self.floor_us = max(floor_us, self.floor_us)
 
-    # -- as a companion --------------------------------------------------------------------------
+    # -- as a derived table ----------------------------------------------------------------------
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
+    def add_derived_operations(
+        self, changes: Sequence[ObjectChange], batch: list[Operation]
+    ) -> OnQueued:
         """Store the floor with the changes that drop a stamp."""
         lost: list[bytes] = []
         for change in changes:
@@ -90,14 +92,14 @@ class PromiseStore:
                     lost += stamps_in(change.before)
                 elif not are_all_stamped(change.after):
                     lost += {*stamps_in(change.before)}.difference(stamps_in(change.after))
-        lost_us = latest_instant(lost) if lost else 0
+        lost_us = latest_timestamp_us(lost) if lost else 0
         if lost_us <= self._durable_floor_us:
             return None
         floor_us = min(max(lost_us, self.floor_us), INSTANT_US_MAX)
         batch.append(_floor_row(floor_us))
         return partial(self._raise_floor, floor_us)
 
-    def remembers(self, key: bytes) -> bool:
+    def proves_object_exists(self, key: bytes) -> bool:
         """Always false: promises are not kept by key."""
         return False
 

@@ -38,8 +38,8 @@ _encode_storage_keys = msgspec.msgpack.Encoder().encode
 _decode_storage_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 
 
-class TermIndex:
-    """The index entries of one node, a `Companion` of its objects. Keys and states are encoded.
+class SecondaryIndex:
+    """The index entries of one node, a `DerivedTable` of its objects. Keys and states are encoded.
 
     Attributes:
         is_kept: whether writes update the index entries. Releases below feature level 3 would not
@@ -55,7 +55,9 @@ class TermIndex:
         self._is_used = bool(engine.keys(_TABLE, b"", None, 1))
         self._lost: set[bytes] = set()  # the storage keys of objects that were found corrupt
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
+    def add_derived_operations(
+        self, changes: Sequence[ObjectChange], batch: list[Operation]
+    ) -> OnQueued:
         """Append the secondary index updates for these object changes to their batch."""
         if self.is_kept:
             if self._is_used and self._engine.steps.may_restart:
@@ -110,7 +112,7 @@ class TermIndex:
         )
 
     def _require_lists(self, object_storage_keys: Iterable[bytes]) -> None:
-        self._engine.steps.require(_TABLE, [*map(_list_storage_key, object_storage_keys)])
+        self._engine.steps.require_cached(_TABLE, [*map(_list_storage_key, object_storage_keys)])
 
     def _listed(self, object_storage_key: bytes) -> list[bytes]:
         """The storage keys of an object's durable entries; none if their list is damaged."""
@@ -123,7 +125,7 @@ class TermIndex:
             storage_key for storage_key in storage_keys if 0 < len(storage_key) <= KEY_BYTES_MAX
         ]
 
-    def remembers(self, key: bytes) -> bool:
+    def proves_object_exists(self, key: bytes) -> bool:
         """Always false: there may be an entry without an object."""
         return False
 
@@ -132,7 +134,7 @@ class TermIndex:
         if self._is_used and len(self._lost) < _LOST_MAX:
             self._lost.add(storage_key)
 
-    def is_right(self, object_storage_key: bytes, key: bytes, state: bytes) -> bool:
+    def is_up_to_date(self, object_storage_key: bytes, key: bytes, state: bytes) -> bool:
         """Whether the object at a storage key has the durable entries of this state.
 
         Raises:
@@ -141,7 +143,9 @@ class TermIndex:
         storage_keys = _storage_keys(key, index_entries(state))
         if not (storage_keys or self._is_used):
             return True
-        self._engine.steps.require(_TABLE, [_list_storage_key(object_storage_key), *storage_keys])
+        self._engine.steps.require_cached(
+            _TABLE, [_list_storage_key(object_storage_key), *storage_keys]
+        )
         return self._listed(object_storage_key) == storage_keys and all(
             self._engine.get(_TABLE, storage_key) == _value(storage_key, object_storage_key)
             for storage_key in storage_keys
@@ -165,7 +169,7 @@ class TermIndex:
             )
         self._engine.commit(batch, on_done)
 
-    def strike(self, storage_keys: Iterable[bytes]) -> None:
+    def remove_surplus(self, storage_keys: Iterable[bytes]) -> None:
         """Remove surplus entries. No change of their objects may be on its way.
 
         Raises:

@@ -45,7 +45,7 @@ _STRING: Final = (
 _Match = Callable[[bytes], re.Match[bytes] | None]
 
 
-class Form(NamedTuple):
+class ShortForm(NamedTuple):
     """A short form: its tag, and then the fields of its template in the order of their first use.
 
     Attributes:
@@ -62,7 +62,7 @@ class Form(NamedTuple):
     repeated: Callable[[Sequence[bytes]], tuple[bytes, ...]]
 
 
-def _form(tag: bytes, template: bytes) -> Form:
+def _form(tag: bytes, template: bytes) -> ShortForm:
     parts = re.split(rb"{(\w+)}", template)
     constants, uses = parts[::2], parts[1::2]
     groups = {name: b"(?P<%b>%b)" % (name, _FIELDS[name]) for name in uses}
@@ -70,7 +70,7 @@ def _form(tag: bytes, template: bytes) -> Form:
     for at, name in enumerate(uses):
         state += b"(?P=%b)" % name if name in uses[:at] else groups[name]
         state += re.escape(constants[at + 1])
-    return Form(
+    return ShortForm(
         tag,
         re.compile(state, re.DOTALL).fullmatch,
         re.compile(re.escape(tag) + b"".join(groups.values()), re.DOTALL).fullmatch,

@@ -116,7 +116,7 @@ class StepRunner:
         for _ in range(RESTARTS_MAX if self._engine.is_cold else 0):
             began_s = self._cpu_s()
             try:
-                return self.attempt(partial(step, *args, **named))
+                return self.run_once(partial(step, *args, **named))
             except PageMiss as miss:
                 prefetch = miss.prefetch
             wasted_s += self._cpu_s() - began_s
@@ -127,14 +127,16 @@ class StepRunner:
                 break
         return step(*args, **named)
 
-    async def take(self, items: Iterator[_T], count: int = sys.maxsize) -> list[_T]:
+    async def take_items(self, items: Iterator[_T], count: int = sys.maxsize) -> list[_T]:
         """The next items of an iterator that reads. No generator will do: a miss would end it."""
         taken: list[_T] = []
         while len(taken) < count and (item := await self.run(next, items, None)) is not None:
             taken.append(item)
         return taken
 
-    def answer(self, step: Callable[[], _T], respond: Callable[[_T | DynamoError], None]) -> None:
+    def run_and_respond(
+        self, step: Callable[[], _T], respond: Callable[[_T | DynamoError], None]
+    ) -> None:
         """Call `respond` once, perhaps at once, with the result of a step or with its error."""
 
         def answering() -> None:
@@ -158,12 +160,12 @@ class StepRunner:
             step()
             return
         try:
-            self.attempt(step)
+            self.run_once(step)
         except PageMiss as miss:
             self.may_restart = False  # an outer step would start this one twice
             miss.prefetch(_Restart(partial(self.start, step, until_s, restarts - 1), until_s).soon)
 
-    def attempt(self, step: Callable[[], _T]) -> _T:
+    def run_once(self, step: Callable[[], _T]) -> _T:
         """Run a step once. Raises `PageMiss`."""
         may_outer_restart, self.may_restart = self.may_restart, True
         try:
@@ -171,7 +173,7 @@ class StepRunner:
         finally:
             self.may_restart &= may_outer_restart
 
-    def require(self, table: Table, keys: Sequence[bytes]) -> None:
+    def require_cached(self, table: Table, keys: Sequence[bytes]) -> None:
         """Raise `PageMiss` in a step if `get` would wait for any of these keys.
 
         Each read does this itself. A step that reads many keys one by one can name them first, so
@@ -180,8 +182,8 @@ class StepRunner:
         if self.may_restart and (missing := self._engine.uncached_keys(table, keys)):
             raise PageMiss(partial(self._engine.prefetch, {table: missing}, _BYTES_MAX))
 
-    def require_ranges(self, *ranges: KeyRange) -> None:
-        """As `require`, for scans."""
+    def require_ranges_cached(self, *ranges: KeyRange) -> None:
+        """As `require_cached`, for scans."""
         engine = self._engine
         if self.may_restart and (missing := [*filterfalse(engine.is_range_cached, ranges)]):
             raise PageMiss(partial(engine.prefetch_ranges, missing))

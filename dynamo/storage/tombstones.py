@@ -13,7 +13,7 @@ The key is there only if the storage key does not hold all of it.
 Every such object has an entry. There may be entries without an object, because a batch is made for
 the state before it, whose commit may fail, and because a record may become unreadable. Whoever
 reads an entry compares it with the object, and removes it if the object belongs elsewhere
-(`strike`).
+(`remove_wrong_entry`).
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -22,7 +22,7 @@ from itertools import compress, starmap
 from operator import itemgetter
 from typing import NamedTuple
 
-from dynamo.core.chunks.heads import whole_bytes
+from dynamo.core.chunks.heads import bytes_with_chunks
 from dynamo.core.objects.dead_keys import death_ms
 from dynamo.storage.derived_tables import UNREAD, ObjectChange, OnQueued
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
@@ -72,7 +72,7 @@ class DuePage(NamedTuple):
         return in_all - PARTITION_BYTES * len(self.rows)
 
 
-class KeyList:
+class DeadKeyList:
     """The list of tombstones, or the list of expiring states. Keys are encoded.
 
     Attributes:
@@ -89,7 +89,7 @@ class KeyList:
         self._key_at = _TIME_BYTES + _SIZE_BYTES * (table is Table.EXPIRIES)
 
     @property
-    def held(self) -> int:
+    def entry_count(self) -> int:
         """How many entries there are.
 
         Raises:
@@ -103,9 +103,9 @@ class KeyList:
         Raises:
             StorageError: the disk cannot be read.
         """
-        return self.held > 0 and self._engine.get(self._table, storage_key) is not None
+        return self.entry_count > 0 and self._engine.get(self._table, storage_key) is not None
 
-    def at(self, storage_key: bytes) -> Tombstone | None:
+    def entry_at(self, storage_key: bytes) -> Tombstone | None:
         """The durable entry at a storage key; None if it is missing or damaged.
 
         Raises:
@@ -115,7 +115,7 @@ class KeyList:
         return None if entry is None else self._decoded(storage_key, entry)
 
     def partitions(self) -> Iterator[int]:
-        """The partitions that have entries, in order, read lazily (`StepRunner.take`).
+        """The partitions that have entries, in order, read lazily (`StepRunner.take_items`).
 
         Raises:
             StorageError: the disk cannot be read.
@@ -131,9 +131,11 @@ class KeyList:
 
         return iter(next_partition, None)
 
-    def require_all(self) -> None:
-        """`StepRunner.require` for the whole list."""
-        self._engine.steps.require_ranges(KeyRange(self._table, b"", None, self.held + 1))
+    def require_all_cached(self) -> None:
+        """`StepRunner.require_cached` for the whole list."""
+        self._engine.steps.require_ranges_cached(
+            KeyRange(self._table, b"", None, self.entry_count + 1)
+        )
 
     def page(self, partition: int, after: bytes, limit: int) -> tuple[list[Tombstone], bytes]:
         """Entries of a partition, in the order of their storage keys.
@@ -152,7 +154,7 @@ class KeyList:
         rows, end = self._rows(partition, after, limit)
         return [*filter(None, starmap(self._decoded, rows))], end
 
-    def due(self, partition: int, after: bytes, limit: int, now_ms: int) -> DuePage:
+    def due_page(self, partition: int, after: bytes, limit: int, now_ms: int) -> DuePage:
         """Like `page`, but only the entries that are due. Every entry read lowers `earliest_ms`."""
         (rows, end), later = self._rows(partition, after, limit), _time(max(now_ms, 0) + 1)
         if rows:
@@ -174,31 +176,31 @@ class KeyList:
             del rows[0]
         return rows[:limit], rows[limit - 1][0] if len(rows) > limit else b""
 
-    def strike(self, key: bytes, on_done: OnCommit) -> None:
+    def remove_wrong_entry(self, key: bytes, on_done: OnCommit) -> None:
         """Remove a wrong entry. No change of the object may be on its way.
 
         Raises:
             Overloaded: too much waits for the disk; nothing was removed.
         """
-        self._engine.commit([self.delete(key)], on_done)
+        self._engine.commit([self.delete_operation(key)], on_done)
 
-    def is_for(self, at_ms: int) -> bool:
+    def is_entry_for(self, at_ms: int) -> bool:
         """Whether a state with this `death_ms` belongs in this list."""
         return (at_ms > 0) is (self._table is Table.EXPIRIES)
 
-    def put(self, storage_key: bytes, key: bytes, facts: bytes) -> PutRow:
+    def put_operation(self, storage_key: bytes, key: bytes, facts: bytes) -> PutRow:
         """The operation that stores an entry."""
         return PutRow(
             self._table, storage_key, facts + key if len(storage_key) == KEY_BYTES_MAX else facts
         )
 
-    def delete(self, key: bytes) -> DeleteRow:
+    def delete_operation(self, key: bytes) -> DeleteRow:
         """The operation that removes an entry."""
         return DeleteRow(self._table, self._storage_key(key))
 
-    def deletes_at(self, storage_keys: Sequence[bytes]) -> list[DeleteRow]:
+    def delete_operations_at(self, storage_keys: Sequence[bytes]) -> list[DeleteRow]:
         """The operations that remove the durable entries of the objects at some storage keys."""
-        entries = self._engine.get_all(self._table, storage_keys) if self.held else ()
+        entries = self._engine.get_all(self._table, storage_keys) if self.entry_count else ()
         return [
             DeleteRow(self._table, storage_key) for storage_key in compress(storage_keys, entries)
         ]
@@ -213,8 +215,8 @@ class KeyList:
         return Tombstone(key, int.from_bytes(entry[:_TIME_BYTES]), size_bytes)
 
 
-class TombstoneStore(KeyList):
-    """The list of tombstones. As a `Companion` of the objects it keeps both lists.
+class TombstoneStore(DeadKeyList):
+    """The list of tombstones. As a `DerivedTable` of the objects it keeps both lists.
 
     Attributes:
         expiring: the list of states that expire.
@@ -241,14 +243,16 @@ class TombstoneStore(KeyList):
             return storage_key_of(partition_prefix(partition_of(key)), key)
 
         super().__init__(engine, Table.TOMBSTONES, storage_key)
-        self.expiring = KeyList(engine, Table.EXPIRIES, storage_key)
+        self.expiring = DeadKeyList(engine, Table.EXPIRIES, storage_key)
         self._wall_ms = wall_ms
         self._on_gone = on_gone
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
+    def add_derived_operations(
+        self, changes: Sequence[ObjectChange], batch: list[Operation]
+    ) -> OnQueued:
         """Append the updates of the tombstone and expiry lists to the objects' batch."""
         # storage keys, with the list that each enters
-        gone: list[tuple[bytes, KeyList | None]] = []
+        gone: list[tuple[bytes, DeadKeyList | None]] = []
         removed: list[bytes] = []
         for change in changes:
             if change.is_plain:
@@ -264,31 +268,33 @@ class TombstoneStore(KeyList):
             if after and at_ms is None and was_ms is None:
                 continue
             left = None if was_ms is None else self.expiring if was_ms else self
-            entered: KeyList | None = None
+            entered: DeadKeyList | None = None
             if at_ms is not None:
                 if at_ms:
                     self.expiring.earliest_ms = min(at_ms, self.expiring.earliest_ms)
-                    size_bytes = min(whole_bytes(after), 256**_SIZE_BYTES - 1)
+                    size_bytes = min(bytes_with_chunks(after), 256**_SIZE_BYTES - 1)
                     entered, facts = self.expiring, _time(at_ms) + size_bytes.to_bytes(_SIZE_BYTES)
                 else:
                     entered, facts = self, _time(self._wall_ms())
                 # Even if there was an entry before: its commit may have failed.
-                batch.append(entered.put(storage_key, change.key, facts))
+                batch.append(entered.put_operation(storage_key, change.key, facts))
             if left is not None and left is not entered:
-                batch.append(left.delete(change.key))
+                batch.append(left.delete_operation(change.key))
             if entered is not None or not (after or left is self):
                 gone.append((storage_key, entered))
         if removed:
-            batch += self.deletes_at(removed) + self.expiring.deletes_at(removed)
+            batch += self.delete_operations_at(removed) + self.expiring.delete_operations_at(
+                removed
+            )
         return partial(self._queued, gone) if gone else None
 
-    def _queued(self, gone: list[tuple[bytes, KeyList | None]]) -> None:
+    def _queued(self, gone: list[tuple[bytes, DeadKeyList | None]]) -> None:
         for storage_key, entered in gone:
             self._on_gone(storage_key)
             if entered is not None:
                 entered.stored += 1
 
-    def remembers(self, key: bytes) -> bool:
+    def proves_object_exists(self, key: bytes) -> bool:
         """Always false: there may be an entry without an object."""
         return False
 

@@ -104,7 +104,7 @@ class TreeIndex:
                 return entries[:count], True
         return entries, more
 
-    def span(
+    def entries_in_span(
         self, partition: int, first: int, last: int, after: bytes, limit: int
     ) -> tuple[list[TreeEntry], bool]:
         """Durable entries at positions from `first` to `last`, behind the storage key `after`.
@@ -118,7 +118,7 @@ class TreeIndex:
             return [], False
         return self._scan(start, stop, limit)
 
-    def holds(self, key: bytes) -> bool:
+    def has_entry(self, key: bytes) -> bool:
         """Whether a key has a durable entry, readable or not.
 
         Raises:
@@ -155,7 +155,7 @@ class TreeIndex:
                 continue
             near[key] = int.from_bytes(digest)
         if self._engine.steps.may_restart:
-            self._engine.steps.require(
+            self._engine.steps.require_cached(
                 _TABLE, [self.storage_key(key) for key in keys if key not in near]
             )
         return [near.get(key) or self.digest(key) or 0 for key in keys]
@@ -169,7 +169,7 @@ class TreeIndex:
             records = [stored if newer == b"" else newer for newer, stored in both]
         return [*map(_digest, storage_keys, records)]
 
-    def is_right(self, key: bytes, state: bytes | None) -> bool:
+    def is_up_to_date(self, key: bytes, state: bytes | None) -> bool:
         """Whether the durable entry of a key matches this state.
 
         Raises:
@@ -224,7 +224,7 @@ def state_digest(key: bytes, state: bytes | None) -> int:
     return digest_of(key, state[4 : 4 + _clock_bytes(state)[0]])
 
 
-def entry_for(storage_key: bytes, key: bytes, digest: int) -> Operation:
+def entry_operation(storage_key: bytes, key: bytes, digest: int) -> Operation:
     """Stores the entry of a key at its storage key, or removes it if `digest` is 0."""
     if not digest:
         return DeleteRow(_TABLE, storage_key)
@@ -238,7 +238,7 @@ def digest_in(record: bytes | None) -> int:
     return int.from_bytes(record[-_DIGEST_BYTES:]) if record else 0
 
 
-def parts_of(storage_key: bytes) -> tuple[int, bytes]:
+def split_storage_key(storage_key: bytes) -> tuple[int, bytes]:
     """The position and the encoded key in a storage key. A long key is cut, behind its bucket."""
     return int.from_bytes(storage_key[PARTITION_BYTES:_PREFIX_BYTES]), storage_key[_PREFIX_BYTES:]
 

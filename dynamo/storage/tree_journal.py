@@ -74,7 +74,7 @@ class TreeJournal:
     # -- rows ------------------------------------------------------------------------------------
 
     def make_row(self, changes: Sequence[IndexChange]) -> tuple[PutRow, Callable[[], OnCommit]]:
-        """The next row, and what to call if its batch is queued (see `Companion.along`)."""
+        """The next row, and what to call if its batch is queued (see `DerivedTable`)."""
         storage_key = row_key(self.next_number)
         record = seal(storage_key, b"", _encode(changes))
         return PutRow(Table.META, storage_key, record), partial(self._queued, changes, len(record))
@@ -95,7 +95,7 @@ class TreeJournal:
         self._engine.commit((row,), ended)
         remember = on_queued()
 
-    def void_snapshots(self) -> None:
+    def invalidate_snapshots(self) -> None:
         """Leave a gap."""
         self.next_number += 1
         self.valid_from = self.next_number
@@ -128,7 +128,7 @@ class TreeJournal:
                     lacking[partition].append(change)
         self.next_number = max(expected, self.valid_from, *firsts)
         if self.is_damaged:
-            self.void_snapshots()
+            self.invalidate_snapshots()
         for changes in lacking.values():
             self._remember(changes)
         return lacking
@@ -151,7 +151,7 @@ class TreeJournal:
             except KeyError:
                 sections[storage_key[:_SECTION_BYTES]] = {storage_key: record}
 
-    def forget(self, stored: Sequence[Operation]) -> None:
+    def forget_stored(self, stored: Sequence[Operation]) -> None:
         """Forget the entries that these operations have stored, unless they have changed since."""
         for row in stored:
             section = self._sections.get(prefix := row.key[:_SECTION_BYTES], {})

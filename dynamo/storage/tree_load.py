@@ -40,7 +40,7 @@ class TreeLoad:
         # Storage keys that changed before they were read, with key, position and new digest.
         self._changed: dict[bytes, tuple[bytes, int, int]] = {}
 
-    def follow(
+    def follow_change(
         self, storage_key: bytes, key: bytes, position: int, toggled: int, digest: int
     ) -> None:
         """Apply or note a change that is queued now."""

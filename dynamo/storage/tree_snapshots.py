@@ -15,7 +15,7 @@ import zstandard
 
 from dynamo.core.merkle import HashTree
 from dynamo.errors import Corrupted
-from dynamo.storage.bucket_ns import BucketNs
+from dynamo.storage.bucket_ns import BucketReplicaCounts
 from dynamo.storage.engine import TREES_PREFIX, Engine, PutRow
 from dynamo.storage.records import after_prefix, partition_prefix, seal, unseal
 from dynamo.storage.tables import Table
@@ -96,7 +96,7 @@ class StoredTrees:
         engine: Engine,
         partitions: int,
         journal: TreeJournal,
-        ns: BucketNs,
+        ns: BucketReplicaCounts,
         n_vals_hash: Callable[[], bytes],
     ) -> None:
         """Read the snapshots, and replay the journal. Raises `StorageError`."""
@@ -113,7 +113,7 @@ class StoredTrees:
         self._lacking = journal.replay(self.numbers)
         self._number_at_start = journal.next_number
 
-    def take_valid(self) -> Iterator[tuple[int, PartitionTrees, list[IndexChange]]]:
+    def take_valid_snapshots(self) -> Iterator[tuple[int, PartitionTrees, list[IndexChange]]]:
         """The partitions with valid snapshots: each with its trees, and the changes they lack."""
         header, found, lacking, journal = self._header, self._found, self._lacking, self._journal
         self._header, self._found, self._lacking = None, [], {}
@@ -121,9 +121,9 @@ class StoredTrees:
             header is None
             or journal.next_number != self._number_at_start
             or header.n_vals_hash not in (None, self._n_vals_hash())
-            or not self._ns.confirm(header.n_by_bucket)
+            or not self._ns.refresh(header.n_by_bucket)
         ):
-            journal.void_snapshots()
+            journal.invalidate_snapshots()
             return
         self.shared = header.shared
         self._ns.is_partial |= header.n_vals_hash is not None
@@ -167,7 +167,7 @@ def snapshot_key(partition: int) -> bytes:
     return PREFIX + partition_prefix(partition)
 
 
-def row_of(storage_key: bytes, content: TreeSnapshot | SnapshotHeader) -> PutRow:
+def put_operation_for(storage_key: bytes, content: TreeSnapshot | SnapshotHeader) -> PutRow:
     """The operation that stores a snapshot or the header."""
     return PutRow(Table.META, storage_key, seal(storage_key, b"", msgspec.msgpack.encode(content)))
 

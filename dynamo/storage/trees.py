@@ -14,9 +14,9 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 
 from dynamo.core.ids import Bucket
-from dynamo.core.merkle import HashTree, leaves_of, position_of
+from dynamo.core.merkle import HashTree, leaf_count_of, position_of
 from dynamo.errors import Corrupted
-from dynamo.storage.bucket_ns import BucketNs
+from dynamo.storage.bucket_ns import BucketReplicaCounts
 from dynamo.storage.derived_tables import ObjectChange, OnQueued
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix
@@ -25,8 +25,8 @@ from dynamo.storage.tree_index import (
     TreeEntry,
     TreeIndex,
     digest_in,
-    entry_for,
-    parts_of,
+    entry_operation,
+    split_storage_key,
     state_digest,
     storage_key_in,
 )
@@ -52,7 +52,7 @@ Key, partition, position, storage key, the XOR of old and new digest, new digest
 
 
 class MerkleTrees:
-    """The trees of one node, a `Companion` of its objects. Keys are encoded.
+    """The trees of one node, a `DerivedTable` of its objects. Keys are encoded.
 
     Attributes:
         index: reads what is on the disk.
@@ -87,9 +87,9 @@ class MerkleTrees:
         self._engine = engine
         self._partitions = partitions
         self._partition_of = partition_of
-        self._ns = BucketNs(n_of)
+        self._ns = BucketReplicaCounts(n_of)
         self.n_of = self._ns.n_of
-        self._leaves = leaves_of(partitions)
+        self._leaves = leaf_count_of(partitions)
         self.index = TreeIndex(engine, partition_of)
         self._journal = self.index.journal
         self.stored = StoredTrees(engine, partitions, self._journal, self._ns, n_vals_hash)
@@ -106,17 +106,19 @@ class MerkleTrees:
     def restore(self) -> None:
         """Load the trees that have snapshots. To be called once the bucket properties are known."""
         if not self.complete:
-            self._journal.void_snapshots()
-        for partition, trees, changes in self.stored.take_valid():
+            self._journal.invalidate_snapshots()
+        for partition, trees, changes in self.stored.take_valid_snapshots():
             for storage_key, record, toggled in changes:
-                position, key = parts_of(storage_key)
+                position, key = split_storage_key(storage_key)
                 self._toggle(trees, key, position, toggled, digest_in(record))
             self._ns.seen.update(trees)
             self._loaded[partition] = trees
 
     # -- in step with the objects ----------------------------------------------------------------
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
+    def add_derived_operations(
+        self, changes: Sequence[ObjectChange], batch: list[Operation]
+    ) -> OnQueued:
         """Append the hash tree index updates for these object changes to their batch."""
         toggles: list[_Toggle] = []
         entries: list[Operation] = []
@@ -128,7 +130,7 @@ class MerkleTrees:
             if change.before:
                 toggled ^= change.before_digest or state_digest(key, change.before)
             storage_key = storage_key_in(partition, position, key)
-            entries.append(entry_for(storage_key, key, digest))
+            entries.append(entry_operation(storage_key, key, digest))
             toggles.append((key, partition, position, storage_key, toggled, digest))
         if not self._journal.is_on:
             batch += entries
@@ -144,15 +146,15 @@ class MerkleTrees:
             if (trees := self._loaded.get(partition)) is not None:
                 self._toggle(trees, key, position, toggled, digest)
             if partition in self._loads:
-                self._loads[partition].follow(storage_key, key, position, toggled, digest)
+                self._loads[partition].follow_change(storage_key, key, position, toggled, digest)
         if self._changes >= CHANGES_PER_CALL:
             self._changes = 0
             self.on_checkpoint_due()
         return on_queued and on_queued()
 
-    def remembers(self, key: bytes) -> bool:
+    def proves_object_exists(self, key: bytes) -> bool:
         """Whether the key has an entry, and so must have an object."""
-        return self.index.holds(key)
+        return self.index.has_entry(key)
 
     def mark_suspect(self, storage_key: bytes) -> None:
         """Schedule a recheck of an entry whose object was lost or whose commit failed."""
@@ -168,36 +170,36 @@ class MerkleTrees:
         """The trees of a partition by n, without those that have no keys; None if not loaded."""
         return self._loaded.get(partition)
 
-    def of_n(self, partitions: Iterable[int], n: int) -> list[HashTree | None]:
+    def trees_for_n(self, partitions: Iterable[int], n: int) -> list[HashTree | None]:
         """The tree of each partition for one n; None if it has no keys, or is not loaded."""
         return [trees.get(n) if trees else None for trees in map(self._loaded.get, partitions)]
 
-    def of_share(self, partitions: Iterable[int], prefix: bytes) -> list[HashTree | None]:
-        """Like `of_n`, for the keys with a prefix that was given to `share`."""
+    def trees_for_share(self, partitions: Iterable[int], prefix: bytes) -> list[HashTree | None]:
+        """Like `trees_for_n`, for the keys with a prefix given to `track_shared_prefixes`."""
         loaded = map(self._loaded.get, partitions)
         return [trees.shares.get(prefix) if trees else None for trees in loaded]
 
-    def share(self, prefixes: tuple[bytes, ...]) -> None:
+    def track_shared_prefixes(self, prefixes: tuple[bytes, ...]) -> None:
         """Keep further trees for the keys with each of these prefixes."""
         if prefixes != self.stored.shared:
             self.stored.shared = prefixes
             self.unload(range(self._partitions))
 
-    def keys(self) -> int | None:
+    def key_count(self) -> int | None:
         """How many keys there are, deleted ones included; None until all trees are loaded."""
-        return self.loaded_keys() if len(self._loaded) == self._partitions else None
+        return self.loaded_key_count() if len(self._loaded) == self._partitions else None
 
-    def loaded_keys(self) -> int:
+    def loaded_key_count(self) -> int:
         """How many keys the loaded partitions have."""
         return sum([trees.key_count for trees in self._loaded.values()])
 
-    def ns(self) -> list[int]:
+    def n_vals(self) -> list[int]:
         """The sorted `n_val`s of all keys seen since the last change of bucket properties."""
         return sorted(self._ns.seen)
 
-    def properties_changed(self) -> None:
+    def on_properties_changed(self) -> None:
         """Load all trees anew if a bucket has another n now."""
-        if self._ns.is_partial or not self._ns.confirm(self._ns.by_bucket):
+        if self._ns.is_partial or not self._ns.refresh(self._ns.by_bucket):
             self._ns.clear()
             self.unload(range(self._partitions))
 
@@ -205,7 +207,7 @@ class MerkleTrees:
 
     def unload(self, partitions: Iterable[int]) -> None:
         """Drop the trees of these partitions, to be loaded anew, and void all snapshots."""
-        self._journal.void_snapshots()
+        self._journal.invalidate_snapshots()
         self.on_checkpoint_due()
         for partition in partitions:
             self._loaded.pop(partition, None)
@@ -213,21 +215,23 @@ class MerkleTrees:
         for tell in self.on_suspect:
             tell()
 
-    def unloaded(self) -> list[int]:
+    def unloaded_partitions(self) -> list[int]:
         """The partitions that are not loaded, in order."""
         if len(self._loaded) == self._partitions:
             return []
         return [p for p in range(self._partitions) if p not in self._loaded]
 
     def begin_load(self, partitions: Iterable[int]) -> None:
-        """Note all changes in these partitions from now on. `barrier` has to be called next.
+        """Note all changes in these partitions from now on.
+
+        `call_when_durable` has to be called next.
 
         The trees of a partition that is loaded stay in use, and are replaced if they prove wrong.
         """
         for partition in partitions:
             self._loads[partition] = TreeLoad(self.index, partition, self._toggle)
 
-    def barrier(self, on_done: OnCommit) -> None:
+    def call_when_durable(self, on_done: OnCommit) -> None:
         """Call `on_done` once all that was queued before is durable.
 
         Raises:
@@ -271,7 +275,7 @@ class MerkleTrees:
             Overloaded: too much waits for the disk.
         """
         self.unload([self._partition_of(key)])  # first, so that the gap precedes the row
-        entry = entry_for(self.index.storage_key(key), key, state_digest(key, newest))
+        entry = entry_operation(self.index.storage_key(key), key, state_digest(key, newest))
         if self._journal.is_on:
             self._journal.commit([(entry.key, entry.value, 0)], on_done)
         else:
@@ -295,7 +299,7 @@ class MerkleTrees:
         self._engine.commit((PutRow(Table.META, COMPLETE_MARK, _COMPLETE_VERSION),), on_done)
         self.complete = True
 
-    def take_suspects(self) -> dict[int, list[bytes] | None]:
+    def take_suspect_keys(self) -> dict[int, list[bytes] | None]:
         """Take the keys to recheck, by partition. None means the whole partition."""
         suspects, self._suspects = self._suspects, {}
         return {partition: _keys_at(storage_keys) for partition, storage_keys in suspects.items()}
@@ -306,7 +310,7 @@ class MerkleTrees:
         Raises:
             StorageError: the disk cannot be read.
         """
-        if not self.index.is_right(key, state):
+        if not self.index.is_up_to_date(key, state):
             self.mark_suspect(partition_prefix(self._partition_of(key)) + key)
 
     def recheck(self, partitions: Iterable[int]) -> None:
@@ -322,11 +326,11 @@ class MerkleTrees:
             if key.startswith(prefix):
                 if prefix not in trees.shares:
                     trees.shares[prefix] = HashTree(self._leaves)
-                trees.shares[prefix].toggle(position, toggled)
+                trees.shares[prefix].toggle_digest(position, toggled)
         tree = trees.get(n := self.n_of(key))
         if tree is None:
             tree = trees[n] = HashTree(self._leaves)
-        tree.toggle(position, toggled)
+        tree.toggle_digest(position, toggled)
         trees.key_count += (toggled == digest) - (not digest)  # the key is new, or gone
 
 

@@ -40,7 +40,7 @@ class UnverifiedKeys:
         self.added = asyncio.Event()
         self.may_persist: Callable[[], bool] = lambda: True
 
-    def remove(self, key: bytes) -> None:
+    def mark_verified(self, key: bytes) -> None:
         """Mark a key as verified. If the commit fails, it is verified again after a restart.
 
         Raises:
@@ -49,7 +49,9 @@ class UnverifiedKeys:
         self._engine.commit([DeleteRow(Table.META, _meta_row_key(key))], lambda _error: None)
         del self.keys[key]
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> Callable[[], None]:
+    def add_derived_operations(
+        self, changes: Sequence[ObjectChange], batch: list[Operation]
+    ) -> Callable[[], None]:
         """Add to the list, in the same batch, the keys whose lost records these changes replace."""
         keys = [change.key for change in changes if change.after and self._is_lost(change.key)]
         if keys and self.may_persist():

@@ -6,16 +6,16 @@ from typing import Any, Final
 from rich.console import Console
 from rich.text import Text
 
-from dynamo.terminal.text import escaped, unguarded_stream
+from dynamo.terminal.text import escape_control_characters, unescaped_stream
 
 _COLUMNS_MAX: Final = 100_000
 
 
 class _EscapingConsole(Console):
-    """Escapes control characters itself, since it bypasses `guard_terminal` to print colours."""
+    """Escapes control characters itself, as it bypasses `escape_terminal_output` for colours."""
 
     def render_str(self, text: str, **options: Any) -> Text:  # noqa: ANN401  as rich has them
-        return super().render_str(escaped(text), **options)
+        return super().render_str(escape_control_characters(text), **options)
 
 
 def plain_console(*, stderr: bool = False, fitted: bool = False) -> Console:
@@ -27,7 +27,7 @@ def plain_console(*, stderr: bool = False, fitted: bool = False) -> Console:
             cells short, and an address or a number with it.
     """
     return _EscapingConsole(
-        file=unguarded_stream(sys.stderr if stderr else sys.stdout),
+        file=unescaped_stream(sys.stderr if stderr else sys.stdout),
         stderr=stderr,
         width=None if fitted else _COLUMNS_MAX,
         markup=False,

@@ -78,7 +78,7 @@ class OutputPath(click.Path):
             return path
 
 
-def quorum_text(ctx: click.Context, param: click.Parameter, given: str | None) -> str | None:
+def validate_quorum(ctx: click.Context, param: click.Parameter, given: str | None) -> str | None:
     """Click callback for a number of replicas or a word such as `quorum`."""
     if given is None or (given.isascii() and given.isdecimal()):
         return given
@@ -160,7 +160,7 @@ def _node_urls(ctx: click.Context, param: click.Parameter, given: Sequence[str])
     return urls
 
 
-def blames_variable(ctx: click.Context, message: str) -> bool:
+def is_error_about_variable(ctx: click.Context, message: str) -> bool:
     """Whether an error is about a URL from the environment, which users may have forgotten."""
     return any(url in message for url in ctx.meta.get(NODES_VARIABLE, ()))
 
@@ -244,7 +244,7 @@ _CREDENTIAL_HELP = {
 }
 
 
-def asks_nodes(command: _F, *, several: str = "are tried in turn") -> _F:
+def with_node_options(command: _F, *, several: str = "are tried in turn") -> _F:
     """Add `--node` and the login options. The command gets `urls`, and calls `credentials`."""
     for flag, text in reversed(_CREDENTIAL_HELP.items()):
         is_name = flag == "--user"

@@ -18,12 +18,12 @@ _CONTROL: Final = re.compile(
 )
 
 
-def escaped(text: str) -> str:
+def escape_control_characters(text: str) -> str:
     r"""A text with its control characters written as in Python, such as `\x1b`."""
     return _CONTROL.sub(lambda found: ascii(found[0])[1:-1], text)
 
 
-def guard_terminal() -> None:
+def escape_terminal_output() -> None:
     """Escape what goes to standard output and error from now on, where they are terminals."""
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
@@ -31,7 +31,7 @@ def guard_terminal() -> None:
             setattr(sys, name, _GuardedTerminal(stream))
 
 
-def unguarded_stream(stream: TextIO) -> TextIO:
+def unescaped_stream(stream: TextIO) -> TextIO:
     """The terminal behind a standard stream, for a program's own control sequences."""
     return stream.terminal if isinstance(stream, _GuardedTerminal) else stream
 
@@ -62,6 +62,6 @@ class _EscapingStream(io.BufferedIOBase):
         return True
 
     def write(self, data: Any) -> int:  # noqa: ANN401  any buffer
-        self._terminal.write(escaped(self._decoder.decode(data)))
+        self._terminal.write(escape_control_characters(self._decoder.decode(data)))
         self._terminal.flush()
         return len(data)

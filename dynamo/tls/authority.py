@@ -18,9 +18,9 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from dynamo.core.ids import is_node_id, process_id
+from dynamo.core.ids import is_node_id, process_node_id
 from dynamo.errors import ConfigError
-from dynamo.files.private_files import DIRECTORY_MODE, write_whole
+from dynamo.files.private_files import DIRECTORY_MODE, write_atomically
 from dynamo.tls.names import CA_FILE, NODE_FILE, node_uri
 
 CA_KEY_FILE: Final = "ca.key"
@@ -54,7 +54,7 @@ class Authority:
             self.cluster = _checked_cluster(cluster)
             directory.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
             if not (directory / CA_KEY_FILE).exists():
-                write_whole(directory / CA_KEY_FILE, _pem(_new_key()))
+                write_atomically(directory / CA_KEY_FILE, _pem(_new_key()))
         else:
             self._certificate = _read_certificate(directory / CA_FILE)
             self.cluster = _cluster_in(self._certificate, directory)
@@ -73,7 +73,9 @@ class Authority:
             self.replaced_until = self._certificate.not_valid_after_utc
         if self.is_new or self.replaced_until:
             self._certificate = self._own_certificate()
-            write_whole(directory / CA_FILE, self._certificate.public_bytes(_PEM), _PUBLIC_MODE)
+            write_atomically(
+                directory / CA_FILE, self._certificate.public_bytes(_PEM), _PUBLIC_MODE
+            )
 
     def nodes(self) -> list[str]:
         """The nodes that have a certificate here."""
@@ -93,7 +95,7 @@ class Authority:
         until = self._issue(node, hosts, home)
         number = 2
         while number <= processes or (home / str(number)).is_dir():
-            self._issue(process_id(node, number), hosts, home / str(number))
+            self._issue(process_node_id(node, number), hosts, home / str(number))
             number += 1
         return until
 
@@ -109,8 +111,8 @@ class Authority:
             .sign(self._key, hashes.SHA256())
         )
         home.mkdir(DIRECTORY_MODE, exist_ok=True)
-        write_whole(home / CA_FILE, self._certificate.public_bytes(_PEM), _PUBLIC_MODE)
-        write_whole(home / NODE_FILE, _pem(key) + certificate.public_bytes(_PEM))
+        write_atomically(home / CA_FILE, self._certificate.public_bytes(_PEM), _PUBLIC_MODE)
+        write_atomically(home / NODE_FILE, _pem(key) + certificate.public_bytes(_PEM))
         return certificate.not_valid_after_utc
 
     def _own_certificate(self) -> x509.Certificate:
@@ -202,12 +204,12 @@ def _checked_cluster(cluster: str | None) -> str:
         raise ConfigError(
             "a new authority needs --cluster, the [cluster] name: 1 to 64 of a-z 0-9 . _ -"
         )
-    if flaw := flaw_of(cluster):
+    if flaw := why_invalid_cluster_name(cluster):
         raise ConfigError(f"{flaw}; give the cluster another [cluster] name")
     return cluster
 
 
-def flaw_of(cluster: str) -> str:
+def why_invalid_cluster_name(cluster: str) -> str:
     """Why the name of a cluster cannot be the host of a URI (RFC 5280, 4.2.1.6); "" if it can."""
     if "" not in cluster.split("."):
         return ""

@@ -57,7 +57,7 @@ class Certificates:
         return self._wall_ms() / 1000
 
     @property
-    def left_s(self) -> float:
+    def remaining_validity_s(self) -> float:
         """The time until the first certificate expires; negative afterwards."""
         return min(one.valid_until_s for one in self.contexts.shown.values()) - self._now_s
 
@@ -74,7 +74,7 @@ class Certificates:
             Gauge(
                 "certificate_expires_seconds",
                 "time until the first of the node's certificates expires; negative afterwards",
-                lambda: math.floor(self.left_s),
+                lambda: math.floor(self.remaining_validity_s),
             ),
             Gauge(
                 "certificate_files_refused",

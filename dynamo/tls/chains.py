@@ -39,7 +39,7 @@ def validity_s(chain: Sequence[x509.Certificate]) -> tuple[float, float]:
     )
 
 
-def keys_of(certificates: Sequence[x509.Certificate]) -> frozenset[bytes]:
+def public_keys_of(certificates: Sequence[x509.Certificate]) -> frozenset[bytes]:
     """The certificates' public keys. A renewed authority keeps its key."""
     form = Encoding.DER, PublicFormat.SubjectPublicKeyInfo
     return frozenset(one.public_key().public_bytes(*form) for one in certificates)
@@ -69,7 +69,7 @@ def with_renewals(known_pem: str, offered_pem: str) -> str:
 
     def latest(old: x509.Certificate) -> x509.Certificate:
         same = (new for new in signed if (new.subject, new.issuer) == (old.subject, old.issuer))
-        renewals = (new for new in same if keys_of([new]) == keys_of([old]))
+        renewals = (new for new in same if public_keys_of([new]) == public_keys_of([old]))
         return max([old, *renewals], key=lambda one: one.not_valid_after_utc)
 
     try:

@@ -162,7 +162,7 @@ def _presented_certificate(files: CertificateFiles) -> PresentedCertificate:
     trusted = chains.read_certificates(files.authority) if files.authority else []
     own = chains.read_certificates(files.certificate)
     chain = chains.chain_of([*own, *trusted])
-    keys = chains.keys_of(chain), chains.keys_of(trusted)
+    keys = chains.public_keys_of(chain), chains.public_keys_of(trusted)
     return PresentedCertificate(
         files.certificate, *chains.validity_s(chain), *keys, chains.to_pem([*trusted, *own[1:]])
     )

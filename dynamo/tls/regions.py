@@ -45,7 +45,7 @@ class RegionTrust:
                     context.load_verify_locations(cadata=authority)
         return contexts.of_regions[is_server]
 
-    def proven_by(self, transport: asyncio.BaseTransport) -> str | None:
+    def proven_names(self, transport: asyncio.BaseTransport) -> str | None:
         """`REGION/NODE` for each region that vouches for the other end; None without TLS."""
         from dynamo.tls import chains  # slow to import
 

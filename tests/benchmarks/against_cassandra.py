@@ -33,7 +33,7 @@ import time
 from contextlib import nullcontext
 from pathlib import Path
 
-from dynamo.bench.report import interpreter
+from dynamo.bench.report import describe_interpreter
 from dynamo.local.node_process import COMMAND
 from tests.benchmarks import cassandra_tables as tables
 from tests.benchmarks import store_loads as loads
@@ -239,7 +239,10 @@ def main():
     for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) is signal.SIG_DFL:  # nohup ignores SIGHUP
             signal.signal(number, lambda number, _: sys.exit(128 + number))
-    tell(f"{interpreter()}; {len(os.sched_getaffinity(0))} cores; {shlex.join(sys.argv[1:])}")
+    tell(
+        f"{describe_interpreter()}; {len(os.sched_getaffinity(0))} cores;"
+        f" {shlex.join(sys.argv[1:])}"
+    )
     kept = options.directory
     with nullcontext(kept) if kept else tempfile.TemporaryDirectory() as directory:
         Path(directory).mkdir(parents=True, exist_ok=True)

@@ -30,7 +30,7 @@ from typing import NamedTuple
 import uvloop
 
 from dynamo.bench.cpu import cpu_s
-from dynamo.bench.report import interpreter
+from dynamo.bench.report import describe_interpreter
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import bench, tell
 from tests.cluster.harness import eventually, free_base_port
@@ -218,7 +218,7 @@ async def main():
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--duration-s", type=float, default=10.0)
     options = parser.parse_args()
-    tell(interpreter())
+    tell(describe_interpreter())
     port = free_base_port(6)
     follows = ("--replicaof", "127.0.0.1", str(port))
     with tempfile.TemporaryDirectory() as name:

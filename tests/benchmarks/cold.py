@@ -138,8 +138,8 @@ async def restart_cold(cluster, directory, slow_files, read_ms):
                     pass
                 slow_files.enter_context(delayed_reads(store, read_ms / 1000))
     await asyncio.gather(*(node.start() for node in nodes))
-    await asyncio.gather(*(node.ready() for node in nodes))
-    await cluster.settled()
+    await asyncio.gather(*(node.wait_until_ready() for node in nodes))
+    await cluster.wait_until_settled()
     await asyncio.sleep(2)  # for the hash trees to load
 
 

@@ -94,7 +94,7 @@ class BulkSteps:
             return "n4" in placement["members"] and not placement["moving"]
 
         keys = self._options.keys * 3 // 4
-        await self._cluster.add(adjust=lambda config: replace(config, join="ask"))
+        await self._cluster.add_nodes(adjust=lambda config: replace(config, join="ask"))
         await self._measure("join", keys, move())
         await self._measure("then, until dropped", keys, self._until_no("orphan_partitions"))
 

@@ -92,7 +92,7 @@ class DynamoStore(HttpStore):
 
     def restart(self, node):
         self._run([*self._cluster.nodes.values()][node].restart())
-        self._run(self._cluster.connected())
+        self._run(self._cluster.wait_until_connected())
 
     def data_files(self):
         return list(self._cluster.data_dir.rglob(DATA_FILE))

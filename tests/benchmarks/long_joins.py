@@ -10,14 +10,14 @@ from itertools import pairwise
 from time import thread_time
 from types import SimpleNamespace
 
-from dynamo.commands.transfer.collection_spool import spooled
+from dynamo.commands.transfer.collection_spool import spool_collection
 from dynamo.core.chunks.chunk import decode_chunk, id_of
-from dynamo.core.chunks.heads import roots_in
-from dynamo.core.chunks.workspace import Forest, Unfinished
+from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.workspace import ChunkWorkspace, WorkSliceExceeded
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.operations import AddScores, Delete, Ranks, Trim, Update
-from dynamo.core.datatypes.updates import Moment, state_after_update
+from dynamo.core.datatypes.updates import UpdateContext, state_after_update
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Dot
@@ -39,8 +39,8 @@ def raising(numbers):
 
 class MeasuredKey:
     def __init__(self, members):
-        spool = spooled(scores(range(at, at + 1000)) for at in range(0, members, 1000))
-        root = ContentNode((), ChunkedMembers(Kind.ZSET, spool.build(Dot(FIRST, 1), 0)))
+        spool = spool_collection(scores(range(at, at + 1000)) for at in range(0, members, 1000))
+        root = ContentNode((), ChunkedMembers(Kind.ZSET, spool.build_tries(Dot(FIRST, 1), 0)))
         head = to_value(Version({FIRST: 1}, [Content(Kind.ZSET, root)], 3), 0)
         self.state, self.chunks = EMPTY.write(FIRST, encode_value(head), {}, 0), {}
 
@@ -51,29 +51,29 @@ class MeasuredKey:
 
         self.source = SimpleNamespace(load=load)
 
-    def _spill(self, forest, times_s):
-        for at, data in enumerate(forest.take_made(forest.roots_in_progress())):
+    def _spill(self, workspace, times_s):
+        for at, data in enumerate(workspace.take_new_chunks(workspace.roots_in_progress())):
             self.chunks[id_of(data)] = data
             if at % SLICE_CHUNKS == 0:
                 times_s.append(thread_time())
 
     def after(self, state, actor, operation, name=""):
         """Apply an operation as a node of a database that merges does."""
-        forest, times_s, updated = Forest(self.source), [thread_time()], None
+        workspace, times_s, updated = ChunkWorkspace(self.source), [thread_time()], None
         while updated is None:
-            forest.begin_attempt()
+            workspace.begin_attempt()
             try:
-                moment = Moment(1, 1, 0, 4, forest=forest)
+                moment = UpdateContext(1, 1, 0, 4, workspace=workspace)
                 updated = state_after_update(state, actor, 0, Update((operation,)), moment, 2**20)
-            except Unfinished as unfinished:
+            except WorkSliceExceeded as unfinished:
                 times_s.append(thread_time())
                 for _ in unfinished.slices:
                     times_s.append(thread_time())
-                    if forest.made and not forest.is_editing:
-                        self._spill(forest, times_s)
-                self._spill(forest, times_s)
+                    if workspace.made and not workspace.is_editing:
+                        self._spill(workspace, times_s)
+                self._spill(workspace, times_s)
             times_s.append(thread_time())
-        self.chunks |= forest.made_under(roots_in(updated.state))
+        self.chunks |= workspace.new_chunks_under(roots_of_siblings(updated.state))
         if name:
             longest_ms = 1000 * max(later - sooner for sooner, later in pairwise(times_s))
             tell(f"{name:<34}{times_s[-1] - times_s[0]:8.3f} s, longest slice {longest_ms:6.1f} ms")

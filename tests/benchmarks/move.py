@@ -34,9 +34,9 @@ from random import Random
 from statistics import quantiles
 
 from chaos.simulation.loop import simulate
-from dynamo.bench.report import interpreter
+from dynamo.bench.report import describe_interpreter
 from dynamo.client.client import Client
-from dynamo.core.cluster.backups import window_s
+from dynamo.core.cluster.backups import backup_window_s
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import COMMAND
@@ -52,7 +52,7 @@ from tests.cluster.harness import eventually, free_base_port
 SHARE_OF_FOURTH = 3 / 4
 FOREGROUND_KEYS = 1000
 MOVE_S_MAX = 3600.0
-KEPT_S = window_s(ClusterConfig().stragglers_s_max)
+KEPT_S = backup_window_s(ClusterConfig().stragglers_s_max)
 QUIET_S = 5.0
 """A store that has not changed for so long has all that its log holds."""
 
@@ -124,7 +124,7 @@ async def _until_equal(client, what):
 
 async def _fill(cluster, client, options):
     keys = round(options.megabytes * 1e6 / SHARE_OF_FOURTH / options.value_bytes)
-    tell(f"{interpreter()}\nwriting {keys} values of {options.value_bytes} bytes")
+    tell(f"{describe_interpreter()}\nwriting {keys} values of {options.value_bytes} bytes")
     await bench(
         cluster.urls, keys=keys, value_bytes=options.value_bytes, w="all", warmup_s=0, duration_s=1
     )
@@ -158,7 +158,7 @@ async def _cpu_during(cluster, client, is_over):
 
 async def _measure_cpu(cluster, client, options):
     await _fill(cluster, client, options)
-    await cluster.add(adjust=lambda config: replace(config, join="ask"))
+    await cluster.add_nodes(adjust=lambda config: replace(config, join="ask"))
     plan = await client.plan_changes({"join": ["n4"]})
     await _cpu_during(cluster, client, _after(QUIET_S))
     rest_s, resting_cpu_s = await _cpu_during(cluster, client, _after(20))
@@ -185,7 +185,7 @@ async def _measure_latency(cluster, client, options):
     foreground = Foreground(client, options.rate)
     await foreground.during("warm-up", asyncio.sleep(options.before_s / 2))
     before_ms = await foreground.during("before", asyncio.sleep(options.before_s))
-    await foreground.during("n4 starts", cluster.add())
+    await foreground.during("n4 starts", cluster.add_nodes())
     began_s = time.monotonic()
     during_ms = await foreground.during("moving", _until_moved(client, "n4"))
     took_s = time.monotonic() - began_s
@@ -205,7 +205,7 @@ async def _paced_bytes_per_s(requests_per_s, loop):
 
     async def request():
         await asyncio.sleep(rng.expovariate(requests_per_s))
-        pacer.observe(rng.lognormvariate(-6, 0.5))  # p50 2.5 ms, p99 8 ms
+        pacer.observe_latency(rng.lognormvariate(-6, 0.5))  # p50 2.5 ms, p99 8 ms
 
     async def copy():
         nonlocal copied_bytes

@@ -20,7 +20,7 @@ import uvloop
 
 from chaos.clusters.local.ports import free_ports
 from dynamo.bench.cpu import cpu_s
-from dynamo.bench.report import interpreter
+from dynamo.bench.report import describe_interpreter
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.against_redis import redis_server
 from tests.benchmarks.figures import tell
@@ -127,7 +127,7 @@ async def main():
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--messages", type=int, default=20_000)
     options = parser.parse_args()
-    tell(interpreter())
+    tell(describe_interpreter())
     theirs, *ours = free_ports(4)
     with tempfile.TemporaryDirectory() as name:
         async with (

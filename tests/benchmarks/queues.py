@@ -22,7 +22,7 @@ import uvloop
 
 from chaos.clusters.local.ports import free_ports
 from dynamo.bench.cpu import cpu_s
-from dynamo.bench.report import interpreter
+from dynamo.bench.report import describe_interpreter
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.against_redis import redis_server
 from tests.benchmarks.figures import tell
@@ -124,7 +124,7 @@ async def main():
     parser.add_argument("--duration-s", type=float, default=3.0)
     parser.add_argument("--waiting", type=int, default=1_000_000)
     options = parser.parse_args()
-    tell(interpreter())
+    tell(describe_interpreter())
     first, second, *ours = free_ports(5)
     ports = dict(zip(("n1", "n2", "n3"), ours, strict=True))
     follows = ("--replicaof", "127.0.0.1", str(first))

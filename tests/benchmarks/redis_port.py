@@ -20,7 +20,7 @@ import uvloop
 from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.clusters.local.ports import free_ports
 from dynamo.bench.cpu import cpu_s
-from dynamo.bench.report import interpreter
+from dynamo.bench.report import describe_interpreter
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.against_redis import (
     CONNECTIONS,
@@ -104,7 +104,7 @@ async def main():
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--duration-s", type=float, default=3.0)
     options = parser.parse_args()
-    tell(interpreter())
+    tell(describe_interpreter())
     ours, theirs, of_replica = free_ports(3)
     follows = ("--replicaof", "127.0.0.1", str(theirs))
     with tempfile.TemporaryDirectory() as name:

@@ -108,7 +108,7 @@ async def start(node, after, cgroup):
     began_s = time.monotonic()
     with inside_cgroup(cgroup, node):
         await node.start()
-    await node.ready()
+    await node.wait_until_ready()
     serving_s = time.monotonic() - began_s
     async with Client([node.url]) as client:
 

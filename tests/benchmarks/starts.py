@@ -97,7 +97,7 @@ def preload(data, keys, partitions):
                     place = partition_prefix(partition) + key
                     writing.put(place, seal(place, key, state), db=objects)
                     at = tree_index.storage_key_in(partition, position_of(key), key)
-                    entry = tree_index.entry_for(at, key, tree_index.state_digest(key, state))
+                    entry = tree_index.entry_operation(at, key, tree_index.state_digest(key, state))
                     writing.put(at, entry.value, db=index)
         store.sync(True)
 
@@ -122,7 +122,7 @@ def evict(directory):
 async def timed_start(node, what):
     began_s = time.monotonic()
     await node.start()
-    await node.ready(_START_S_MAX)
+    await node.wait_until_ready(_START_S_MAX)
     serves_s = time.monotonic() - began_s
     while (stats := await asyncio.to_thread(ask, node, "/stats"))["trees_unloaded"]:  # noqa: ASYNC110
         await asyncio.sleep(0.25)

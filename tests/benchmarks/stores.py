@@ -15,10 +15,10 @@ import lmdb
 from dynamo.client.client import Client
 from dynamo.core.merkle import hash_halves, position_of
 from dynamo.core.objects.dead_keys import death_ms
-from dynamo.storage.hints.hint_format import HintRow, hint_storage_key, replacing
+from dynamo.storage.hints.hint_format import HintRow, hint_storage_key, replace_hint_operations
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix, seal, unseal
 from dynamo.storage.tables import Table
-from dynamo.storage.tree_index import entry_for, state_digest, storage_key_in
+from dynamo.storage.tree_index import entry_operation, state_digest, storage_key_in
 from dynamo.storage.tree_snapshots import HEADER_KEY
 from tests.unit.resp.talk import connected
 
@@ -37,7 +37,7 @@ async def stopped(cluster, stays_down=None):
             _void_snapshots(store)
     nodes = [node for node in nodes if node.node_id != stays_down]
     await asyncio.gather(*(node.restart() for node in nodes))
-    await cluster.connected()
+    await cluster.wait_until_connected()
     for node in nodes:
         async with node.client(60) as client:
             while (await client.stats())["trees_unloaded"]:  # noqa: ASYNC110  another process
@@ -106,7 +106,7 @@ def _rows(partition, pairs, deaths_ms):
     for key, state in pairs:
         place = prefix + key
         objects.append((place, seal(place, key, state)))
-        entry = entry_for(
+        entry = entry_operation(
             storage_key_in(partition, position_of(key), key), key, state_digest(key, state)
         )
         trees.append((entry.key, entry.value))
@@ -120,7 +120,9 @@ def _hints(target, partition, pairs):
     for key, state in pairs:
         sequence = int(key.rpartition(b":")[2]) + 1  # as written: in no order of partitions
         row = HintRow(target, sequence, sequence, now_ms, len(key) + len(state), key)
-        for put in replacing(hint_storage_key(target, partition, key), None, row, state):
+        for put in replace_hint_operations(
+            hint_storage_key(target, partition, key), None, row, state
+        ):
             rows[put.table].append((put.key, put.value))
     return rows
 

@@ -49,7 +49,7 @@ class DatabaseSteps(BulkSteps):
     async def flush(self):
         async def return_and_sweep():
             await self._nodes["n3"].restart()
-            await self._cluster.connected()
+            await self._cluster.wait_until_connected()
             assert await self._ask("n3", "EXISTS", "k:000000000", "later") == ":1"
             await self._until_no("flushed_buckets_waiting")
 

@@ -107,7 +107,7 @@ class Nodes:
                 return len((await client.bucket("b").locate("k"))["primaries"]) == n
 
             await shows(has_moved, f"keys have {n} replicas")
-        await self._cluster.settled()
+        await self._cluster.wait_until_settled()
 
     async def until_up(self, at: str, name: str, *, is_up: bool = True) -> None:
         async def said() -> bool:

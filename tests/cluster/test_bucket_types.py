@@ -5,7 +5,7 @@ import json
 import aiohttp
 import pytest
 
-from dynamo.commands.printing import Exit
+from dynamo.commands.printing import ExitStatus
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import dynamo, eventually
 
@@ -54,13 +54,13 @@ async def test_a_type_goes_from_its_creation_to_use_and_waits_for_nodes_that_are
     last = list(cluster.nodes.values())[2]
     await last.kill()
     await said(n1, "create", "logs")
-    status = await said(n1, "status", "logs", status=Exit.UNSETTLED)
+    status = await said(n1, "status", "logs", status=ExitStatus.UNSETTLED)
     assert "logs has been created, but cannot be activated yet: not known by n3 (" in status
     refused = await said(n1, "activate", "logs", status=1)
     assert refused.startswith("Error: logs cannot be activated yet: not every node knows it. n3: ")
     assert "Bring these nodes back, or remove those that are gone for good" in refused
     await last.start()
-    await last.ready()
+    await last.wait_until_ready()
 
     async def is_ready() -> bool:
         async with dynamo("bucket-type", "status", "--node", n1, "logs") as asked:

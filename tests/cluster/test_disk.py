@@ -14,7 +14,7 @@ import pytest
 
 from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.client.client import Client
-from dynamo.errors import DynamoError, NoRoom, StartupError
+from dynamo.errors import DynamoError, NoDiskSpace, StartupError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import ProcessState
 from dynamo.storage.disk import reserve
@@ -58,7 +58,7 @@ async def test_a_node_that_cannot_read_its_store_any_more_ends_and_says_which(
             await client.bucket("b").get("k")
         await eventually(lambda: node.state is ProcessState.DIED, within_s=10, what="its end")
         assert node.exit_status == 1
-        assert str(data) in node.last_words()
+        assert str(data) in node.last_log_line()
         with pytest.raises(StartupError, match=str(data)):
             await node.restart()
         data.write_bytes(whole)  # it was the controller, not the disk
@@ -143,7 +143,7 @@ async def test_a_disk_that_others_fill_takes_what_the_log_has_acknowledged(tmp_p
         assert list(disk.path.glob("log.*"))
         disk.fill()
         assert isinstance(
-            await committed(engine, PutRow(Table.OBJECTS, b"k", bytes(2**24))), NoRoom
+            await committed(engine, PutRow(Table.OBJECTS, b"k", bytes(2**24))), NoDiskSpace
         )
         assert not list(disk.path.glob("log.*"))
         assert await committed(engine, PutRow(Table.OBJECTS, b"k", b"small")) is None
@@ -172,12 +172,14 @@ async def test_a_first_start_on_a_full_disk_leaves_nothing_in_the_way_of_the_nex
 async def test_on_a_disk_that_others_have_filled_votes_are_stored_and_data_is_not(tmp_path):
     async with small_disk(tmp_path) as disk:
         engine = LmdbEngine(disk.path)
-        reserve.keep(disk.path, partitions=256)
+        reserve.write_reserve_file(disk.path, partitions=256)
         for epoch in range(20):
             disk.fill()
             vote = PutRow(Table.META, b"votes", bytes([epoch]) * 100_000)
             assert await committed(engine, vote) is None
-            assert isinstance(await committed(engine, PutRow(Table.OBJECTS, b"k", b"v")), NoRoom)
+            assert isinstance(
+                await committed(engine, PutRow(Table.OBJECTS, b"k", b"v")), NoDiskSpace
+            )
         await engine.close()
 
 

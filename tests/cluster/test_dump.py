@@ -53,7 +53,7 @@ async def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(tmp_p
         await bucket.put_many(dict.fromkeys(KEYS[::10], b"sibling"))
         await witnesses.write_all(five.urls)
         async with witnesses.asking(five.urls):
-            await five.add()
+            await five.add_nodes()
 
             async def moves():
                 return (await client.placement())["moving"]

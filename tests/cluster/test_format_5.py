@@ -26,7 +26,7 @@ async def test_a_move_of_format_5_ends_with_all_data(tmp_path):
     unpack(SAMPLE, tmp_path)
     data = tmp_path / "data"
     async with LocalCluster(data, base_port=free_base_port(4)) as cluster:
-        await cluster.settled(30)
+        await cluster.wait_until_settled(30)
         async with Client(cluster.urls[3:]) as client:
             assert sum("n4" in nodes for nodes in (await client.placement())["replicas"]) == 192
             bucket = client.bucket("b")

@@ -52,7 +52,7 @@ class Operator:
         await self._client.commit_plan((await self._client.plan_changes(changes))["plan"])
 
     async def settled_on(self, nodes):
-        await self._cluster.settled(MOVE_S_MAX)
+        await self._cluster.wait_until_settled(MOVE_S_MAX)
         assert set().union(*(await self._client.placement())["replicas"]) == set(nodes.split())
         assert self._witnesses.wrong == []
 
@@ -82,7 +82,7 @@ class Operator:
         waits = (await self._client.cluster())["waits"]
         assert name in [wait["node"] for wait in waits], "the move was over before the kill"
         await self._cluster.nodes[name].restart()
-        await self._cluster.connected()
+        await self._cluster.wait_until_connected()
 
     def explains(self, failure):
         """Whether it is a write whose coordinator may have been killed before it could answer."""
@@ -103,7 +103,7 @@ async def test_no_read_is_wrong_while_nodes_join_crash_leave_and_are_replaced(tm
         operator = Operator(cluster, client, witnesses)
         await witnesses.write_all(cluster.urls)
         async with witnesses.asking(cluster.urls, all_members=True):
-            await cluster.add(3, waiting)
+            await cluster.add_nodes(3, waiting)
             await operator.begin(join=["n4", "n5", "n6"], until_copied_by="n4")
             await operator.crash_during_move("n4")
             await operator.settled_on("n1 n2 n3 n4 n5 n6")
@@ -115,7 +115,7 @@ async def test_no_read_is_wrong_while_nodes_join_crash_leave_and_are_replaced(tm
             await operator.settled_on("n1 n4 n5")
             assert [node.exit_status for node in leaving.values()] == [0, 0, 0]
 
-            await cluster.add(1, waiting)
+            await cluster.add_nodes(1, waiting)
             await operator.kill("n5")
             await operator.change(replace={"n5": "n7"})
             await operator.settled_on("n1 n4 n7")

@@ -92,7 +92,7 @@ async def test_every_acknowledged_write_survives_every_kill(node: NodeProcess) -
     for _ in range(KILLS):
         await _write_until_killed(node, writers, after_s=rng.uniform(0.001, 0.3))
         await node.start()
-        await node.ready(RESTART_S_MAX)
+        await node.wait_until_ready(RESTART_S_MAX)
         async with Client([node.url]) as client:
             await asyncio.gather(*(writer.check(client.bucket("b")) for writer in writers))
             assert (await client.stats())["corrupted_records_total"] == 0

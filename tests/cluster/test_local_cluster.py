@@ -394,8 +394,8 @@ async def test_a_removed_founder_does_not_keep_the_others_from_starting_and_grow
         await client.remove(N1, even_if_up=True)
     async with LocalCluster(tmp_path, base_port=base_port) as cluster:
         assert list(cluster.nodes) == [N2, N3]
-        [new] = await cluster.add()
-        await cluster.settled()
+        [new] = await cluster.add_nodes()
+        await cluster.wait_until_settled()
         async with Client([new.url]) as client:
             assert list((await client.placement())["members"]) == ["n2", "n3", "n4"]
             assert (await client.bucket("b").local("k"))["held"]

@@ -80,7 +80,7 @@ async def lose(cluster, client, victims):
     await asyncio.gather(*(cluster.nodes[name].kill() for name in victims))
     await eventually(are_missed, within_s=60, what="the losses are noticed")
     await client.commit_plan((await client.plan_changes({"dead": victims}))["plan"])
-    await cluster.settled(MOVE_S_MAX)
+    await cluster.wait_until_settled(MOVE_S_MAX)
 
 
 async def test_many_nodes_lose_five_and_take_five_more(tmp_path, pytestconfig):
@@ -106,8 +106,8 @@ async def test_many_nodes_lose_five_and_take_five_more(tmp_path, pytestconfig):
                 victims = apart(replicas, [*cluster.nodes][CLIENTS:])[:left]
                 await lose(cluster, client, victims)
                 tell(f"without {', '.join(victims)} after {time.monotonic() - began_s:.0f} s")
-            added = await cluster.add(REPLACED)
-            await cluster.settled(MOVE_S_MAX)
+            added = await cluster.add_nodes(REPLACED)
+            await cluster.wait_until_settled(MOVE_S_MAX)
             tell(f"with {REPLACED} more after {time.monotonic() - began_s:.0f} s")
         assert set().union(*(await client.placement())["replicas"]) == {*cluster.nodes}
         answered, failed = witnesses.answered, len(witnesses.failures)

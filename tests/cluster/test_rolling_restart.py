@@ -20,7 +20,7 @@ async def test_no_request_fails_during_a_rolling_restart(tmp_path):
                 await node.stop()
                 assert node.exit_status == 0
                 await node.restart()
-                await cluster.connected()
+                await cluster.wait_until_connected()
                 await in_turn.go_on(50)
         for clients in (direct, in_turn):
             await clients.read_all(cluster.urls)

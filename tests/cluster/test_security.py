@@ -109,7 +109,7 @@ async def test_three_nodes_are_locked_and_renewed_under_load_and_no_request_fail
             await node.stop()
             assert node.exit_status == 0
             await node.restart()
-            await cluster.connected()
+            await cluster.wait_until_connected()
             await clients.go_on(50)
 
     certs, clients = tmp_path / "certs", Witnesses("b", keys=100)
@@ -137,7 +137,7 @@ async def test_three_nodes_are_locked_and_renewed_under_load_and_no_request_fail
 
             await eventually(are_renewed, within_s=60, what="new certificates are shown")
             await cluster.nodes["n3"].restart()  # the nodes meet with the new ones too
-            await cluster.connected()
+            await cluster.wait_until_connected()
         await clients.read_all(cluster.urls, **login)
         assert (clients.failures, clients.wrong) == ([], [])
         for url in cluster.urls:

@@ -55,7 +55,7 @@ async def judge(node, copy, n):
         trees = restored(engine, partitions, Ring(partitions).partition_of, lambda bucket: n)
         assert trees.complete
         assert wrong_partitions(engine, trees, partitions) == []
-        return trees.unloaded()
+        return trees.unloaded_partitions()
     finally:
         await engine.close()
         shutil.rmtree(copy)
@@ -69,7 +69,7 @@ async def test_kills_and_power_cuts_during_checkpoints_leave_the_trees_of_a_rebu
         await node.stop()  # which stores all trees
         for crash in range(CRASHES):
             await node.start()
-            await node.ready()
+            await node.wait_until_ready()
             written, wanted = [], rng.randrange(300, 900)
             async with asyncio.TaskGroup() as group:
                 for _ in range(8):
@@ -95,7 +95,7 @@ async def test_data_of_an_old_format_gets_stored_trees_with_the_upgrade(tmp_path
         await node.stop()
         assert len(await judge(node, copy, n=3)) == node.settings.cluster.partitions
         await node.restart()
-        await cluster.connected()
+        await cluster.wait_until_connected()
         await eventually(has_trees, within_s=60, what="the trees are built again")
         async with dynamo("cluster", "upgrade", "--yes", "--node", node.url) as command:
             assert await command.ends() == 0

@@ -8,9 +8,9 @@ from unittest.mock import patch
 import pytest
 
 from dynamo.commands.transfer.collection_spool import SpooledCollection
-from dynamo.commands.transfer.instants import instant_s
+from dynamo.commands.transfer.instants import parse_timestamp_s
 from dynamo.commands.transfer.large_keys import LargeKeyTransfer
-from dynamo.core.chunks.workspace import Forest
+from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.members import selector
 from dynamo.core.ids import Dot
 from tests.conformance.redis.real_server import needs_redis
@@ -88,8 +88,10 @@ async def test_nothing_is_stored_of_a_key_whose_parts_do_not_fit(tmp_path, secon
 
 def test_one_large_member_does_not_make_the_others_dearer_to_import():
     collection = SpooledCollection(dict.fromkeys(NAMES[:1000], b"") | {b"large": bytes(2**19)})
-    with patch.object(Forest, "make", autospec=True, side_effect=Forest.make) as make:
-        root = collection.build(Dot(b"importer", 1), 0).members
+    with patch.object(
+        ChunkWorkspace, "make_chunk", autospec=True, side_effect=ChunkWorkspace.make_chunk
+    ) as make:
+        root = collection.build_tries(Dot(b"importer", 1), 0).members
     assert root.count == 1001
     assert make.call_count < 2 * len([*collection.chunks([root.id])])
 
@@ -120,7 +122,9 @@ async def test_the_time_that_a_large_key_takes_prolongs_no_other_key(tmp_path, m
             done = await run(at, verb, "0", str(file), "--type", "redis")
             assert done.exit_code == 0, done.output
     exported = map(json.loads, file.read_text().splitlines())
-    late = {one["key"]: round((instant_s(one["expires_at"]) - at_s) / 60) for one in exported}
+    late = {
+        one["key"]: round((parse_timestamp_s(one["expires_at"]) - at_s) / 60) for one in exported
+    }
     assert late == {"object": 0, "text": 0, "s": 0, "t": 0}
 
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from jsonschema_rs import validator_for
 
 from dynamo.core.buckets.property_rules import DEFAULTS, coerce_properties, known_names
-from dynamo.http.description import document
+from dynamo.http.description import openapi_document
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.parameters import BOOLEAN_PARAMETERS, QUORUM_PARAMETERS
 from dynamo.http.paths import PathTable
@@ -21,7 +21,7 @@ from tests.unit.http.talk import talking
 
 Json = Mapping[str, object]
 
-DOCUMENT = cast("Json", json.loads(json.dumps(document("1.2.3"))))
+DOCUMENT = cast("Json", json.loads(json.dumps(openapi_document("1.2.3"))))
 PATHS = cast("Mapping[str, Mapping[str, Json]]", DOCUMENT["paths"])
 SCHEMAS: Mapping[str, Any] = cast("Mapping[str, Any]", DOCUMENT["components"])["schemas"]
 OPERATIONS = [

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dynamo.commands.transfer.from_redis.discovery import Discovery
+from dynamo.commands.transfer.from_redis.discovery import TopologyDiscovery
 from dynamo.commands.transfer.from_redis.url import parse_url
 from tests.conformance.redis.real_server import needs_redis, redis_server
 from tests.unit.commands.running import run
@@ -139,7 +139,7 @@ async def test_a_user_who_may_only_read_is_enough_and_no_password_is_shown(tmp_p
 def test_a_key_that_has_changed_its_type_ends_no_import(tmp_path):
     with (
         redis_server(tmp_path) as port,
-        closing(Discovery(parse_url(f"redis://127.0.0.1:{port}"))) as discovery,
+        closing(TopologyDiscovery(parse_url(f"redis://127.0.0.1:{port}"))) as discovery,
     ):
-        [(server, _)] = discovery.topology().shards
-        assert server.ask_all([("SADD", "k", 1), ("HLEN", "k")], int | None) == [1, None]
+        [(server, _)] = discovery.discover_topology().shards
+        assert server.send_pipeline([("SADD", "k", 1), ("HLEN", "k")], int | None) == [1, None]

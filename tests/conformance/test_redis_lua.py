@@ -11,7 +11,7 @@ import pytest
 
 from dynamo.core.commands.replies import Failure, encode
 from dynamo.core.datatypes.operations import Script
-from dynamo.core.support.work_units import Steps
+from dynamo.core.support.work_units import WorkCounter
 from dynamo.lua.sandbox import Sandbox
 from tests.conformance.redis.real_server import needs_redis, redis_server
 from tests.search import SEARCH, sized
@@ -157,7 +157,7 @@ def require_same(port, sources, protocol=2):
     sandbox, differences = Sandbox(), []
     for source in map(str.encode, sources):
         try:
-            got = sandbox.run(Script(source, (), (), (), protocol=protocol), list, 1, Steps())
+            got = sandbox.run(Script(source, (), (), (), protocol=protocol), list, 1, WorkCounter())
         except Failure as failure:
             got = b"".join(next(encode(failure, protocol)))
         if got != (want := theirs(port, source, protocol)):

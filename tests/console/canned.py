@@ -4,13 +4,13 @@ import math
 
 import msgspec
 
-from dynamo.core.rebalancing.report import Majority, Move, MoveStatus, Wait
+from dynamo.core.rebalancing.report import Majority, Move, MoveBlocker, MoveStatus
 from dynamo.core.reports.history import Event, History, Step
 from dynamo.core.reports.local_copies import KeptHints
 from dynamo.core.reports.node_health import Latencies, Moving
 from dynamo.core.reports.partitions import Partitions
 from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus, SlowKey
-from dynamo.core.reports.verdict import Health, judge
+from dynamo.core.reports.verdict import Health, judge_health
 from tests.unit.core.reports.situations import NOW_MS, replicas_of, situation
 
 STEP_MS = 30_000
@@ -102,7 +102,7 @@ def of_thirty_nodes(*, per_machine=1, down=("n17",)):
             epoch=9,
             level=1,
             can_upgrade=True,
-            verdict=judge(now),
+            verdict=judge_health(now),
             nodes=now.nodes,
             moving=moving,
         ),
@@ -121,7 +121,7 @@ def of_thirty_nodes(*, per_machine=1, down=("n17",)):
             bytes_left=25 * 10**8,
             left_s=None,
             waiting=[],
-            waits=[Wait(node="n17", partitions=2, reason="does not answer")],
+            waits=[MoveBlocker(node="n17", partitions=2, reason="does not answer")],
             majority=Majority(needed=15, reached=28),
             zones_shared=[],
             moves=[

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import fields, replace
 from playwright.async_api import expect
 
-from dynamo.core.reports.health_summary import Finding, Tone
+from dynamo.core.reports.health_summary import Finding, Severity
 from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones, WaitingKeys
@@ -127,7 +127,7 @@ async def test_a_card_that_cannot_be_drawn_says_so_and_stops_no_other(
 async def test_commands_in_any_sentence_of_the_verdict_are_code(tab, reports):
     said = "It differs: run `dynamo status`."
     texts = ("sentence", "clients", "next_failure", "can_wait", "to_do", "unknown")
-    also = [Finding(Tone.WARN, "A warning", said, said, said)]
+    also = [Finding(Severity.WARN, "A warning", said, said, said)]
     verdict = replace(reports["health"].verdict, also=also, **dict.fromkeys(texts, said))
     reports["health"] = replace(reports["health"], verdict=verdict)
     await serve(tab, reports)

@@ -162,7 +162,7 @@ async def test_the_overview_names_hidden_writes_and_shows_keys_as_text(tab, clie
         for bucket in ("carts", "closed")
     ]
     report = add_up_hidden_writes({"n1": counts}, health["at_ms"])
-    report = report.with_keys_if(lambda bucket: bucket.bucket == b"carts")
+    report = report.with_permitted_keys(lambda bucket: bucket.bucket == b"carts")
     await tab.can("/admin/health", health)
     await tab.can("/admin/hidden-writes", to_builtins(report))
     await tab.open("overview")

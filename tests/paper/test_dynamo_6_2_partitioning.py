@@ -9,7 +9,7 @@ from functools import cache
 
 import pytest
 
-from dynamo.core.cluster.placement import Seat, SeatState, decode_placement
+from dynamo.core.cluster.placement import PlacementMember, PlacementRole, decode_placement
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.rebalancing.transitions import begin_rebalance
@@ -40,7 +40,7 @@ def with_seats(ring, **seats):
 
 
 def without(ring, node):
-    return with_seats(ring, **{node: Seat(state=SeatState.GONE)})
+    return with_seats(ring, **{node: PlacementMember(state=PlacementRole.GONE)})
 
 
 # -- 4.2, partitioning -------------------------------------------------------------------------
@@ -59,16 +59,16 @@ def test_a_node_gets_several_points_on_the_ring():
 
 def test_the_load_of_a_node_that_is_gone_is_evenly_dispersed_over_those_that_remain():
     for gone in cluster(8).nodes:
-        assert {*without(cluster(8), gone).loads(3).values()} == {109, 110}
+        assert {*without(cluster(8), gone).partition_counts(3).values()} == {109, 110}
 
 
 def test_a_new_node_accepts_a_roughly_equivalent_load_from_all_others():
-    before, after = cluster(8).loads(3), with_seats(cluster(8), t=Seat()).loads(3)
+    before, after = cluster(8).partition_counts(3), with_seats(cluster(8), t=PlacementMember()).partition_counts(3)
     assert {before[node] - after[node] for node in before} == {10, 11}
 
 
 def test_a_node_of_more_capacity_gets_more_load():
-    loads = with_seats(cluster(8), strong=Seat(weight=4)).loads(1)
+    loads = with_seats(cluster(8), strong=PlacementMember(weight=4)).partition_counts(1)
     assert loads["strong"] == pytest.approx(4 * loads["n1"], rel=0.1)
 
 
@@ -113,7 +113,7 @@ def test_the_list_is_spread_over_data_centres() -> None:
 
 def test_with_b_unreachable_e_receives_what_b_should_have() -> None:
     up = {A, C, D, E, F, G}
-    slots = FIGURE_2.preference_list(K, 3).slots_among(up)
+    slots = FIGURE_2.preference_list(K, 3).sloppy_slots_among(up)
     assert slots == ((E, B), (C, None), (D, None))
 
 
@@ -136,22 +136,22 @@ def test_the_partitions_are_equally_large() -> None:
 
 @pytest.mark.parametrize("size", [4, 8, 16])
 def test_each_node_owns_about_q_over_s_partitions(size: int) -> None:
-    for owned in cluster(size).loads(1).values():
+    for owned in cluster(size).partition_counts(1).values():
         assert owned == pytest.approx(Q / size, rel=0.15)
 
 
 @pytest.mark.parametrize("size", [4, 8, 16])
 def test_load_balancing_efficiency_is_above_nine_tenths(size: int) -> None:
     """Average over maximum; Figure 8 shows it for N=3 and finds strategy 3 the best."""
-    loads = cluster(size).loads(3)
+    loads = cluster(size).partition_counts(3)
     assert sum(loads.values()) / len(loads) / max(loads.values()) > 0.9
 
 
 def test_a_node_that_joins_takes_partitions_and_moves_no_other():
-    joined = with_seats(cluster(8), t=Seat())
+    joined = with_seats(cluster(8), t=PlacementMember())
     for before, after in zip(cluster(8).placement.replicas, joined.placement.replicas, strict=True):
         assert {*after} <= {*before, "t"}
-    assert joined.loads(1)["t"] == pytest.approx(Q / 9, abs=1)
+    assert joined.partition_counts(1)["t"] == pytest.approx(Q / 9, abs=1)
 
 
 def test_a_node_that_leaves_gives_back_its_partitions_and_moves_no_other():

@@ -169,9 +169,9 @@ def reuses_dots_after_a_restart() -> Iterator[None]:
         def init(holdings: Stores, ctx: NodeContext, *others) -> None:
             right(holdings, ctx, *others)
             always = Random(f"the actor of {ctx.me}").randbytes(ACTOR_BYTES)
-            minter = holdings.objects.minter
-            minter._draw_actor = lambda: always
-            minter.renew()
+            dot_generator = holdings.objects.dot_generator
+            dot_generator._draw_actor = lambda: always
+            dot_generator.renew_actor()
 
         return init
 
@@ -198,9 +198,9 @@ def collects_tombstones_early() -> Iterator[None]:
         async def step(it: TombstoneCollector) -> None:
             for partition in it._store.partitions():
                 for key, *_ in it._store.page(partition, b"", 1000)[0]:
-                    state = it._objects.newest(key)
+                    state = it._objects.newest_state(key)
                     if state is not None and is_dead(state, 0):
-                        it._objects.forget(key, state, lambda error: None)
+                        it._objects.remove_if_unchanged(key, state, lambda error: None)
             await asyncio.sleep(1.0)
 
         return step
@@ -313,7 +313,7 @@ def gossip_revives_the_removed() -> Iterator[None]:
 
         return joined
 
-    with replaced(FactRegistry, "joined", wrong):
+    with replaced(FactRegistry, "join_with_known", wrong):
         yield
 
 
@@ -356,7 +356,7 @@ def overwrites_pile_up_in_an_outage() -> Iterator[None]:
     def wrong(_: Wrong) -> Wrong:
         return lambda holdings, key: EMPTY
 
-    with replaced(Stores, "known", wrong):
+    with replaced(Stores, "merged_copy_and_hints", wrong):
         yield
 
 
@@ -367,7 +367,7 @@ def sends_large_states_whole() -> Iterator[None]:
     def wrong(_: Wrong) -> Wrong:
         return lambda transfer, state: True
 
-    with replaced(LargeStateTransfer, "fits", wrong):
+    with replaced(LargeStateTransfer, "fits_one_message", wrong):
         yield
 
 

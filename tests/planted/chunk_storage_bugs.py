@@ -1,7 +1,7 @@
 """Wrong rules for storing and freeing chunks. They are planted as the bugs of `bugs.py` are."""
 
 from dynamo.core.chunks import heads
-from dynamo.core.chunks.heads import roots_in
+from dynamo.core.chunks.heads import roots_of_siblings
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.node.extensions.chunks import answers
@@ -16,7 +16,7 @@ def stores_head_first():
     """A head is stored with the chunks that are at hand."""
 
     def added(it, before, after):
-        return dict(TrieWalk(after).not_in(it._trusted(before), it))
+        return dict(TrieWalk(after).next_chunks_not_in(it._trusted(before), it))
 
     return replaced(KeyChunks, "_added", lambda _: added)
 
@@ -40,9 +40,11 @@ def frees_by_newest_sibling():
 
     def roots_of(encoded):
         live = [entry for entry in decode_siblings(encoded).entries.items() if entry[1][1]]
-        return roots_in(Siblings(dict(live[-1:])))
+        return roots_of_siblings(Siblings(dict(live[-1:])))
 
-    return replaced(store, "roots_of", lambda right: lambda state: right(state) and roots_of(state))
+    return replaced(
+        store, "roots_of_encoded", lambda right: lambda state: right(state) and roots_of(state)
+    )
 
 
 def frees_expired_incarnations():
@@ -58,7 +60,7 @@ def frees_expired_incarnations():
 
         return roots_of
 
-    return replaced(store, "roots_of", wrong)
+    return replaced(store, "roots_of_encoded", wrong)
 
 
 def _without_pins(right):
@@ -78,7 +80,9 @@ def frees_during_a_fetch():
     def wrong(right):
         def batch_for_head(it, before, after):
             batch = right(it, before, after)
-            batch.deletes = [one for one, _ in TrieWalk(before).not_in(TrieSet(it.load, after), it)]
+            batch.deletes = [
+                one for one, _ in TrieWalk(before).next_chunks_not_in(TrieSet(it.load, after), it)
+            ]
             return batch
 
         return batch_for_head
@@ -88,7 +92,7 @@ def frees_during_a_fetch():
 
 def sweeps_during_a_fetch():
     """A sweep spares heads only."""
-    return replaced(KeyChunks, "needed", _without_pins)
+    return replaced(KeyChunks, "needed_roots", _without_pins)
 
 
 def sweeps_by_durable_head():
@@ -98,7 +102,7 @@ def sweeps_by_durable_head():
         pinned = [root for roots in it.pins for root in roots]
         return TrieSet(it.load, it._table.durable_roots(it.storage_key), pinned)
 
-    return replaced(KeyChunks, "needed", lambda _: needed)
+    return replaced(KeyChunks, "needed_roots", lambda _: needed)
 
 
 def builds_on_newest_head():
@@ -111,7 +115,7 @@ def builds_on_newest_head():
 
         return queued
 
-    return replaced(KeyChunks, "queued", wrong)
+    return replaced(KeyChunks, "on_batch_queued", wrong)
 
 
 def builds_on_durable_head():
@@ -135,4 +139,4 @@ def sends_only_what_is_asked():
 
 def source_pins_nothing():
     """The source of a copy frees what is still to be sent."""
-    return replaced(answers, "keep", lambda _: lambda *_: None)
+    return replaced(answers, "pin_chunks", lambda _: lambda *_: None)

@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Any, Final
 from zlib import crc32
 
-from dynamo.api.objects import Objects
+from dynamo.api.objects import ObjectService
 from dynamo.core.objects import conflicts
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
@@ -63,8 +63,8 @@ def counts_its_own_vote_twice() -> Iterator[None]:
     def wrong(right: Wrong) -> Wrong:
         def on_reply(write: Write, node: str, reply: object) -> None:
             if node == write._ctx.me and type(reply) is Done:
-                write._tally.asked("twin", node)
-                write._tally.succeeded("twin")
+                write._tally.record_stand_in_asked("twin", node)
+                write._tally.record_success("twin")
             right(write, node, reply)
 
         return on_reply
@@ -118,7 +118,7 @@ def drops_every_500th_write() -> Iterator[None]:
                         key_request.change, lambda encoded: None
                     )
                     it.writer.versions.forget(key_request.encoded)
-                    key_request.acks = key_request.write.needed
+                    key_request.acks = key_request.write.required_acks
                     key_requests.remove(key_request)
                     it.accept([key_request])
             right(it, key_requests)
@@ -211,7 +211,7 @@ def never_compares_the_last_partition() -> Iterator[None]:
 
         return shared_with
 
-    with replaced(TreeAnswers, "shared_with", wrong):
+    with replaced(TreeAnswers, "common_partitions_with", wrong):
         yield
 
 
@@ -220,7 +220,7 @@ def checks_conditions_after_writing() -> Iterator[None]:
     """A write with `If-None-Match` or `If-Match` is stored, and then refused with 412."""
 
     def wrong(right: Wrong) -> Wrong:
-        async def put(it: Objects, *args: Any, **options: Any) -> Any:
+        async def put(it: ObjectService, *args: Any, **options: Any) -> Any:
             try:
                 return await right(it, *args, **options)
             except ConditionFailed:
@@ -231,7 +231,7 @@ def checks_conditions_after_writing() -> Iterator[None]:
             put(it, *args, **options) if options.get("condition") else right(it, *args, **options)
         )
 
-    with replaced(Objects, "put", wrong):
+    with replaced(ObjectService, "put", wrong):
         yield
 
 

@@ -14,7 +14,7 @@ def skips_beside_a_tombstone():
     def wrong(right):
         return lambda *arguments, is_of_all: right(*arguments, is_of_all=True)
 
-    return replaced(large, "joined_children", wrong)
+    return replaced(large, "join_children", wrong)
 
 
 def diffs_only_two_siblings():
@@ -26,18 +26,18 @@ def keeps_old_score():
     """The index keeps the place of a member whose score has changed."""
 
     def wrong(right):
-        def edited(forest, trie, changes):
+        def edited(workspace, trie, changes):
             added = {key: value for key, value in changes.items() if value == b""}
-            return right(forest, trie, added or changes)
+            return right(workspace, trie, added or changes)
 
         return edited
 
-    return replaced(chunked, "edit_steps", wrong)
+    return replaced(chunked, "edit_trie_in_steps", wrong)
 
 
 def undo_shares_members():
     """A script's undo keeps the members that the script goes on to change."""
-    return replaced(draft, "copy_of", lambda _: lambda incarnation: incarnation)
+    return replaced(draft, "deep_copy_of", lambda _: lambda incarnation: incarnation)
 
 
 def resumes_another_join():
@@ -52,7 +52,7 @@ def large_keys_record_no_resets():
 
 def claims_are_not_indexed():
     """A confirmation finds no claim in a large collection."""
-    return replaced(chunked.ChunkedMembers, "indexed", lambda _: lambda *_: [])
+    return replaced(chunked.ChunkedMembers, "names_in_index", lambda _: lambda *_: [])
 
 
 def an_outline_is_empty():
@@ -64,12 +64,12 @@ def never_merges_leaves():
     """Leaves stay apart when removals have made them small."""
 
     def wrong(right):
-        def branch(forest, path, slots):
+        def branch(workspace, path, slots):
             left = {digit: child for digit, child in sorted(slots.items()) if child}
-            ref = right(forest, path, slots)
+            ref = right(workspace, path, slots)
             if len(left) < 2:
                 return ref
-            return forest.make(InnerChunk(path, left), ref.count, ref.size_bytes)
+            return workspace.make_chunk(InnerChunk(path, left), ref.count, ref.size_bytes)
 
         return branch
 
@@ -88,7 +88,7 @@ def shared_members_have_no_holders():
                 if all(root.children.get(name) == node for root in roots)
             ]
             shared = trees.ContentNode((), {name: roots[0].children[name] for name in names})
-            rest = [trees.without(root, shared) for root in self._roots]
+            rest = [trees.subtract_entries(root, shared) for root in self._roots]
             others = trees.SiblingTrees(self._seen, self._owners, rest, self._kinds)
             return joined._replace(holders=right(others, chosen, hidden).holders or joined.holders)
 

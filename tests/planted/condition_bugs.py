@@ -4,7 +4,7 @@ import copy
 from dataclasses import replace
 
 from dynamo.api.bulk import BulkRequests
-from dynamo.api.objects import Objects
+from dynamo.api.objects import ObjectService
 from dynamo.client.requests import ClientRequest
 from dynamo.core import consistent_buckets
 from dynamo.core.cluster.features import Feature
@@ -125,7 +125,7 @@ def _unordered_bulk(method):
 
 
 def _unordered(method, is_wrong=lambda _objects: True):
-    """A method of `Objects` takes a consistent bucket for a strict one."""
+    """A method of `ObjectService` takes a consistent bucket for a strict one."""
 
     def wrong(right):
         def run(objects, *arguments, **options):
@@ -135,7 +135,7 @@ def _unordered(method, is_wrong=lambda _objects: True):
 
         return run
 
-    return replaced(Objects, method, wrong)
+    return replaced(ObjectService, method, wrong)
 
 
 def reads_are_not_ordered():

@@ -10,7 +10,7 @@ from dynamo.node.calls import DONE
 from dynamo.node.extensions.coverage.scans import Coverage
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.requests.reads.read_batches import ReadBatches
-from dynamo.node.streaming.orphans import Orphans
+from dynamo.node.streaming.orphans import OrphanCleaner
 from dynamo.storage.disk.log import log_files, logged_store
 from dynamo.storage.disk.log.checkpoint import Checkpoint
 from dynamo.storage.disk.log.frames import BLOCK_BYTES
@@ -36,12 +36,12 @@ def drops_old_copies_when_the_move_begins():
                     n = len(view.primaries(key)) if key else 0
                     sets = view.ring.preference_list(partition, n).sets if n else ()
                     if sets and view.me not in sets[1] and (state := objects.get(key)):
-                        objects.forget(key, state, lambda _error: None)
+                        objects.remove_if_unchanged(key, state, lambda _error: None)
             await right(orphans)
 
         return step
 
-    return replaced(Orphans, "step", wrong)
+    return replaced(OrphanCleaner, "step", wrong)
 
 
 def replay_drops_the_last_frame():
@@ -104,7 +104,7 @@ def batch_hides_failed_writes():
 
 def lists_ask_one_replica():
     """A list of keys asks one replica of each partition, whatever R is."""
-    return replaced(Coverage, "needed", lambda _: 1)
+    return replaced(Coverage, "required_replica_count", lambda _: 1)
 
 
 def hints_lose_metadata():

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from msgspec.structs import replace
 
 from dynamo.core.datatypes import join, updates
-from dynamo.core.datatypes.content import Kind, Run
+from dynamo.core.datatypes.content import ActorTotal, Kind
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.merging import deletes, incarnations
 from dynamo.core.datatypes.merging.overlay import ContentOverlay
@@ -72,7 +72,7 @@ def runs_move() -> Iterator[None]:
             number = right(draft, kind, by, path)
             node = draft._find(kind, path)
             *others, run = node.entries
-            assert type(run) is Run
+            assert type(run) is ActorTotal
             node.entries = (*others, replace(run, counter=draft.dot.counter))
             return number
 
@@ -170,7 +170,9 @@ def overlap_is_one_life() -> Iterator[None]:
 def any_update_extends() -> Iterator[None]:
     """An update stores all incarnations that it shows as one."""
     with replaced(
-        ContentOverlay, "apart", lambda _: lambda _self, content, _: [content] * bool(content)
+        ContentOverlay,
+        "split_into_incarnations",
+        lambda _: lambda _self, content, _: [content] * bool(content),
     ):
         yield
 
@@ -178,7 +180,7 @@ def any_update_extends() -> Iterator[None]:
 @contextmanager
 def resets_are_not_recorded() -> Iterator[None]:
     """A removal drops a run whole."""
-    with replaced(ResetFinder, "after", lambda _: lambda *_: ([], [])):
+    with replaced(ResetFinder, "resets_to_store", lambda _: lambda *_: ([], [])):
         yield
 
 
@@ -189,7 +191,7 @@ def a_save_is_a_new_session() -> Iterator[None]:
     def wrong(right):
         return lambda *arguments, is_new: right(*arguments, is_new=True)
 
-    with replaced(deletes, "origins_after", wrong):
+    with replaced(deletes, "origins_after_update", wrong):
         yield
 
 
@@ -222,5 +224,5 @@ def winner_is_not_confirmed() -> Iterator[None]:
     async def confirm(*_):
         return None
 
-    with replaced(Updater, "confirm", lambda _: confirm):
+    with replaced(Updater, "confirm_conditional_write", lambda _: confirm):
         yield

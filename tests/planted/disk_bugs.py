@@ -7,7 +7,7 @@ from tests.planted.replacing import replaced
 
 def delivers_hints_without_fetching_them():
     """Handoff reads each hint when it sends it."""
-    return replaced(HintReader, "require", lambda _: lambda it, rows: None)
+    return replaced(HintReader, "require_cached", lambda _: lambda it, rows: None)
 
 
 def background_work_reads_on_the_loop():

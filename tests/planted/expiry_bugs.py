@@ -22,9 +22,11 @@ def drops_by_time() -> Iterator[None]:
     async def look(it):
         async for _, expired in it._paced(list(it._store.partitions())):
             for key in it._store.keys_in(expired).values():
-                it._objects.forget(key, it._objects.newest(key), lambda error: None)
+                it._objects.remove_if_unchanged(
+                    key, it._objects.newest_state(key), lambda error: None
+                )
 
-    with replaced(ExpiredKeyCollector, "look", lambda _: look):
+    with replaced(ExpiredKeyCollector, "scan", lambda _: look):
         yield
 
 
@@ -105,5 +107,5 @@ def shortest_ttl_counts():
     return replaced(
         incarnations,
         "_order",
-        lambda right: lambda incarnation: (-incarnation.end_ms, *right(incarnation)[1:]),
+        lambda right: lambda incarnation: (-incarnation.expiry_ms, *right(incarnation)[1:]),
     )

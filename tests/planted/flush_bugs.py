@@ -2,7 +2,7 @@
 
 import asyncio
 
-from dynamo.core.objects.generations import Generations
+from dynamo.core.objects.generations import GenerationRegistry
 from dynamo.node.extensions.flush import quorum
 from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.flush.guard import GenerationGuard
@@ -17,12 +17,12 @@ def _nothing(_right):
 
 def any_nodes_will_do():
     """A flush is answered when the nodes that are up have it."""
-    return replaced(quorum, "can_spare", lambda _: lambda *_: True)
+    return replaced(quorum, "can_flush_without", lambda _: lambda *_: True)
 
 
 def gossip_will_tell():
     """Replicas answer a coordinator that has not heard of a flush."""
-    return replaced(GenerationGuard, "guarded", lambda _: lambda _self, _request, asked: asked)
+    return replaced(GenerationGuard, "guard_reply", lambda _: lambda _self, _request, asked: asked)
 
 
 def no_second_attempt():
@@ -35,7 +35,7 @@ def counts_from_its_own():
 
     def wrong(right):
         async def store(it, generations):
-            if any(one > it._generations.of(one.bucket) for one in generations):
+            if any(one > it._generations.current_generation(one.bucket) for one in generations):
                 await right(it, generations)
 
         return store
@@ -50,12 +50,12 @@ def regions_hear_later():
 
 def new_regions_are_not_told():
     """Only a flush itself tells other regions a generation."""
-    return replaced(Flusher, "deliver", _nothing)
+    return replaced(Flusher, "send_generations", _nothing)
 
 
 def joins_with_its_flushes():
     """A region keeps its generations when it joins a share."""
-    return replaced(Generations, "next_era", lambda _: lambda _self: 0)
+    return replaced(GenerationRegistry, "next_era", lambda _: lambda _self: 0)
 
 
 def never_sweeps():

@@ -9,7 +9,7 @@ from tests.planted.replacing import replaced
 
 def pushes_run_beside_earlier_commands():
     """A push is one more write of its pipeline."""
-    return replaced(operations, "announces", lambda _: lambda _operation: False)
+    return replaced(operations, "is_list_push", lambda _: lambda _operation: False)
 
 
 def waiters_are_not_woken():
@@ -35,7 +35,7 @@ def failed_pops_had_no_effect():
 
         return attempt
 
-    return replaced(pops.Pops, "_pop_from", wrong)
+    return replaced(pops.PopRunner, "_pop_from", wrong)
 
 
 def the_last_pop_stores_nothing():

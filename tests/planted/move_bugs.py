@@ -4,14 +4,14 @@ import contextlib
 
 from dynamo.core.cluster.facts import PLACEMENT
 from dynamo.core.cluster.placement import decode_placement
-from dynamo.core.rebalancing.move_progress import Survey
-from dynamo.core.rebalancing.paxos import Promises
-from dynamo.errors import PlacementAhead, PlacementPassed
+from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
+from dynamo.core.rebalancing.paxos import AcceptorState
+from dynamo.errors import StaleEpoch, UnknownEpoch
 from dynamo.node.membership.fact_store import FactStore
-from dynamo.node.peers.epochs import Epochs
+from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.node.placement import voter
 from dynamo.node.placement.decommissioner import Decommissioner
-from dynamo.node.requests.phases import Writing
+from dynamo.node.requests.phases import WritingPhase
 from dynamo.node.requests.reads import read as reads
 from dynamo.node.requests.writes import write as writes
 from dynamo.node.requests.writes.writer import Writer
@@ -28,15 +28,15 @@ def _ignores(refusal):
 
         return check
 
-    return replaced(Epochs, "check", wrong)
+    return replaced(EpochSynchroniser, "check", wrong)
 
 
 def replicas_do_not_refuse():
-    return _ignores(PlacementPassed)
+    return _ignores(StaleEpoch)
 
 
 def a_replica_behind_answers_without_learning():
-    return _ignores(PlacementAhead)
+    return _ignores(UnknownEpoch)
 
 
 def reads_ask_only_the_old_set():
@@ -47,7 +47,9 @@ def reads_ask_only_the_old_set():
 
 
 def the_switch_does_not_wait():
-    return replaced(Survey, "behind", lambda _: lambda survey, partition: [])
+    return replaced(
+        ClusterMoveProgress, "incomplete_replicas", lambda _: lambda survey, partition: []
+    )
 
 
 def only_one_old_replica_is_compared():
@@ -74,9 +76,9 @@ def a_refused_write_keeps_its_answers():
     def wrong(right):
         def new_write(writer, key_request, route):
             before, anew = key_request.phase, right(writer, key_request, route)
-            for node in before.write._tally.good if isinstance(before, Writing) else ():
-                anew._tally.asked(f"earlier {node}", None)
-                anew._tally.succeeded(f"earlier {node}")
+            for node in before.write._tally.good if isinstance(before, WritingPhase) else ():
+                anew._tally.record_stand_in_asked(f"earlier {node}", None)
+                anew._tally.record_success(f"earlier {node}")
             return anew
 
         return new_write
@@ -85,15 +87,15 @@ def a_refused_write_keeps_its_answers():
 
 
 def a_stand_in_replaces_a_refusal():
-    return replaced(writes, "PlacementPassed", lambda _: None)
+    return replaced(writes, "StaleEpoch", lambda _: None)
 
 
 def a_vote_needs_no_witnesses():
-    return replaced(voter.Voter, "vouched_id", lambda _: property(lambda one: one.id))
+    return replaced(voter.Voter, "disk_id_for_vote", lambda _: property(lambda one: one.disk_id))
 
 
 def a_promise_is_forgotten():
-    return replaced(voter, "encode_promises", lambda right: lambda promises: right(Promises()))
+    return replaced(voter, "encode_promises", lambda right: lambda promises: right(AcceptorState()))
 
 
 @contextlib.contextmanager

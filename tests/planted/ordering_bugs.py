@@ -11,15 +11,15 @@ from dynamo.core.versioning.siblings import EMPTY
 from dynamo.core.versioning.stamps import (
     OrderPosition,
     cluster_of,
-    instant_of,
     term_ballot,
     term_of,
+    timestamp_us_of,
 )
 from dynamo.node.extensions.paxos.acceptor import Acceptor
 from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModes
-from dynamo.node.extensions.paxos.terms import Term, Terms
+from dynamo.node.extensions.paxos.terms import Term, TermRegistry
 from dynamo.node.extensions.updates import paxos_steps
-from dynamo.node.extensions.updates.groups import UpdateGroups
+from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.stores.stores import Stores
 from dynamo.storage.promises import PromiseStore
@@ -43,11 +43,11 @@ def _lifted_to(floor_us):
     def stamp(right, terms, base, ballot):
         if term := term_of(ballot):
             ballot = term_ballot(
-                cluster_of(ballot), floor_us(terms, base, instant_of(ballot)), term
+                cluster_of(ballot), floor_us(terms, base, timestamp_us_of(ballot)), term
             )
         return right(terms, base, ballot)
 
-    return _instead(Terms, "stamp", stamp)
+    return _instead(TermRegistry, "new_stamp", stamp)
 
 
 # -- stamps and terms ----------------------------------------------------------------------------
@@ -59,12 +59,12 @@ def set_ignores_own_copy():
     def stamping(right, it, key_request, found):
         return right(it, key_request, found if key_request.attempt.term else key_request.state)
 
-    return _instead(paxos_steps, "stamping", stamping)
+    return _instead(paxos_steps, "assign_stamp", stamping)
 
 
 def update_takes_a_new_root():
     """An ordered update is stamped with the time, as a SET is."""
-    return _lifted_to(lambda terms, *_: instant_of(terms.set_ballot()))
+    return _lifted_to(lambda terms, *_: timestamp_us_of(terms.ballot_of_plain_set()))
 
 
 def read_skipped():
@@ -103,12 +103,12 @@ def failed_write_is_forgotten():
         term.failed_keys.clear()
         right(term, key)
 
-    return _instead(Term, "leave", leave)
+    return _instead(Term, "leave_update", leave)
 
 
 def replaced_record_counts():
     """Any state that replaces a damaged record repairs it."""
-    return _always(Stores, "may_lack", False)
+    return _always(Stores, "may_have_lost", False)
 
 
 def no_write_back():
@@ -157,7 +157,7 @@ def _copied_without(forget):
                 del promises.promise
 
     fetching = Counter()
-    return _instead(Acceptor, "fetch", fetch)
+    return _instead(Acceptor, "fetch_promises", fetch)
 
 
 def terms_do_not_travel():
@@ -175,7 +175,7 @@ def floor_does_not_travel():
 
 def no_floor():
     """A replica forgets the stamp of a key that it collects."""
-    return _always(PromiseStore, "along", lambda: None)
+    return _always(PromiseStore, "add_derived_operations", lambda: None)
 
 
 @contextmanager
@@ -183,7 +183,7 @@ def floor_is_not_promised():
     """Replicas refuse a ballot below their floor, but do not raise their floor to a higher one."""
 
     def lowered(acceptor, ballot):
-        floor_us = min(instant_of(ballot), acceptor.promises.floor_us)
+        floor_us = min(timestamp_us_of(ballot), acceptor.promises.floor_us)
         return (
             term_ballot(cluster_of(ballot), floor_us, term) if (term := term_of(ballot)) else ballot
         )
@@ -194,7 +194,10 @@ def floor_is_not_promised():
     def holds_back(right, acceptor, request, *rest):
         return right(acceptor, replace(request, ballot=lowered(acceptor, request.ballot)), *rest)
 
-    with _instead(Acceptor, "admits", admits), _instead(Acceptor, "holds_back", holds_back):
+    with (
+        _instead(Acceptor, "admits_read", admits),
+        _instead(Acceptor, "must_delay_read", holds_back),
+    ):
         yield
 
 
@@ -225,8 +228,8 @@ def delete_is_not_lifted():
 def delete_keeps_the_floor():
     """A SET that is stranded for more than 20 s still takes effect after a DEL."""
     return replaced(
-        Terms,
-        "ballot_in",
+        TermRegistry,
+        "ballot_for_update",
         lambda right: lambda self, term, **_: right(self, term, may_delete=False),
     )
 
@@ -256,7 +259,7 @@ def expiry_not_written():
 @contextmanager
 def updates_merge():
     """Nothing is ordered, as at level 3."""
-    with _always(UpdateModes, "of", UpdateMode.MERGE), claims_without_a_term():
+    with _always(UpdateModes, "mode_of", UpdateMode.MERGE), claims_without_a_term():
         yield
 
 
@@ -286,7 +289,7 @@ def group_is_repeated():
             group.error.definite = True
         right(groups, group)
 
-    return _instead(UpdateGroups, "end", end)
+    return _instead(UpdateGrouper, "finish_group", end)
 
 
 @contextmanager
@@ -300,7 +303,10 @@ def pipeline_runs_backwards():
         right(groups, group)
         group.members = group.members[::-1]
 
-    with _instead(UpdateGroups, "_group_of", group_of), _instead(UpdateGroups, "end", end):
+    with (
+        _instead(UpdateGrouper, "_group_of", group_of),
+        _instead(UpdateGrouper, "finish_group", end),
+    ):
         yield
 
 

@@ -14,12 +14,12 @@ def subscriptions_are_confirmed_at_once():
     async def confirmed(_feed):
         pass
 
-    return replaced(SubscriptionFeed, "confirmed", lambda _right: confirmed)
+    return replaced(SubscriptionFeed, "wait_until_confirmed", lambda _right: confirmed)
 
 
 def messages_pass_their_confirmation():
     """A message is written while the reply to its SUBSCRIBE still waits."""
-    return replaced(Mailbox, "hold", lambda _right: Mailbox.flush)
+    return replaced(Mailbox, "hold_messages", lambda _right: Mailbox.flush)
 
 
 def subscriptions_outlive_their_node():
@@ -45,6 +45,6 @@ def scripts_publish_while_they_run():
     """A script's message leaves before its write is acknowledged."""
 
     def collect(channels, channel, message):
-        channels._audience.__self__.publish(channel, message)
+        channels._cluster_subscriptions.__self__.publish(channel, message)
 
     return replaced(ScriptChannels, "_collect", lambda _right: collect)

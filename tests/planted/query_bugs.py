@@ -11,7 +11,7 @@ from tests.planted.replacing import replaced
 @contextmanager
 def unites_the_answers() -> Iterator[None]:
     """A row that any replica shows is a result."""
-    with replaced(queries, "is_agreed", lambda _: lambda digests, replicas: any(digests)):
+    with replaced(queries, "do_replicas_agree", lambda _: lambda digests, replicas: any(digests)):
         yield
 
 

@@ -8,7 +8,7 @@ from dynamo.core.objects.dead_keys import death_ms, is_dead
 from dynamo.core.regions import changes
 from dynamo.core.regions.facts import NodeInnerActors, RegionFacts
 from dynamo.core.regions.region_config import Region, ShareStage
-from dynamo.core.versioning.actors import Minter
+from dynamo.core.versioning.actors import DotGenerator
 from dynamo.node.extensions.regions.actor_renewal import ActorRenewer
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.regions import RegionReplication
@@ -18,12 +18,15 @@ from dynamo.node.extensions.regions.sending.anti_entropy import RegionAntiEntrop
 from dynamo.node.extensions.regions.sending.outbox import Outbox
 from dynamo.node.extensions.regions.sending.pieces import PieceTransfer
 from dynamo.node.extensions.regions.sending.window import TrafficLane
-from dynamo.node.extensions.regions.tombstone_collection import SharedQuestions, SharedRounds
+from dynamo.node.extensions.regions.tombstone_collection import (
+    CrossRegionClockPoller,
+    CrossRegionInquiry,
+)
 from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.tombstones import answers
 from dynamo.node.tombstones.answers import digest_of
-from dynamo.rpc.messages.regions import Obstacles
-from dynamo.rpc.messages.tombstones import TombstoneCollect, TombstoneRound
+from dynamo.rpc.messages.regions import CollectionBlockers
+from dynamo.rpc.messages.tombstones import TombstoneClockPoll, TombstoneCollect
 from tests.planted.replacing import replaced
 from tests.planted.tombstone_bugs import takes_messages_however_old
 
@@ -50,7 +53,7 @@ def expired_locally():
 
     def wrong(right):
         def proof_of(regions, key):
-            state = regions._site.stores.objects.newest(key)
+            state = regions._site.stores.objects.newest_state(key)
             return None if state and death_ms(state) else right(regions, key)
 
         return proof_of
@@ -70,7 +73,7 @@ def grace_period():
 
         return round_of
 
-    return replaced(SharedRounds, "_round", wrong)
+    return replaced(CrossRegionClockPoller, "_round", wrong)
 
 
 def stored_there():
@@ -79,14 +82,14 @@ def stored_there():
     def only_reachable(right):
         def ask_each(region, requests):
             kept = region._view.reachable
-            is_round = TombstoneRound() in requests.values()
+            is_round = TombstoneClockPoll() in requests.values()
             return right(region, {n: r for n, r in requests.items() if n in kept or not is_round})
 
         return ask_each
 
     async def ask(relay, request):
-        held = (digest_of(relay._local._objects.newest(key)) for key in request.keys)
-        return Obstacles(
+        held = (digest_of(relay._local._objects.newest_state(key)) for key in request.keys)
+        return CollectionBlockers(
             ["" if a == b else "other" for a, b in zip(held, request.digests, strict=True)]
         )
 
@@ -100,7 +103,7 @@ def stored_there():
 
     return _all(
         replaced(LocalRegion, "ask_each", only_reachable),
-        _instead(TombstoneRelay, "ask", ask),
+        _instead(TombstoneRelay, "ask_why_not_collectable", ask),
         replaced(TombstoneRelay, "collect", collect_where_reachable),
     )
 
@@ -108,8 +111,8 @@ def stored_there():
 def no_wait():
     """All nodes of all regions hold the tombstone now, so it can go."""
     return _all(
-        _instead(SharedRounds, "_wait_before", lambda rounds, end: end),
-        _instead(RemovalTracker, "unquiet", lambda watch, storage_keys, since: set()),
+        _instead(CrossRegionClockPoller, "_wait_before", lambda rounds, end: end),
+        _instead(RemovalTracker, "recently_removed_keys", lambda watch, storage_keys, since: set()),
     )
 
 
@@ -123,7 +126,7 @@ def queue_of_states():
 
     def keeping(right):
         def note(outbox, key):
-            vars(outbox).setdefault("kept", {})[key] = outbox._local._objects.newest(key)
+            vars(outbox).setdefault("kept", {})[key] = outbox._local._objects.newest_state(key)
             right(outbox, key)
 
         return note
@@ -145,7 +148,7 @@ def askers_clock():
 
 def own_list():
     """The collector asks the regions that it knows, and compares no lists."""
-    return _instead(SharedRounds, "_check_terms", lambda *_: None)
+    return _instead(CrossRegionClockPoller, "_check_terms", lambda *_: None)
 
 
 def added_by_one():
@@ -166,7 +169,7 @@ def added_by_one():
 
 def serves_early():
     """A new region serves shared buckets before it is admitted and filled."""
-    return _instead(RegionFacts, "check_serves", lambda facts, key: None)
+    return _instead(RegionFacts, "check_bucket_is_served", lambda facts, key: None)
 
 
 def removed_returns():
@@ -176,25 +179,34 @@ def removed_returns():
 
 def pause_own_actors():
     """In a pause, keys go that the paused region never wrote."""
-    return _instead(SharedQuestions, "obstacle", lambda questions, state: "")
+    return _instead(CrossRegionInquiry, "why_not_collectable", lambda questions, state: "")
 
 
 def pause_unconfirmed():
     """In a pause, a node takes its inner actor without asking the others."""
 
     async def seal(pauses, _rounds):
-        local, view, minter = pauses._local, pauses._view, pauses._local._objects.minter
+        local, view, dot_generator = (
+            pauses._local,
+            pauses._view,
+            pauses._local._objects.dot_generator,
+        )
         if (
-            len(local.config.linked) < len(local.config.regions)
-            and view.me not in view.regions.inner
+            len(local.config.linked_regions) < len(local.config.regions)
+            and view.me not in view.regions.inner_actors
         ):
-            minter.renew()
-            await local.publish(NodeInnerActors().with_actor(minter.actor, ()).to_fact(view.me))
+            dot_generator.renew_actor()
+            await local.publish(
+                NodeInnerActors().with_actor(dot_generator.actor, ()).to_fact(view.me)
+            )
 
     def sealed_by(facts, _seal):
         return [actor for inner in facts.inner.values() for actor, _ in inner.actors]
 
-    return _all(_instead(ActorRenewer, "seal", seal), _instead(RegionFacts, "sealed_by", sealed_by))
+    return _all(
+        _instead(ActorRenewer, "renew_for_pause", seal),
+        _instead(RegionFacts, "actors_sealed_during_pause", sealed_by),
+    )
 
 
 def skips_expired():
@@ -203,7 +215,7 @@ def skips_expired():
     def wrong(right):
         def send(outbox, keys, **how):
             objects, now_ms = outbox._local._objects, outbox._ctx.wall_ms()
-            states = {key: objects.newest(key) or b"" for key in keys}
+            states = {key: objects.newest_state(key) or b"" for key in keys}
             expired = {k for k, s in states.items() if death_ms(s) and is_dead(s, now_ms)}
             return right(outbox, [key for key in keys if key not in expired], **how)
 
@@ -225,23 +237,23 @@ def actor_per_region():
     """The nodes of a region are one actor, to keep clocks short."""
 
     def wrong(right):
-        def renew(minter):
-            right(minter)
-            minter.actor = b"a region"
+        def renew(dot_generator):
+            right(dot_generator)
+            dot_generator.actor = b"a region"
 
         return renew
 
-    return replaced(Minter, "renew", wrong)
+    return replaced(DotGenerator, "renew_actor", wrong)
 
 
 def forgets_removed_nodes():
     """A region does not tell the others which nodes it has removed."""
-    return _instead(LocalRegion, "gone", ())
+    return _instead(LocalRegion, "removed_nodes", ())
 
 
 def keeps_no_rollback_counters():
     """Nobody notices that a region's disks are from the past."""
-    return _instead(RollbackGuard, "remember", lambda rollback_guard, region, counter: None)
+    return _instead(RollbackGuard, "remember_counter", lambda rollback_guard, region, counter: None)
 
 
 def pieces_of_any_age():

@@ -12,7 +12,7 @@ from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.tombstones import answers as tombstone_answers
 from dynamo.node.tombstones import rounds as tombstone_rounds
 from dynamo.node.tombstones.answers import TombstoneAnswers
-from dynamo.node.tombstones.rounds import ClockRounds, Round
+from dynamo.node.tombstones.rounds import ClockPoll, ClockPoller
 from dynamo.rpc.transit import SendTimeEstimator
 from tests.planted.replacing import Wrong, replaced
 
@@ -20,7 +20,7 @@ from tests.planted.replacing import Wrong, replaced
 @contextmanager
 def records_no_removed_value() -> Iterator[None]:
     """Step 1: a node answers by what it holds now, not by what it held."""
-    with replaced(RemovalTracker, "removed", lambda _: lambda watch, storage_key: None):
+    with replaced(RemovalTracker, "record_removal", lambda _: lambda watch, storage_key: None):
         yield
 
 
@@ -29,12 +29,12 @@ def waits_once() -> Iterator[None]:
     """Step 2: what a process may still send is not waited for, only what is on its way."""
 
     def wrong(right: Wrong) -> Wrong:
-        def wait_before(rounds: ClockRounds, end: int) -> Any:
+        def wait_before(rounds: ClockPoller, end: int) -> Any:
             return right(rounds, end) if end == len(rounds._past) - 1 else end
 
         return wait_before
 
-    with replaced(ClockRounds, "_wait_before", wrong):
+    with replaced(ClockPoller, "_wait_before", wrong):
         yield
 
 
@@ -57,13 +57,13 @@ def waits_by_one_clock() -> Iterator[None]:
     """Step 5: a wait is over when the clock of the node that asks says so."""
 
     def wrong(right: Wrong) -> Wrong:
-        def is_apart(rounds: ClockRounds, begin: Round, end: Round) -> Any:
+        def is_apart(rounds: ClockPoller, begin: ClockPoll, end: ClockPoll) -> Any:
             me = rounds._view.me
             return right(rounds, begin._replace(clocks={me: begin.clocks[me]}), end)
 
         return is_apart
 
-    with replaced(ClockRounds, "_is_apart", wrong):
+    with replaced(ClockPoller, "_is_apart", wrong):
         yield
 
 

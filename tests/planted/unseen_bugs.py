@@ -1,6 +1,6 @@
 """Ways to lose or deny a value that a client was never shown."""
 
-from dynamo.api.contexts import Contexts
+from dynamo.api.contexts import ContextBinder
 from dynamo.node.extensions.coverage.key_lister import KeyLister
 from dynamo.node.requests.reads.read import Read
 from tests.planted.replacing import replaced
@@ -8,16 +8,18 @@ from tests.planted.replacing import replaced
 
 def contexts_fit_any_key():
     """A context does not name its key."""
-    return replaced(Contexts, "binding", lambda _: lambda *_: b"")
+    return replaced(ContextBinder, "key_hash_to_bind", lambda _: lambda *_: b"")
 
 
 def stand_ins_pass_for_primaries():
     """Any answer to a read proves that a key is absent."""
-    return replaced(Read, "primaries", lambda _: lambda _: 1)
+    return replaced(Read, "answered_primary_count", lambda _: lambda _: 1)
 
 
 def lists_look_complete():
     """Lists and counts do not say which partitions lacked a primary."""
     return replaced(
-        KeyLister, "keys", lambda right: lambda *what, **how: right(*what, **how | {"unsure": None})
+        KeyLister,
+        "list_keys",
+        lambda right: lambda *what, **how: right(*what, **how | {"unsure": None}),
     )

@@ -45,7 +45,7 @@ def bodies(view):
 
 
 def if_match(view):
-    return Condition(if_match=(view.as_resource().tag,))
+    return Condition(if_match=(view.as_resource_state().tag,))
 
 
 def context_in(view):

@@ -17,7 +17,7 @@ from dynamo.core.reports.divergence import Divergence
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Context
 from dynamo.errors import BadRequest
-from dynamo.node.calls import Send, committed
+from dynamo.node.calls import Send, await_commit
 from dynamo.node.node import Node
 from dynamo.node.streaming import orphans
 from dynamo.settings.schema import ClusterConfig, NodeConfig
@@ -111,7 +111,7 @@ async def scrub(world: World, name: str) -> None:
 
     async def everything(node: Node) -> None:
         for partition in range(world.options.partitions):
-            await node.maintenance.scrubber.scrub(partition)
+            await node.maintenance.scrubber.scrub_partition(partition)
 
     await world.call(name, everything)
 
@@ -175,7 +175,7 @@ def test_writes_on_both_sides_of_a_cut_end_as_siblings_on_both(seed: int) -> Non
         world.network.heal_all()
         await healed(world, names)
         for key in names:
-            state = world.node("n3").stores.of(encode_key(key))[0]
+            state = world.node("n3").stores.copy_and_hints_of(encode_key(key))[0]
             assert state is not None
             assert seen_in(decode_siblings(state)).values == {"x", "here", "there"}
 
@@ -313,7 +313,7 @@ def test_orphans_that_are_written_while_they_are_handed_over_are_not_lost() -> N
         wanted = {"x", *(f"y{number}" for number in range(rounds))}
         for key in names:
             held_by = primaries(world.node("n1"), key)
-            state = world.node(held_by[0]).stores.of(encode_key(key))[0]
+            state = world.node(held_by[0]).stores.copy_and_hints_of(encode_key(key))[0]
             assert state is not None
             assert seen_in(decode_siblings(state)).values == wanted
 
@@ -381,7 +381,7 @@ async def damaged_orphan(world):
     objects = node.stores.objects
     world.corrupt("n1", Table.OBJECTS, objects.storage_key(encode_key(key)), world.rng("rot"))
     await world.call("n1", lambda _: read(objects, key))
-    assert objects.has_lost
+    assert objects.has_lost_records
     return key
 
 
@@ -392,7 +392,7 @@ async def read(objects, key):
 def test_a_damaged_orphan_is_dropped_since_no_replica_will_repair_it():
     async def scenario(world):
         await damaged_orphan(world)
-        await until(lambda: not world.node("n1").stores.objects.has_lost, within_s=60)
+        await until(lambda: not world.node("n1").stores.objects.has_lost_records, within_s=60)
         assert not world.machines["n1"].disk.scan(Table.OBJECTS, b"", None, 1)
 
     in_world(1, FOUR, scenario)
@@ -402,7 +402,7 @@ def test_a_write_that_is_replacing_a_damaged_orphan_is_not_dropped_with_it():
     async def write_and_drop(node, key):
         writing = asyncio.ensure_future(hold(node, [key]))
         await asyncio.sleep(0)
-        await committed(partial(node.stores.objects.drop_lost, b"", b"\xff"))
+        await await_commit(partial(node.stores.objects.drop_lost, b"", b"\xff"))
         await writing
         return await read(node.stores.objects, key)
 
@@ -431,7 +431,7 @@ def test_orphans_that_one_node_cannot_take_keep_no_others_waiting() -> None:
 def test_an_orphan_that_cannot_travel_keeps_no_others_waiting(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    give = orphans.give
+    give = orphans.send_state
     stuck: set[bytes] = set()
 
     async def give_what_can_travel(
@@ -453,7 +453,7 @@ def test_an_orphan_that_cannot_travel_keeps_no_others_waiting(
         assert len(others) > len(stuck) > 0
         assert len(differing(world, names, 1)) == len(stuck)
 
-    monkeypatch.setattr(orphans, "give", give_what_can_travel)
+    monkeypatch.setattr(orphans, "send_state", give_what_can_travel)
     in_world(1, LONE, scenario)
 
 
@@ -544,7 +544,7 @@ def test_divergence_does_not_count_a_write_that_a_full_disk_is_about_to_refuse()
         await told_equal(world)
         world.machines[NodeId("n3")].disk.full = True
         writing = asyncio.ensure_future(put_all(world, keys(1), "x", SOME))
-        await until(lambda: world.node("n3").stores.trees.keys(), within_s=1, every_s=0.001)
+        await until(lambda: world.node("n3").stores.trees.key_count(), within_s=1, every_s=0.001)
         assert not (await report(world)).equal
         await writing
 

@@ -193,7 +193,7 @@ def test_a_batch_reads_what_one_replica_has_missed_and_repairs_it(behind):
         await put_many(world, KEYS, W3)
         store = world.node(behind).stores.objects
         for key in map(encode_key, KEYS[::2]):
-            store.forget(key, store.get(key), lambda error: None)
+            store.remove_if_unchanged(key, store.get(key), lambda error: None)
         await asyncio.sleep(0.1)
         assert await get_many(world, KEYS) == names(KEYS)
         await asyncio.sleep(1)

@@ -31,7 +31,7 @@ def cut_off(world: World, name: str) -> None:
 
 def everywhere(world: World) -> dict[str, object]:
     """The properties of the bucket, which all nodes agree upon."""
-    known = [node.properties.of(BUCKET) for node in world.running()]
+    known = [node.properties.properties_of(BUCKET) for node in world.running()]
     assert known[0] is not None
     assert all(properties == known[0] for properties in known)
     return dict(known[0].everything)
@@ -71,7 +71,7 @@ def test_changes_made_on_both_sides_of_a_cut_hold_even_if_they_contradict_each_o
         assert changed["last_write_wins"]
         assert changed["dvv_enabled"]
         # Neither requests nor other changes, nor a whole set written back, stumble over it.
-        properties = world.node("n2").properties.of(BUCKET)
+        properties = world.node("n2").properties.properties_of(BUCKET)
         assert properties is not None
         await put(world, "n2", KEY, "x", properties.write_quorum())
         await change(world, "n2", {"pr": 1})
@@ -90,7 +90,7 @@ def test_a_delete_is_refused_where_a_write_would_be() -> None:
         await world.start_all()
         await change(world, "n1", {"w": "all", "r": "one", "sloppy_quorum": False})
         await until(lambda: len(world.view_hashes()) == 1, within_s=10)
-        properties = world.node("n1").properties.of(BUCKET)
+        properties = world.node("n1").properties.properties_of(BUCKET)
         assert properties is not None
         first, _, third = primaries(world.node("n1"), KEY)
         await put(world, first, KEY, "x", properties.write_quorum())

@@ -15,7 +15,7 @@ from dynamo.core.ids import Address, Bucket, NodeId
 from dynamo.errors import BadRequest, DynamoError, OutcomeUnknown
 from dynamo.node.node import Node
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.membership import ConfirmType, TypeHeld
+from dynamo.rpc.messages.membership import BucketTypeReply, ConfirmType
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -40,17 +40,17 @@ async def activate(world: World, at: str, *, name: bytes = NAME) -> bool:
 async def create_unheard(world: World, at: str, *, name: bytes = NAME) -> None:
     """Create a type at a node that can tell nobody before it asks for confirmations."""
     node = world.node(at)
-    node.view.learn(node.properties.creation_fact(name, {"n_val": 1}, node.view.me))
+    node.view.merge_fact(node.properties.creation_fact(name, {"n_val": 1}, node.view.me))
 
 
 def uses(node: Node) -> int | None:
     """The n_val with which a node uses the type; None if it does not."""
-    properties = node.properties.of(TYPE)
+    properties = node.properties.properties_of(TYPE)
     return None if properties is None else properties.n_val
 
 
 def knows(node: Node) -> int | None:
-    properties = node.properties.known(TYPE)
+    properties = node.properties.known_properties_of(TYPE)
     return None if properties is None else properties.n_val
 
 
@@ -77,7 +77,7 @@ class Watch:
         used = {n_val for node in running if (n_val := uses(node)) is not None}
         self.used |= used
         if used:
-            unaware = [node.view.me for node in running if node.serving and knows(node) is None]
+            unaware = [node.view.me for node in running if node.is_serving and knows(node) is None]
             assert not unaware, f"{unaware} do not know a type that others use"
 
     async def done(self) -> None:
@@ -163,7 +163,7 @@ def test_a_confirmation_is_not_forgotten_by_a_node_that_loses_power(seed: int) -
             world.crash(name)
         asked, replies = ConfirmType(encode_fact(fact)), list[Reply]()
         await world.call("n4", lambda node: node.bucket_types.confirm(asked, replies.append))
-        assert [type(reply) for reply in replies] == [TypeHeld]
+        assert [type(reply) for reply in replies] == [BucketTypeReply]
         world.crash("n4", silent=True)
         # Alone, and with nobody to ask.
         await world.start("n4")
@@ -180,7 +180,7 @@ def test_a_node_that_only_a_confirming_one_knows_of_stands_in_the_way_as_well() 
         record = world.node("n4").view.my_record
         assert record is not None
         stranger = replace(record, node_id=NodeId("n9"), rpc=Address("nowhere", 1), tokens=())
-        world.node("n2").view.learn(stranger.to_fact())
+        world.node("n2").view.merge_fact(stranger.to_fact())
         with pytest.raises(BadRequest, match=r"not every node knows it\. n9: "):
             await activate(world, "n1")
 
@@ -292,10 +292,10 @@ def test_a_node_that_only_one_other_knows_of_serves_no_sooner_than_it_knows_all_
             used = {
                 name
                 for node in world.running()
-                for name, is_active in node.properties.types().items()
+                for name, is_active in node.properties.activity_by_type().items()
                 if is_active
             }
-            assert used <= world.node(late).properties.types().keys()
+            assert used <= world.node(late).properties.activity_by_type().keys()
             await asyncio.sleep(LOOK_S)
         assert len(used) > 2
         making.cancel()
@@ -409,8 +409,8 @@ def test_a_type_is_not_said_to_be_activated_where_another_node_activated_it_as_s
         await until(lambda: knows(other) == 3, within_s=5)
         activating = asyncio.create_task(activate(world, "n1"))
         await asyncio.sleep(0.004)
-        other.view.learn(other.properties.creation_fact(NAME, {"n_val": 1}, other.view.me))
-        node.view.learn(other.properties.activation_fact(NAME, other.view.me))
+        other.view.merge_fact(other.properties.creation_fact(NAME, {"n_val": 1}, other.view.me))
+        node.view.merge_fact(other.properties.activation_fact(NAME, other.view.me))
         with pytest.raises(BadRequest, match="active already, with other properties"):
             await activating
         assert not await activate(world, "n1")

@@ -10,9 +10,9 @@ from msgspec.structs import replace as replace_fields
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options, until
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.datatypes import updates
-from dynamo.core.dumps.contents import DumpCursor, PageWanted, Selection
+from dynamo.core.dumps.contents import DumpCursor, DumpPageRequest, KeySelection
 from dynamo.core.dumps.tries import ChunkOrderCheck
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.rebalancing.changes import Changes
@@ -169,7 +169,9 @@ def test_a_copy_stays_while_the_writes_that_it_missed_are_copied_for_longer_than
 
         async def fetch(_node):
             before = copier.copied
-            await copier.fetch(key, roots_of(world.node(source).stores.objects.get(key)))
+            await copier.fetch_tries(
+                key, roots_of_encoded(world.node(source).stores.objects.get(key))
+            )
             return copier.copied - before
 
         copier.read_page = slowly
@@ -235,7 +237,7 @@ def test_scrubbing_frees_what_a_sibling_has_deleted(monkeypatch, slice_steps, la
         await world.heal_all()
         await settled(world)
         partition = world.node("n2").ring.partition_of(encode_key(KEY))
-        await world.call("n2", lambda it: it.maintenance.scrubber.scrub(partition))
+        await world.call("n2", lambda it: it.maintenance.scrubber.scrub_partition(partition))
         await until(lambda: {chunks_at(world, n) for n in world.names} == {len(left)}, within_s=90)
         assert await redis(world, "n3", "HKEYS h") == [left]
 
@@ -327,14 +329,14 @@ def test_damaged_chunks_are_replaced(found_by):
     @story(excused=DAMAGE)
     async def _(world):
         rows, node = rows_at(world, "n2"), world.node("n2")
-        roots = roots_of(node.stores.objects.get(encode_key(KEY)))
+        roots = roots_of_encoded(node.stores.objects.get(encode_key(KEY)))
         rot(world, "n2", {*rows[::10], *(row for row in rows if row[-16:] in roots)})
         world.machines["n2"].disk.apply(DeleteRow(Table.CHUNKS, rows[1]))
         if found_by == "a read":
             assert not any(await values(world, "n2"))
         elif found_by == "scrubbing":
             partition = node.ring.partition_of(encode_key(KEY))
-            await world.call("n2", lambda it: it.maintenance.scrubber.scrub(partition))
+            await world.call("n2", lambda it: it.maintenance.scrubber.scrub_partition(partition))
         else:
             world.crash("n2")
             await world.start_all()
@@ -434,16 +436,16 @@ def test_a_deleted_key_is_undeleted_from_a_dump():
 def test_no_dump_leaves_members_out_silently():
     @story(excused=DAMAGE)
     async def _(world):
-        begun = await world.ask("n1", lambda api: api.dumps.begin(Selection()))
-        of_format_1 = PageWanted(
+        begun = await world.ask("n1", lambda api: api.dumps.begin_dump(KeySelection()))
+        of_format_1 = DumpPageRequest(
             origin=begun.header.origin,
-            selection=Selection(),
+            selection=KeySelection(),
             bucket_types=[b"redis"],
             behind=[],
             cursor=DumpCursor(world.node("n1").ring.partition_of(encode_key(KEY))),
         )
         with pytest.raises(BadRequest):
-            await world.ask("n1", lambda api: api.dumps.page(of_format_1))
+            await world.ask("n1", lambda api: api.dumps.read_page(of_format_1))
         for name in world.names:
             world.crash(name)
             rot(world, name, rows_at(world, name)[:1])
@@ -491,7 +493,7 @@ def test_a_head_whose_chunks_cross_slowly_does_not_outlast_its_tombstone():
         eu, us = await linked_after_a_cut(globe, "v" * 2000)
         globe.narrow("eu", "us", 5000)
         await until(lambda: any(chunks_at(us, name) for name in us.names), within_s=30)
-        state = eu.node("eu1").stores.known(encode_key(KEY))
+        state = eu.node("eu1").stores.merged_copy_and_hints(encode_key(KEY))
         await globe.delete("us1", KEY, state.context())
         for _ in range(30):
             await asyncio.sleep(2)

@@ -42,7 +42,7 @@ async def clocks(api):
 def test_dots_name_a_stand_in_that_was_removed_and_a_primary_that_restarted():
     async def scenario(world):
         await world.start_all()
-        place = await world.ask("n1", lambda api: api.admin.locate(ANN))
+        place = await world.ask("n1", lambda api: api.admin.locate_key(ANN))
         primary, (stand_in, asked) = place.primaries[0].node, (one.node for one in place.stand_ins)
         await split(world, [stand_in, asked])
         await put(world, stand_in, b"milk")
@@ -97,8 +97,8 @@ def test_a_node_is_reported_up_for_as_long_as_requests_are_sent_to_it():
         node = world.node("n1")
         async with asyncio.timeout(10):
             while "n3" in node.view.reachable:
-                assert node.links.heartbeats.opinion("n3") == "up"
+                assert node.links.heartbeats.peer_status("n3") == "up"
                 await asyncio.sleep(0.002)
-        assert node.links.heartbeats.opinion("n3") == "suspect"
+        assert node.links.heartbeats.peer_status("n3") == "suspect"
 
     in_world(1, Options(), scenario)

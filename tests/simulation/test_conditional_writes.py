@@ -207,7 +207,7 @@ def test_a_write_whose_answer_is_lost_is_not_sent_to_a_second_coordinator(cut):
     async def _(world, first, second, *_):
         writing = asyncio.create_task(write(world, second, KEY, b"once", ONLY_CREATES))
         copies = world.node(first).stores.objects
-        await until(lambda: copies.newest(encode_key(KEY)), within_s=1, every_s=0.0001)
+        await until(lambda: copies.newest_state(encode_key(KEY)), within_s=1, every_s=0.0001)
         world.network.cut(first, second, cut)
         with pytest.raises(RequestError) as unknown:
             await writing

@@ -13,11 +13,11 @@ from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Update
-from dynamo.core.dumps.contents import PageGiven
+from dynamo.core.dumps.contents import RestorePageRequest
 from dynamo.core.encoding.codec import stamps_in
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.rebalancing.changes import Changes
-from dynamo.core.regions.changes import Sharing
+from dynamo.core.regions.changes import ShareRequest
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ANY_TAG, ONLY_CREATES, Condition
 from dynamo.errors import BadRequest, ConditionFailed, LevelTooLow, RequestError
@@ -79,8 +79,8 @@ async def cut_off(world, node, cut=Cut.REFUSE):
 async def stranded(world, first, write_it):
     """Let a write reach only the copy of its coordinator, which is then cut off."""
     copies = world.node(first).stores.objects
-    before, writing = copies.newest(encode_key(KEY)), asyncio.create_task(write_it)
-    await until(lambda: copies.newest(encode_key(KEY)) != before, within_s=1, every_s=0.00001)
+    before, writing = copies.newest_state(encode_key(KEY)), asyncio.create_task(write_it)
+    await until(lambda: copies.newest_state(encode_key(KEY)) != before, within_s=1, every_s=0.00001)
     await cut_off(world, first, Cut.DROP)
     with pytest.raises(RequestError) as unknown:
         await writing
@@ -191,7 +191,9 @@ def test_a_new_stamp_changes_neither_the_etag_nor_the_context():
         stamps = stamps_in(held(world, KEY)[second][0])
         again = await read(world, second, KEY)
         assert stamps_in(held(world, KEY)[second][0]) > stamps
-        assert (await world.ask(second, lambda api: api.admin.locate(KEY))).coordinator == second
+        assert (
+            await world.ask(second, lambda api: api.admin.locate_key(KEY))
+        ).coordinator == second
         assert (again.context, if_match(again)) == (old.context, if_match(old))
         assert await write(world, second, KEY, b"new", if_match(old), context_in(old))
 
@@ -232,7 +234,9 @@ def test_a_forwarder_that_loses_the_answer_does_not_report_a_failed_condition(cu
         old = await created(world, first)
         copies = world.node(third).stores.objects
         writing = asyncio.create_task(write(world, second, KEY, b"new", if_match(old)))
-        await until(lambda: b"new" in copies.newest(encode_key(KEY)), within_s=1, every_s=0.00001)
+        await until(
+            lambda: b"new" in copies.newest_state(encode_key(KEY)), within_s=1, every_s=0.00001
+        )
         split(world, [first], cut)
         with pytest.raises(RequestError) as unknown:
             await writing
@@ -282,12 +286,15 @@ def test_a_write_that_a_flush_overtakes_is_not_judged_a_second_time():
         copies, overtaken = world.node(first).stores.objects, 0
         for delay_ms in range(0, 100, 10):
             old, generations = await created(world, first), world.node(second).view.generations
-            encoded, flushing = generations.encode(KEY), asyncio.create_task(flush(world, third))
+            encoded, flushing = (
+                generations.encode_key(KEY),
+                asyncio.create_task(flush(world, third)),
+            )
             await asyncio.sleep(delay_ms / 1000)
             writing = asyncio.create_task(write(world, second, KEY, b"new", if_match(old)))
             was_stored = False
             while not writing.done():
-                was_stored |= b"new" in (copies.newest(encoded) or b"")
+                was_stored |= b"new" in (copies.newest_state(encoded) or b"")
                 await asyncio.sleep(0.001)
             assert writing.exception() or writing.result() == was_stored
             overtaken += was_stored and not generations.is_current(encoded)
@@ -355,7 +362,7 @@ def test_a_value_keeps_its_metadata_and_is_compressed_and_listed(size_bytes):
         await cut_off(world, first)
         assert [one for _, one in (await read(world, second, KEY)).values] == [value]
         assert (len(held(world, KEY)[second][0]) < 500) == (size_bytes == 1000)
-        assert await world.ask(second, lambda api: api.buckets.count(BUCKET, 5)) == 1
+        assert await world.ask(second, lambda api: api.buckets.count_keys(BUCKET, 5)) == 1
 
 
 def test_a_data_type_is_refused():
@@ -363,7 +370,9 @@ def test_a_data_type_is_refused():
     async def _(world, first, *_):
         update = Update((Add(Kind.SET, (b"a",)),))
         with pytest.raises(BadRequest, match="cannot merge updates"):
-            await world.ask(first, lambda api: api.datatypes.change(KEY, update, NO_OPTIONS, 5))
+            await world.ask(
+                first, lambda api: api.datatypes.apply_operations(KEY, update, NO_OPTIONS, 5)
+            )
 
 
 def test_a_restore_takes_its_place_in_the_order_in_another_cluster_too():
@@ -417,9 +426,9 @@ def test_a_restore_hides_no_sibling():
 
     @story()
     async def _(world, *_):
-        given = PageGiven(header.origin, page.keys, page.states, False, page.pieces)
+        given = RestorePageRequest(header.origin, page.keys, page.states, False, page.pieces)
         with pytest.raises(BadRequest, match="siblings"):
-            await world.ask("n1", lambda api: api.dumps.restore(given))
+            await world.ask("n1", lambda api: api.dumps.restore_page(given))
 
 
 @pytest.mark.parametrize("change", ["join", "leave", 5, 1])
@@ -433,9 +442,11 @@ def test_no_increment_is_lost_while_the_replicas_change(change):
         elif change == "leave":
             await changed(world, Changes(leave=[first]))
         else:
-            await world.ask(first, lambda api: api.buckets.change(BUCKET, {"n_val": change}))
+            await world.ask(
+                first, lambda api: api.buckets.change_properties(BUCKET, {"n_val": change})
+            )
         count, ring = 0, lambda: world.node(others[0]).ring
-        while ring().epoch == epoch or ring().placement.joint or count < 20:
+        while ring().epoch == epoch or ring().placement.joint_replicas or count < 20:
             await asyncio.gather(*(increment(world, node, 1) for node in others[:2]))
             await asyncio.sleep(0.1)
             count += 2
@@ -448,7 +459,7 @@ def test_a_consistent_bucket_is_not_shared_with_a_region():
         types = globe.worlds["eu"].node("eu1").bucket_types
         await globe.worlds["eu"].call("eu1", lambda _: types.create(b"one", {"consistent": True}))
         await globe.worlds["eu"].call("eu1", lambda _: types.activate(b"one"))
-        asked = Sharing(bucket_type="one", bucket="b", among=["eu", "us"])
+        asked = ShareRequest(bucket_type="one", bucket="b", among=["eu", "us"])
         with pytest.raises(BadRequest, match="consistent bucket cannot be shared"):
             await globe.operate("eu", lambda it: it.share(asked))
 

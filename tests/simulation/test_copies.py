@@ -66,7 +66,7 @@ async def gives_up(world: World, name: str) -> None:
 
 def known(world: World, at: str) -> dict[str, tuple[str, int]]:
     """Where a node believes each to be, and under which incarnation."""
-    records = world.node(at).view.membership.all()
+    records = world.node(at).view.membership.all_members()
     return {record.node_id: (record.rpc.host, record.incarnation) for record in records}
 
 
@@ -159,9 +159,9 @@ def test_a_new_node_of_a_detached_copy_does_not_join_the_original(down: str | No
             await world.start(newcomer)
             await until(lambda at=newcomer: world.machines[at].serving, within_s=30)
             await asyncio.sleep(30)
-            assert "n3" not in world.node(newcomer).links.peers.connected
+            assert "n3" not in world.node(newcomer).links.peers.connected_peers
         assert {host for host, _ in known(world, "n3").values()} == set(NAMES)
-        assert not world.node("n3").reports.own.duplicates()
+        assert not world.node("n3").reports.own.duplicate_node_ids()
 
     in_world(1, THREE, scenario)
 

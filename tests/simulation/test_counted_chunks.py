@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.world import until
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add
 from dynamo.core.ids import Key
@@ -61,7 +61,9 @@ async def hints_wait(world):
     """Start all nodes, and do what `dynamo hints wait` does."""
     await world.start_all()
     for name in [node.view.me for node in world.running()]:
-        assert not (await world.call(name, lambda it: it.maintenance.handoff.wait(120))).held
+        assert not (
+            await world.call(name, lambda it: it.maintenance.handoff.wait_for_delivery(120))
+        ).held
 
 
 def metric(node, name):
@@ -89,7 +91,7 @@ def test_after_the_hints_a_restarted_node_has_the_collections_of_all_types():
         world.crash("n1")
         world.crash("n2")
         await hints_wait(world)
-        assert all(roots_of(held(world, key)["n3"][0]) for key in keys)
+        assert all(roots_of_encoded(held(world, key)["n3"][0]) for key in keys)
         assert not unsettled(world, keys)
 
 
@@ -117,7 +119,7 @@ def test_a_hint_stays_small_and_is_shown_to_no_read():
         await redis(world, "n1", HUGE, *[f"HSET h f{at} y" for at in range(10)])
         await asyncio.sleep(1)
         [(holder, _)] = hints(world, KEY)
-        assert world.node(holder).stores.hints.bytes_held < 1000
+        assert world.node(holder).stores.hints.total_bytes < 1000
         asked = ReplicaGet(stored_key(world, KEY), "n3", False)
         assert world.node(holder).replica.get(asked).data == MISSING
 
@@ -132,8 +134,8 @@ def test_a_node_that_leaves_passes_its_hint_on(is_sloppy):
         await down(world, third)
         await world.ask(first, lambda api: api.objects.put(KEY, SMALL, None, NO_OPTIONS, 5))
         await until(lambda: hints(world, KEY) == [(first, third)], within_s=5)
-        [row] = world.node(first).stores.hints.oldest()
-        await world.call(first, lambda it: it.elasticity.decommissioner._forward_hint(row))
+        [row] = world.node(first).stores.hints.oldest_rows()
+        await world.call(first, lambda it: it.rebalancing.decommissioner._forward_hint(row))
         await until(lambda: (first, third) not in hints(world, KEY), within_s=5)
         await hints_wait(world)
         assert not unsettled(world, [KEY])

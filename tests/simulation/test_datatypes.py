@@ -11,8 +11,16 @@ from chaos.simulation.world import Options, until
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Add, AddInteger, Delete, Remove, SetText, Take, Update
-from dynamo.core.encoding.codec import decode_siblings, is_of_level_2
+from dynamo.core.datatypes.operations import (
+    Add,
+    AddInteger,
+    Delete,
+    GetAndDelete,
+    Remove,
+    SetText,
+    Update,
+)
+from dynamo.core.encoding.codec import decode_siblings, needs_level_2
 from dynamo.core.ids import Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DeadlineExceeded, DynamoError, LevelTooLow, QuorumError, RequestError
@@ -112,7 +120,7 @@ def test_ordered_increments_through_all_nodes_get_numbers_of_their_own():
     assert in_world(1, THREE, scenario) == list(range(1, 13))
 
 
-@pytest.mark.parametrize("claim", [SetText(b"mine", only_if="missing"), Take()])
+@pytest.mark.parametrize("claim", [SetText(b"mine", only_if="missing"), GetAndDelete()])
 @pytest.mark.parametrize(
     ("bug", "winners_max"), [(nullcontext, 1), (bugs.winner_is_not_confirmed, 2)]
 )
@@ -133,7 +141,7 @@ def test_a_claim_at_two_coordinators_has_at_most_one_winner(claim, bug, winners_
         winners = []
         for number in range(12):
             key = key_of(f"k{number}")
-            if claim == Take():
+            if claim == GetAndDelete():
                 await update(world, "n3", key, *ALL, SetText(b"prize"))
             both = wins("n1", key, 0.0), wins("n2", key, number**2 * 0.0002)
             winners.append(sum(await asyncio.gather(*both)))
@@ -223,9 +231,11 @@ def test_a_counter_of_which_a_delete_left_nothing_is_neither_read_nor_listed():
 
         async def look(node):
             api = Api(node)
-            await api.buckets.change(Bucket(*KEY[:2]), {"allow_mult": True})
+            await api.buckets.change_properties(Bucket(*KEY[:2]), {"allow_mult": True})
             view = await api.objects.get(KEY, NO_OPTIONS, 1.0)
-            listed = [key async for page in api.buckets.keys(Bucket(*KEY[:2]), 1.0) for key in page]
+            listed = [
+                key async for page in api.buckets.list_keys(Bucket(*KEY[:2]), 1.0) for key in page
+            ]
             return len(view.state), view.exists, listed
 
         return await world.call("n1", look)
@@ -241,7 +251,7 @@ def test_a_cluster_of_level_1_refuses_data_types_and_writes_tombstones_as_it_did
         for ask in (
             lambda on: on.read(KEY, NO_OPTIONS, 1.0),
             lambda on: on.update(KEY, Update((PLUS_ONE,)), NO_OPTIONS, 1.0),
-            lambda on: on.change(KEY, Update((PLUS_ONE,)), NO_OPTIONS, 1.0),
+            lambda on: on.apply_operations(KEY, Update((PLUS_ONE,)), NO_OPTIONS, 1.0),
         ):
             with pytest.raises(LevelTooLow, match="dynamo cluster upgrade"):
                 await world.call("n1", lambda node, ask=ask: ask(Api(node).datatypes))
@@ -249,6 +259,6 @@ def test_a_cluster_of_level_1_refuses_data_types_and_writes_tombstones_as_it_did
         written = await put(world, "n1", KEY, "plain", ALL[1], return_state=True)
         await delete(world, "n1", KEY, *ALL, context=written.state.context())
         [(_, tombstone)] = (await get(world, "n1", KEY, ALL[0])).dots()
-        assert not is_of_level_2(tombstone)
+        assert not needs_level_2(tombstone)
 
     in_world(1, THREE, scenario)

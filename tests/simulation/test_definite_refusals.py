@@ -9,7 +9,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
-from dynamo.storage.memory_engine import Fault
+from dynamo.storage.memory_engine import CommitFault
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
@@ -37,7 +37,7 @@ def surprise(world, names, commits=20):
     """The next commits do not fit, although the nodes measure free space."""
     for name in names:
         for _ in range(commits):
-            world.node(name).stores.engine.fail_next_commit(Fault.FULL)
+            world.node(name).stores.engine.fail_next_commit(CommitFault.FULL)
 
 
 async def refusal_of_put(world, node):

@@ -32,7 +32,9 @@ async def start_with_sentinels(world):
 
 
 def naming(world, name):
-    return [node.view.me for node in world.running() if name in node.redis_addresses.ready()]
+    return [
+        node.view.me for node in world.running() if name in node.redis_addresses.ready_addresses()
+    ]
 
 
 async def restart(world, name, pause_s):
@@ -40,7 +42,7 @@ async def restart(world, name, pause_s):
     await world.stop(name)
     await asyncio.sleep(pause_s)
     await world.start(name)
-    await world.call(name, lambda node: node.joined())
+    await world.call(name, lambda node: node.wait_until_joined())
 
 
 class Server:
@@ -56,7 +58,7 @@ class Server:
     async def stop(self):
         machine = self._machine
         is_named = naming(self._world, machine.name) or not machine.api.readiness.why_not_ready()
-        self.is_open = is_named or not machine.node.serving
+        self.is_open = is_named or not machine.node.is_serving
 
 
 def test_forwarded_writes_succeed_while_their_coordinator_stops():

@@ -12,7 +12,7 @@ from chaos.simulation.world import Options, until
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
-from dynamo.core.dumps.contents import PageGiven, Selection
+from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Bucket, Key, decode_key, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -104,7 +104,9 @@ def test_five_nodes_under_load_and_in_a_move_are_restored_into_three(seed):
             await write()
         await world.start(down)
         await world.start(world.add_machine())
-        await until(lambda: world.node("n1").ring.placement.joint, within_s=60, every_s=0.002)
+        await until(
+            lambda: world.node("n1").ring.placement.joint_replicas, within_s=60, every_s=0.002
+        )
         before = {key: set(texts) for key, texts in acknowledged.items()}
         epoch, dump = world.node("n1").ring.epoch, await dumped(world, between=between)
         await world.heal_all()
@@ -132,7 +134,9 @@ def test_a_restore_that_is_repeated_outlasts_crashes_and_a_move(seed):
     async def target(world):
         await world.start_all()
         await world.start(world.add_machine())
-        await until(lambda: world.node("n1").ring.placement.joint, within_s=60, every_s=0.002)
+        await until(
+            lambda: world.node("n1").ring.placement.joint_replicas, within_s=60, every_s=0.002
+        )
         rng, pages = world.rng("test"), list(dump[1])
         while pages:
             with suppress(RequestError):
@@ -177,9 +181,9 @@ def test_one_node_may_be_down_unless_a_bucket_takes_writes_with_one_copy():
         await world.start_all()
         await put(world, "n1", KEY, "v", W2)
         quick = Bucket(b"default", b"quick")
-        await world.ask("n1", lambda api: api.buckets.change(quick, {"w": 1, "dw": 1}))
+        await world.ask("n1", lambda api: api.buckets.change_properties(quick, {"w": 1, "dw": 1}))
         world.crash("n3")
-        assert KEY in states_in(await dumped(world, selection=Selection(b"default", KEY.bucket)))
+        assert KEY in states_in(await dumped(world, selection=KeySelection(b"default", KEY.bucket)))
         with pytest.raises(NotReady, match="n3"):
             await dumped(world)
 
@@ -239,7 +243,7 @@ def test_a_selection_has_exactly_its_keys_however_long_and_large_they_are():
         for at in world.names:
             await put(world, at, KEY._replace(bucket=b"large"), at, W3, bytes_min=400_000)
         for prefix in (b"", b"ab", long, long + b"1"):
-            dump = await dumped(world, selection=Selection(b"default", KEY.bucket, prefix))
+            dump = await dumped(world, selection=KeySelection(b"default", KEY.bucket, prefix))
             assert {key.key for key in states_in(dump)} == {
                 n for n in names if n.startswith(prefix)
             }
@@ -409,7 +413,9 @@ def test_types_and_properties_are_made_to_fit_a_smaller_cluster_while_its_keys_m
     async def fill(world):
         await world.ask("n1", lambda api: api.buckets.types.create(b"wide", {"n_val": 5, "w": 4}))
         await world.ask("n1", lambda api: api.buckets.types.activate(b"wide"))
-        await world.ask("n1", lambda api: api.buckets.change(Bucket(*own[:2]), {"n_val": 2}))
+        await world.ask(
+            "n1", lambda api: api.buckets.change_properties(Bucket(*own[:2]), {"n_val": 2})
+        )
         for key in (wide, own):
             asked = key, Value(body=b"v"), None, NO_OPTIONS, 5
             await world.ask("n1", lambda api, asked=asked: api.objects.put(*asked))
@@ -420,7 +426,7 @@ def test_types_and_properties_are_made_to_fit_a_smaller_cluster_while_its_keys_m
         assert await restored(world, dump) == {"restored": 2}
         await world.wait_until_healthy()
         for key, n_val in ((wide, 3), (own, 2)):
-            assert world.node("n2").properties.of(key[:2]).n_val == n_val
+            assert world.node("n2").properties.properties_of(key[:2]).n_val == n_val
             view = await world.ask("n2", lambda api, key=key: api.objects.get(key, NO_OPTIONS, 5))
             assert view.exists
 
@@ -439,9 +445,9 @@ def test_a_cluster_at_level_1_takes_only_what_it_can_store():
         await world.start_all()
         with pytest.raises(LevelTooLow):
             await prepared(world, dump)
-        given = PageGiven(dump[0].origin, dump[1][0].keys, dump[1][0].states)
+        given = RestorePageRequest(dump[0].origin, dump[1][0].keys, dump[1][0].states)
         with pytest.raises(BadRequest, match="level 2"):
-            await world.ask("n1", lambda api: api.dumps.restore(given))
+            await world.ask("n1", lambda api: api.dumps.restore_page(given))
         assert not holders(world, KEY)
         await put(world, "n1", KEY, "v", W3)
         own = await dumped(world)

@@ -26,7 +26,7 @@ def rpc(name: str) -> str:
 
 def seen_twice(world: World, at: str) -> dict[object, object]:
     """The nodes of which a second process runs, as the node on the machine `at` sees it."""
-    return dict(world.node(at).reports.own.duplicates())
+    return dict(world.node(at).reports.own.duplicate_node_ids())
 
 
 def incarnation(world: World, at: str, node: str) -> int:
@@ -93,7 +93,9 @@ def test_of_two_that_joined_while_the_network_was_split_the_one_with_the_listed_
         await asyncio.sleep(60)
         listed = world.node("n2").view.placement.members["n1"].voter
         for name in ("n1", twin):
-            assert world.machines[name].serving == (world.node(name).elasticity.voter.id == listed)
+            assert world.machines[name].serving == (
+                world.node(name).rebalancing.voter.disk_id == listed
+            )
 
     in_world(1, Options(nodes=3, seeds=3), scenario, excused=[TWICE])
 

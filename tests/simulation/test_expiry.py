@@ -52,7 +52,7 @@ def test_expiry_writes_and_repairs_nothing_and_its_space_is_free_again():
         for number in range(20):
             await put(world, "n1", b"v", key_of(f"k{number}"), ttl_s=3, w=3)
         await put(world, "n1", b"v", ttl_s=3, w=3)
-        actors = world.node("n1").stores.known(encode_key(KEY)).entries.keys()
+        actors = world.node("n1").stores.merged_copy_and_hints(encode_key(KEY)).entries.keys()
         before = world.sum_counters()
         await until(lambda: not rows(world, Table.OBJECTS), within_s=COLLECTED_S, every_s=0.5)
         await asyncio.sleep(0.5)
@@ -60,7 +60,9 @@ def test_expiry_writes_and_repairs_nothing_and_its_space_is_free_again():
         assert (counted["expired_keys_collected"], rows(world, Table.EXPIRIES)) == (21, 0)
         assert not counted.keys() & {"vnode_puts", "read_repairs", "exchange_keys_pulled"}
         await put(world, "n1", b"again", w=3)
-        assert world.node("n1").stores.known(encode_key(KEY)).entries.keys() == actors
+        assert (
+            world.node("n1").stores.merged_copy_and_hints(encode_key(KEY)).entries.keys() == actors
+        )
 
     in_world(1, HASTY, scenario)
 
@@ -93,7 +95,7 @@ def test_one_wrong_clock_changes_no_ttl_even_right_after_its_start(skew_ms):
         world.crash("n1")
         world.set_clock("n1", skew_ms)
         await world.start("n1")
-        await world.call("n1", lambda node: node.joined())
+        await world.call("n1", lambda node: node.wait_until_joined())
         await put(world, "n1", b"v", ttl_s=1, w=3)
         await asyncio.sleep(0.9)
         assert [await shown(world, at) for at in world.names] == [[b"v"]] * 3

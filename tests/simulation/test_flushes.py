@@ -11,7 +11,7 @@ from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.dumps.contents import Selection
+from dynamo.core.dumps.contents import KeySelection
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_bucket
 from dynamo.core.queries.query import term_query
@@ -56,7 +56,7 @@ def run(scenario, options=THREE, **more):
 
 
 def without_gossip():
-    return replaced(Gossip, "round", lambda _: lambda *_: asyncio.sleep(0))
+    return replaced(Gossip, "run_round", lambda _: lambda *_: asyncio.sleep(0))
 
 
 async def isolate(world, *side):
@@ -128,7 +128,7 @@ def test_a_node_that_missed_a_flush_answers_as_if_it_had_not(line, reply, left):
 
 
 @pytest.mark.parametrize(
-    "selection", [Selection(), Selection(bucket_type=b"redis", bucket=b"0", prefix=b"n")]
+    "selection", [KeySelection(), KeySelection(bucket_type=b"redis", bucket=b"0", prefix=b"n")]
 )
 def test_it_dumps_no_flushed_key(selection):
     async def ask(world):
@@ -139,7 +139,9 @@ def test_it_dumps_no_flushed_key(selection):
 
 def test_it_lists_no_flushed_bucket():
     async def ask(world):
-        assert await world.ask("n3", lambda api: all_of(api.buckets.names(b"redis", 5))) == [b"0"]
+        assert await world.ask("n3", lambda api: all_of(api.buckets.list_buckets(b"redis", 5))) == [
+            b"0"
+        ]
 
     through_a_node_that_was_away(ask)
 
@@ -147,7 +149,7 @@ def test_it_lists_no_flushed_bucket():
 def test_a_node_that_copies_a_partition_learns_its_flushes():
     async def ask(world):
         def copy(node):
-            return node.elasticity.incoming_moves._copier.copy(
+            return node.rebalancing.incoming_moves._copier.copy(
                 0, "n1", CopyCursor(), lambda: True, int
             )
 
@@ -200,8 +202,8 @@ def test_a_damaged_record_goes_with_its_generation(name):
         world.corrupt("n1", Table.OBJECTS, place, world.rng("test"))
         assert stores.objects.get(key) is None
         await until(lambda: not rows_on_disks(world), within_s=10, every_s=0.5)
-        await until(lambda: stores.trees.keys() == 0, within_s=10, every_s=0.5)
-        assert not stores.objects.has_lost
+        await until(lambda: stores.trees.key_count() == 0, within_s=10, every_s=0.5)
+        assert not stores.objects.has_lost_records
 
     run(scenario, excused=BAD_DISK_ERRORS)
 
@@ -254,7 +256,7 @@ def test_nodes_that_could_make_a_sloppy_quorum_are_not_left_out():
 def test_a_loose_database_in_a_split_deletes_what_its_side_has():
     async def scenario(world):
         loose = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
-        await world.ask("n1", lambda api: api.buckets.change(DATABASES[0], loose))
+        await world.ask("n1", lambda api: api.buckets.change_properties(DATABASES[0], loose))
         await redis(world, "n1", "SET old 1")
         await isolate(world, "n3")
         assert await redis(world, "n1", "FLUSHALL", "GET old") == ["OK", None]
@@ -282,7 +284,9 @@ def test_indexes_and_sessions_follow_and_other_buckets_stay():
             query = term_query(bucket, b"colour_bin", b"red", b"red")
             rows = await world.call(
                 "n2",
-                lambda it: all_of(it.key_lister.rows(query, R2, Conflicts.LATEST, timeout_s=5)),
+                lambda it: all_of(
+                    it.key_lister.find_rows(query, R2, Conflicts.LATEST, timeout_s=5)
+                ),
             )
             return [name_in(query.field, row) for row in rows]
 
@@ -293,9 +297,9 @@ def test_indexes_and_sessions_follow_and_other_buckets_stay():
         await put(world, b"cherry")
         await put(world, long)
         assert (await red(FRUIT), await red(other)) == ([b"cherry", long], [b"apple"])
-        assert await world.ask("n2", lambda api: all_of(api.buckets.keys(FRUIT, 5))) == await red(
-            FRUIT
-        )
+        assert await world.ask(
+            "n2", lambda api: all_of(api.buckets.list_keys(FRUIT, 5))
+        ) == await red(FRUIT)
         key = Key(*FRUIT, b"apple")
         state = await world.call(
             "n2", lambda it: it.coordinator.get(key, R2, timeout_s=5, session=session)
@@ -319,7 +323,9 @@ def test_a_dump_is_restored_into_any_generation():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("flushes_before", [0, 1])
-@pytest.mark.parametrize("selection", [Selection(), Selection(bucket_type=b"redis", bucket=b"0")])
+@pytest.mark.parametrize(
+    "selection", [KeySelection(), KeySelection(bucket_type=b"redis", bucket=b"0")]
+)
 def test_a_dump_has_no_key_from_both_sides_of_a_flush(monkeypatch, selection, flushes_before):
     async def scenario(world):
         def add(member):
@@ -328,7 +334,7 @@ def test_a_dump_has_no_key_from_both_sides_of_a_flush(monkeypatch, selection, fl
         async def between():
             if lines:
                 for node in world.running():
-                    node.stores.objects.minter.renew()
+                    node.stores.objects.dot_generator.renew_actor()
                 await redis(world, "n2", *lines)
                 lines.clear()
 
@@ -349,14 +355,14 @@ def test_a_dump_has_no_key_from_both_sides_of_a_flush(monkeypatch, selection, fl
 @pytest.mark.slow
 def test_hundreds_of_flushes_leave_nothing_behind_whatever_the_clocks_say():
     async def scenario(world):
-        actors = [node.stores.objects.minter.actor for node in world.running()]
+        actors = [node.stores.objects.dot_generator.actor for node in world.running()]
         for number in range(200):
             world.set_clock(at := world.names[number % 3], -3 * number)
             assert await redis(world, at, "INCR n", "SET lock 1 NX") == [1, "OK"]
             both = [redis(world, name, "FLUSHDB") for name in ("n1", "n2")]
             assert await asyncio.gather(*both) == [["OK"], ["OK"]]
         await until(lambda: not rows_on_disks(world), within_s=5, every_s=0.5)
-        assert actors == [node.stores.objects.minter.actor for node in world.running()]
+        assert actors == [node.stores.objects.dot_generator.actor for node in world.running()]
 
     run(scenario)
 
@@ -400,7 +406,7 @@ def test_dbsize_may_outlast_the_timeout_in_one_partition(monkeypatch, deleted, p
         await redis(world, "n1", *(f"DEL k{n}" for n in range(deleted)))
         world.crash("n1")
         await heal(world)
-        count = await world.ask("n3", lambda api: api.buckets.count(DATABASES[0], 0.03))
+        count = await world.ask("n3", lambda api: api.buckets.count_keys(DATABASES[0], 0.03))
         assert count == 160 - deleted
 
     monkeypatch.setattr(scans, "PAGE_KEYS", page_keys)
@@ -511,7 +517,9 @@ def test_a_failed_flush_of_a_share_has_no_effect_after_one_that_followed_its_end
         await shared(globe)
         eu = globe.worlds["eu"]
         generations = eu.node("eu3").view.generations
-        failed = generations.after(generations.of(encode_bucket(DATABASES[0])))
+        failed = generations.next_generation(
+            generations.current_generation(encode_bucket(DATABASES[0]))
+        )
         await globe.share(at=["eu"], bucket_type="redis", bucket="0")
         assert await redis(eu, "eu1", "FLUSHDB", "SET later 1") == ["OK", "OK"]
         await eu.call("eu3", lambda node: node.flusher._quorum.store([failed]))

@@ -77,7 +77,7 @@ def test_a_pin_gives_way_to_removals_only_when_the_reserve_is_used_up(reserve_by
     async def _(world, nodes):
         await say(world, "SADD", "k", *jobs(0, 200))
         await fill(world, nodes, reserve_bytes=reserve_bytes)
-        keys = [world.node(name).stores.objects.chunks.of(encode_key(KEY)) for name in nodes]
+        keys = [world.node(name).stores.objects.chunks.chunks_of(encode_key(KEY)) for name in nodes]
         pins = [chunks.pin(chunks.newest_roots(), 60, awaits_head=False) for chunks in keys]
         for member in jobs(0, 30):
             assert await say(world, "SREM", "k", member) == 1

@@ -111,7 +111,7 @@ def test_a_move_in_waves_hides_no_write():
         await under_load(world, grow)
         assert is_held_by(world, *world.names)
         placements = [decode_placement(fact) for [fact] in world.placements.values()]
-        assert max(len(placement.joint) for placement in placements) == WAVE_COPIES_MIN
+        assert max(len(placement.joint_replicas) for placement in placements) == WAVE_COPIES_MIN
         assert max(len(placement.targets) for placement in placements) > 2 * WAVE_COPIES_MIN
 
     in_world(1, Options(nodes=3, settings=IN_WAVES), scenario)
@@ -146,7 +146,7 @@ def test_a_dead_machine_is_replaced_by_a_new_one_that_takes_its_replica_slots(se
             world.crash("n3")
             await until(lambda: world.peer_status("n1", "n3") != "up", within_s=20)
             await world.start("n5")
-            await until(lambda: world.node("n5").serving, within_s=20)
+            await until(lambda: world.node("n5").is_serving, within_s=20)
             await changed(world, Changes(replace={"n3": "n5"}))
             await until(lambda: is_held_by(world, "n1", "n2", "n4", "n5"), within_s=60)
 
@@ -244,13 +244,13 @@ def test_one_node_grows_to_three_and_no_read_counts_the_empty_ones_alone():
 def test_keys_are_listed_while_they_move():
     async def listed(node):
         bucket, quorum = Bucket(b"default", BUCKET), MIX.read_quorums[0]
-        pages = node.key_lister.keys(bucket, quorum, Conflicts.SIBLINGS, timeout_s=10)
+        pages = node.key_lister.list_keys(bucket, quorum, Conflicts.SIBLINGS, timeout_s=10)
         return sorted([key async for page in pages for key in page])
 
     async def scenario(world):
         await filled(world)
         await asyncio.gather(*(world.start(world.add_machine()) for _ in range(4)))
-        await until(lambda: world.node("n5").serving, within_s=10)
+        await until(lambda: world.node("n5").is_serving, within_s=10)
         while world.disagreements():
             assert await world.call("n5", listed) == sorted(key.key for key in KEYS)
 
@@ -287,7 +287,7 @@ def test_a_move_names_what_it_waits_for_and_can_be_given_up_and_begun_again():
         assert (after.moves, after.waiting) == ([], ["n4"])
         world.machines["n4"].disk.full = False
         await asyncio.sleep(15)
-        assert world.node("n1").ring.placement.wanted == before
+        assert world.node("n1").ring.placement.target_replicas == before
         await changed(world, Changes(join=["n4"]))
         await world.wait_until_healthy()
         await check_all_there(world)
@@ -367,7 +367,9 @@ def test_a_plan_is_committed_through_any_node_unless_the_members_have_changed():
         other = await world.call("n1", lambda node: node.plans.plan(Changes(leave=["n4"])))
         await world.call("n3", lambda node: node.plans.commit(one.plan))
         await world.wait_until_healthy()
-        assert world.node("n1").ring.loads(3) == {n.node: n.copies_then for n in one.nodes}
+        assert world.node("n1").ring.partition_counts(3) == {
+            n.node: n.copies_then for n in one.nodes
+        }
         with pytest.raises(BadRequest, match="has changed"):
             await world.call("n1", lambda node: node.plans.commit(other.plan))
 
@@ -408,7 +410,7 @@ def test_the_only_seed_returns_with_an_empty_disk_to_its_old_replica_slots(is_cu
             world.set_clock("n1", -3_600_000)
         await asyncio.sleep(5)
         await world.start("n1")
-        await until(lambda: world.node("n1").serving, within_s=10)
+        await until(lambda: world.node("n1").is_serving, within_s=10)
         assert len({born_ms for born_ms, _ in world.placements}) == 1 + is_cut_off
         await world.heal_all()
         await check_all_there(world)
@@ -450,7 +452,9 @@ def test_another_node_steers_if_the_first_has_a_full_disk():
 def test_the_tokens_of_a_stray_node_do_not_replace_a_decided_placement():
     async def hear(node):
         for token, name in enumerate(["stray", "its-peer"]):
-            node.view.say(replace(node.view.my_record, node_id=name, tokens=(token,)))
+            node.view.publish_own_record(
+                replace(node.view.my_record, node_id=name, tokens=(token,))
+            )
 
     async def scenario(world):
         await filled(world)
@@ -468,12 +472,12 @@ def test_a_node_of_another_cluster_with_a_wrong_seed_changes_no_placement():
             world.machines[name].seeds = {name: name for name in others}
             world.set_clock(name, -3_600_000)
         await asyncio.gather(*map(world.start, others))
-        await until(lambda: world.node("n5").serving, within_s=10)
+        await until(lambda: world.node("n5").is_serving, within_s=10)
         await world.stop("n5")
         world.machines["n5"].seeds = {"n1": "n1"}
         await world.start("n5")
         await asyncio.sleep(5)
-        assert world.node("n5").gate.strangers == ["n1"]
+        assert world.node("n5").gate.foreign_nodes == ["n1"]
         assert world.node("n1").view.peers() == {"n2", "n3"}
         assert {node.ring.nodes for node in world.running()} == {("n1", "n2", "n3"), ("n4", "n5")}
         await check_all_there(world)

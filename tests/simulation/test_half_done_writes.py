@@ -9,7 +9,7 @@ from chaos.simulation.world import Options
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.errors import DeadlineExceeded, NotReady, PeerLost, PlacementPassed, QuorumError
+from dynamo.errors import DeadlineExceeded, NotReady, PeerLost, QuorumError, StaleEpoch
 from dynamo.node.requests.writes.put import PutSteps
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.rpc.peers import Peers
@@ -63,7 +63,7 @@ def test_a_detached_put_that_waits_in_vain_for_a_new_placement_has_an_unknown_ou
         with patch.object(PutSteps, "from_message", side_effect=NotReady("it cannot coordinate")):
             await put(world, outsider, KEY, "x", W2, timeout_s=0.3)
 
-    assert not error_of(write, replicas_answer=PlacementPassed).definite
+    assert not error_of(write, replicas_answer=StaleEpoch).definite
 
 
 def test_an_increment_that_misses_its_quorum_has_an_unknown_outcome():

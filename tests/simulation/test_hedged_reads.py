@@ -12,7 +12,7 @@ from dynamo.core.ids import encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.scenario import in_world
@@ -110,7 +110,9 @@ def test_one_read_repairs_all_primaries_whichever_hold_the_value(r):
 
     def store(world, name, key):
         merge = world.node(name).stores.objects.merge
-        return world.call(name, lambda _: committed(lambda end: merge(encode_key(key), state, end)))
+        return world.call(
+            name, lambda _: await_commit(lambda end: merge(encode_key(key), state, end))
+        )
 
     in_world(1, four_nodes(), scenario)
 

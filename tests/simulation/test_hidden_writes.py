@@ -48,7 +48,7 @@ async def lose_an_update(world, node, key=KEY):
 
 
 async def change(world, **properties):
-    await world.ask("n1", lambda api: api.buckets.change(BUCKET, properties))
+    await world.ask("n1", lambda api: api.buckets.change_properties(BUCKET, properties))
     await asyncio.sleep(3)
 
 
@@ -63,7 +63,7 @@ async def cut(world, *sides):
 async def heal_and_read(world, keys):
     await world.heal_all()
     hints = [node.stores.hints for node in world.running()]
-    await until(lambda: not any(one.hints_held for one in hints), within_s=60)
+    await until(lambda: not any(one.hint_count for one in hints), within_s=60)
     for name in world.names:
         for key in keys:
             await read_context(world, name, key)
@@ -182,7 +182,7 @@ def test_a_conditional_write_hides_what_neither_its_context_nor_its_condition_na
 def test_a_write_without_a_context_is_blind_also_with_a_session_token():
     async def scenario(world):
         await world.start_all()
-        session = SessionState.of("new")
+        session = SessionState.from_token("new")
         for node in world.names:
             await put(world, node, session=session)
             await put(world, "n1")

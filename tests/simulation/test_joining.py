@@ -20,7 +20,7 @@ from dynamo.node.node import Node
 from dynamo.node.requests.coordinator import WriteResult
 from dynamo.rpc.messages.membership import GossipExchange, GossipFacts
 from dynamo.settings.schema import ClusterConfig
-from dynamo.storage.memory_engine import Fault
+from dynamo.storage.memory_engine import CommitFault
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints
 from tests.simulation.support.nemesis import Nemesis, Troubles
@@ -211,7 +211,7 @@ def test_a_node_that_returns_with_other_settings_than_all_others_does_not_serve_
         machine = world.machines[NodeId("n2")]
         await until(lambda: machine.gave_up is not None, within_s=30)
         assert "have different settings for bucket types" in (machine.gave_up or "")
-        assert not world.node("n2").serving
+        assert not world.node("n2").is_serving
         world.crash("n2")
         world.cluster = ours
         await world.start_all()
@@ -223,7 +223,9 @@ def test_a_new_node_with_other_settings_says_so_and_ends() -> None:
     async def scenario(world: World) -> None:
         for name in ("n1", "n2"):
             await world.start(name)
-        await until(lambda: world.node("n1").serving and world.node("n2").serving, within_s=30)
+        await until(
+            lambda: world.node("n1").is_serving and world.node("n2").is_serving, within_s=30
+        )
         world.cluster = replace(OTHER_TYPES, partitions=32)
         await world.start("n3")
         machine = world.machines[NodeId("n3")]
@@ -254,13 +256,13 @@ def make_many_facts(node: Node) -> None:
     """A dozen pieces of them, as clients of that node would."""
     for bucket in BUCKETS:
         changes = {"n_val": 1, "foo": "x" * 60_000}
-        node.view.learn(node.properties.changed(bucket, changes, node.view.me))
+        node.view.merge_fact(node.properties.change_fact(bucket, changes, node.view.me))
 
 
 def knows_all(node: Node) -> bool:
     return all(
         properties is not None and properties.n_val == 1
-        for properties in map(node.properties.of, BUCKETS)
+        for properties in map(node.properties.properties_of, BUCKETS)
     )
 
 
@@ -315,11 +317,11 @@ def test_a_node_serves_no_sooner_than_it_knows_all_that_the_others_do(
         await world.start("n4")
         for _ in range(600):
             await asyncio.sleep(0.1)
-            assert not world.node("n4").serving
+            assert not world.node("n4").is_serving
         assert pieces.left == 0
         assert not knows_all(world.node("n4"))
         pieces.left = 1_000_000
-        await until(lambda: world.node("n4").serving, within_s=10, every_s=0.001)
+        await until(lambda: world.node("n4").is_serving, within_s=10, every_s=0.001)
         assert knows_all(world.node("n4"))
         await world.wait_until_healthy()
         assert max(pieces.sizes_bytes) <= PIECE_BYTES_MAX
@@ -344,10 +346,10 @@ def test_a_node_that_was_told_a_part_and_can_reach_nobody_any_more_serves(
         await world.start("n3")
         await until(lambda: pieces.left == 0, within_s=10)
         await asyncio.sleep(5)
-        assert not world.node("n3").serving
+        assert not world.node("n3").is_serving
         for name in ("n1", "n2"):
             world.crash(name, silent=seed == 1)
-        await until(lambda: world.node("n3").serving, within_s=20)
+        await until(lambda: world.node("n3").is_serving, within_s=20)
 
     in_world(seed, Options(nodes=3), scenario)
 
@@ -367,17 +369,17 @@ def test_nodes_that_each_accepted_what_fills_a_registry_agree_in_the_end(seed: i
             for number in range(400):
                 bucket = Bucket(b"default", b"%s/%d" % (name.encode(), number))
                 try:
-                    fact = node.properties.changed(bucket, {"foo": "x" * 60_000}, node.view.me)
+                    fact = node.properties.change_fact(bucket, {"foo": "x" * 60_000}, node.view.me)
                 except BadRequest:
                     break
-                node.view.learn(fact)
+                node.view.merge_fact(fact)
             assert number > 200
         world.network.heal_all()
         await world.wait_until_healthy(within_s=60)
         for node in world.running():
             assert node.properties.size_bytes > 1.9 * REGISTRY_BYTES_MAX
             with pytest.raises(BadRequest, match="together"):
-                node.properties.changed(BUCKETS[0], {"n_val": 1}, node.view.me)
+                node.properties.change_fact(BUCKETS[0], {"n_val": 1}, node.view.me)
 
     in_world(seed, Options(nodes=3), scenario)
 
@@ -408,7 +410,7 @@ def test_a_node_whose_disk_is_busy_joins_as_soon_as_that_has_time():
         engine = world.machines["n2"].engine
         engine.commit = refuse
         await asyncio.sleep(15)
-        assert not world.node("n2").serving
+        assert not world.node("n2").is_serving
         del engine.commit
         await world.wait_until_healthy()
 
@@ -420,7 +422,7 @@ def test_a_new_node_whose_disk_fails_stops_instead_of_waiting_for_a_placement():
         await world.start_all()
         machine = world.machines[world.add_machine()]
         await world.start(machine.name)
-        machine.engine.fail_next_commit(Fault.FLUSH)
+        machine.engine.fail_next_commit(CommitFault.FLUSH)
         await until(lambda: machine.gave_up is not None, within_s=5)
 
     in_world(1, Options(nodes=3), scenario)
@@ -443,7 +445,7 @@ def test_a_founder_whose_disk_is_overloaded_waits_and_founds_one_cluster(nodes: 
         await until(lambda: bool(founded), within_s=20)
         world.set_clock(N1, -60_000)  # of two clusters the older one wins
         await asyncio.sleep(20)
-        assert not founder.serving
+        assert not founder.is_serving
         engine.commit = commit
         await world.wait_until_healthy()
         assert founded == {founder.view.placement.to_fact()}

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.simulation
 
 async def counted(world, node):
     async def count(api):
-        await api.databases.count()
+        await api.databases.refresh_key_counts()
         return next(iter(api.databases.counts.values()))
 
     return await world.ask(node, count)

@@ -28,7 +28,7 @@ async def settled(world):
     await until(
         lambda: (
             len(world.view_hashes()) == 1
-            and all(node.serving for node in world.running())
+            and all(node.is_serving for node in world.running())
             and not world.disagreements()
         ),
         within_s=60,
@@ -93,7 +93,9 @@ def test_a_frozen_node_is_suspected_by_all_although_heartbeats_take_turns():
 def test_sentinels_follow_a_restart_at_once_although_steady_peers_are_seldom_asked():
     async def scenario(world):
         def all_name(count):
-            return all(len(node.redis_addresses.ready()) == count for node in world.running())
+            return all(
+                len(node.redis_addresses.ready_addresses()) == count for node in world.running()
+            )
 
         for machine in world.machines.values():
             machine.settings = {"redis_port": 6379}

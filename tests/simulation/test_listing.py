@@ -48,7 +48,7 @@ async def listed(world: World, at: str, quorum: ReadQuorum = R2) -> list[str]:
     """The keys that a node lists, in order."""
 
     async def keys(node: Node) -> list[bytes]:
-        listing = node.key_lister.keys(BUCKET, quorum, Conflicts.SIBLINGS, timeout_s=60.0)
+        listing = node.key_lister.list_keys(BUCKET, quorum, Conflicts.SIBLINGS, timeout_s=60.0)
         return [key async for page in listing for key in page]
 
     return sorted(key.decode() for key in await world.call(at, keys))
@@ -58,7 +58,7 @@ async def buckets(world: World, at: str, quorum: ReadQuorum = R2) -> list[bytes]
     """The buckets that a node lists, in order."""
 
     async def names(node: Node) -> list[bytes]:
-        listing = node.key_lister.buckets(
+        listing = node.key_lister.list_buckets(
             DEFAULT_BUCKET_TYPE, quorum, Conflicts.SIBLINGS, timeout_s=60.0
         )
         return [name async for page in listing for name in page]

@@ -81,7 +81,7 @@ def test_a_write_waits_for_chunks_that_take_longer_than_one_message_may(monkeypa
 def test_a_command_with_many_members_runs_in_slices_beside_other_writes(monkeypatch, properties):
     monkeypatch.setattr(workspace, "LEAF_BYTES", 256)
     monkeypatch.setattr(rewrite, "BATCH_MEMBERS", 2)
-    made_in_a_turn, make = [0], workspace.Forest.make
+    made_in_a_turn, make = [0], workspace.ChunkWorkspace.make_chunk
 
     def counted(*arguments):
         if not made_in_a_turn[-1]:
@@ -89,7 +89,7 @@ def test_a_command_with_many_members_runs_in_slices_beside_other_writes(monkeypa
         made_in_a_turn[-1] += 1
         return make(*arguments)
 
-    monkeypatch.setattr(workspace.Forest, "make", counted)
+    monkeypatch.setattr(workspace.ChunkWorkspace, "make_chunk", counted)
 
     @story(Options(nodes=3))
     async def _(world, first, second, third):

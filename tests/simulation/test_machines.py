@@ -24,7 +24,7 @@ THREE = Options(nodes=3, partitions=8)
 
 
 def machines_of(world, nodes):
-    return {world.node("n1").view.placement.sites[node].machine for node in nodes}
+    return {world.node("n1").view.placement.failure_domains[node].machine for node in nodes}
 
 
 def health(world):

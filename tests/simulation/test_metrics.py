@@ -110,7 +110,7 @@ def test_every_metric_can_be_read_and_shares_its_names_with_no_other() -> None:
         histograms = sum(isinstance(metric, Histogram) for metric in node.metrics)
         assert len(shown) == len(names) + 4 * histograms
         assert shown.items() <= node.statistics.read().items()
-        text = MetricsHandler(node.metrics, "n1", health=None).exposition("").body.decode()
+        text = MetricsHandler(node.metrics, "n1", health=None).render_metrics("").body.decode()
         families = [family.name for family in text_string_to_metric_families(text)]
         assert len(set(families)) == len(families)
         assert {f"dynamo_{name}" for name in names} <= set(families)
@@ -195,7 +195,7 @@ def test_listings_at_work_are_told() -> None:
         node = world.node("n1")
         await _write(node)
         quorum = ReadQuorum(n=3, r=2, pr=0, node_confirms=0, sloppy=True)
-        pages = node.key_lister.keys(
+        pages = node.key_lister.list_keys(
             Bucket(b"default", b"b"), quorum, Conflicts.SIBLINGS, timeout_s=5
         )
         assert _stats(node)["list_fsm_active"] == 0

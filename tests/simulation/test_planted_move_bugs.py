@@ -46,7 +46,7 @@ def goes_wrong(story):
     async def scenario(world):
         await world.start_all()
         with (
-            replaced(Gossip, "round", lambda _: nothing),
+            replaced(Gossip, "run_round", lambda _: nothing),
             replaced(Gossip, "push", lambda _: nothing),
         ):
             return await story(world)
@@ -55,7 +55,7 @@ def goes_wrong(story):
         return first_placement(members, [OLD] * partitions)
 
     with (
-        replaced(rebalancing, "found_cluster", lambda _: founded),
+        replaced(rebalancing, "founding_placement", lambda _: founded),
         replaced(MoveDriver, "_propose_due_placement", lambda _: nothing),
     ):
         return in_world(1, EIGHT, scenario)
@@ -69,7 +69,7 @@ def check_found(bug, story):
 
 async def tell(world, placement, names):
     async def learn(node):
-        node.view.learn(placement.to_fact())
+        node.view.merge_fact(placement.to_fact())
 
     for name in names:
         await world.call(name, learn)
@@ -80,7 +80,7 @@ async def move(world, *, also_to=()):
     """The new replicas hear of the move, and of its end if that is due. Others hear no more."""
     now = world.node("n4").ring.placement
     await tell(world, transitions.begin_moves(now, now.members, [NEW] * 2), [*NEW, *also_to])
-    survey = await world.call("n4", lambda node: node.elasticity.surveys.take())
+    survey = await world.call("n4", lambda node: node.rebalancing.progress_poller.poll_cluster())
     if after := due_placement(
         survey, world.node("n4").view.n_vals, may_admit=False, may_switch_some=False
     ):

@@ -10,7 +10,7 @@ from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from tests.simulation import swarm
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.scenario import in_world
@@ -42,7 +42,9 @@ async def put(world, node, body, options=ONE):
 
 
 async def allow_mult(world, node, is_allowed):
-    await world.ask(node, lambda api: api.buckets.change(BUCKET, {"allow_mult": is_allowed}))
+    await world.ask(
+        node, lambda api: api.buckets.change_properties(BUCKET, {"allow_mult": is_allowed})
+    )
     await asyncio.sleep(3)
 
 
@@ -99,8 +101,8 @@ def test_the_scan_lets_a_key_be_collected_whose_writes_have_recorded_no_policy()
         key = encode_key(KEY)
 
         async def merge_and_scan(node):
-            await committed(lambda told: node.stores.objects.merge(key, state, told))
-            await node.maintenance.scrubber.scrub(node.ring.partition_of(key))
+            await await_commit(lambda told: node.stores.objects.merge(key, state, told))
+            await node.maintenance.scrubber.scrub_partition(node.ring.partition_of(key))
 
         await world.call(node.view.me, merge_and_scan)
         await allow_mult(world, "n2", True)

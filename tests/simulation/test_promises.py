@@ -12,11 +12,11 @@ from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
-from dynamo.core.dumps.contents import DumpCursor, PageWanted, Selection
+from dynamo.core.dumps.contents import DumpCursor, DumpPageRequest, KeySelection
 from dynamo.core.encoding.codec import stamps_in
 from dynamo.core.ids import Key
 from dynamo.core.values import Value
-from dynamo.core.versioning.stamps import latest_instant
+from dynamo.core.versioning.stamps import latest_timestamp_us
 from dynamo.errors import NotReady
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import held, holders, primaries
@@ -98,7 +98,9 @@ def test_a_replica_that_has_missed_an_extension_removes_nothing(operation, count
 
         def update(node, number):
             asked = Update((operation(number),))
-            return world.ask(node, lambda api: api.datatypes.change(SLIDING, asked, NO_OPTIONS, 5))
+            return world.ask(
+                node, lambda api: api.datatypes.apply_operations(SLIDING, asked, NO_OPTIONS, 5)
+            )
 
         await update(first, 0)
         await asyncio.sleep(0.1)
@@ -120,7 +122,9 @@ def test_what_a_cut_off_node_began_anew_is_extended_only_if_the_split_ends_in_ti
     async def _(world, near, _second, far):
         async def add(node, number, w=1):
             update, asked = Update((AddInteger(Kind.COUNTER, number),)), RequestOptions(w=w, dw=w)
-            await world.ask(node, lambda api: api.datatypes.change(SLIDING, update, asked, 5))
+            await world.ask(
+                node, lambda api: api.datatypes.apply_operations(SLIDING, update, asked, 5)
+            )
 
         async def extend(for_s):
             for _ in range(2 * for_s):
@@ -180,7 +184,9 @@ def test_a_fast_clock_that_nobody_contradicts_only_hides():
     async def _(world, *_):
         def add(member, **options):
             update, asked = Update((Add(Kind.SET, (member,)),)), RequestOptions(**options)
-            return world.ask("n1", lambda api: api.datatypes.change(SLIDING, update, asked, 5))
+            return world.ask(
+                "n1", lambda api: api.datatypes.apply_operations(SLIDING, update, asked, 5)
+            )
 
         await add(b"old", ttl_s=1800, w=3)
         for name in world.names:
@@ -364,17 +370,17 @@ def test_a_dump_leaves_out_no_key_by_a_clock_that_is_not_synchronised():
         await say(world, "n1", "SET k v EX 1800")
         world.set_clock("n1", HOUR_MS)
         await asyncio.sleep(2)
-        begun = await world.ask("n1", lambda api: api.dumps.begin(Selection()))
+        begun = await world.ask("n1", lambda api: api.dumps.begin_dump(KeySelection()))
         types = [entry.bucket_type for entry in begun.header.buckets]
-        wanted = PageWanted(
+        wanted = DumpPageRequest(
             origin=begun.header.origin,
-            selection=Selection(),
+            selection=KeySelection(),
             bucket_types=types,
             behind=begun.behind,
             cursor=DumpCursor(),
             best_effort=False,
         )
-        page = await world.ask("n1", lambda api: api.dumps.page(wanted))
+        page = await world.ask("n1", lambda api: api.dumps.read_page(wanted))
         assert (len(page.keys), page.cursor.partition) == (1, 8)
 
 
@@ -406,7 +412,9 @@ def test_with_loose_quorums_an_expired_value_goes_when_all_primaries_answer():
     async def _(world, *_):
         def add(member):
             update = Update((Add(Kind.SET, (member,)),))
-            return world.ask("n1", lambda api: api.datatypes.change(SLIDING, update, NO_OPTIONS, 5))
+            return world.ask(
+                "n1", lambda api: api.datatypes.apply_operations(SLIDING, update, NO_OPTIONS, 5)
+            )
 
         await add(bytes(1000))
         world.crash("n3")
@@ -465,7 +473,7 @@ def test_concurrent_getsets_return_different_old_values():
 def test_a_set_goes_to_the_first_primary_unless_every_read_finds_it(r, forwarded):
     @story()
     async def _(world, _first, second, _third):
-        await world.ask(second, lambda api: api.buckets.change(DATABASES[0], {"r": r}))
+        await world.ask(second, lambda api: api.buckets.change_properties(DATABASES[0], {"r": r}))
         assert await say(world, second, "SET k v") == "OK"
         assert world.sum_counters()["coord_redirs"] == forwarded
 
@@ -484,7 +492,7 @@ def test_a_plain_object_that_replaces_a_stamp_raises_the_floor():
     async def _(world, first, *_):
         await say(world, first, "SET k stamped")
         await asyncio.sleep(0.1)
-        stamped_us = latest_instant(stamps_in(held(world, KEY)[first][0]))
+        stamped_us = latest_timestamp_us(stamps_in(held(world, KEY)[first][0]))
         view = await world.ask(first, lambda api: api.objects.get(KEY, NO_OPTIONS, 5))
         put = KEY, Value(body=b"plain"), view.state.context(), NO_OPTIONS, 5
         await world.ask(first, lambda api: api.objects.put(*put))

@@ -10,7 +10,7 @@ from dynamo.core.support.metrics import values_by_name
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.calls import call
 from dynamo.node.extensions.pubsub import feed
-from dynamo.rpc.messages.pubsub import Deliver
+from dynamo.rpc.messages.pubsub import DeliverMessages
 from tests.planted import pubsub_bugs
 from tests.simulation import swarm
 from tests.simulation.support.scenario import in_world
@@ -94,7 +94,7 @@ def test_a_node_that_still_loads_the_subscriptions_loses_no_message(monkeypatch)
         socket = RedisSocket(world, "n2")
         await socket.pipeline(*(("SUBSCRIBE", number) for number in range(300)))
         await world.start("n1")
-        await world.call("n1", lambda node: node.joined())
+        await world.call("n1", lambda node: node.wait_until_joined())
         await publish(world, "n1", "m", 299)
         assert world.node("n1").broker.polls.unknown_peers()
         assert texts(socket) == ["m"]
@@ -128,7 +128,7 @@ def test_a_gateway_has_subscribers_and_publishers():
 def test_a_batch_that_was_overtaken_is_dropped():
     async def story(world):
         def send(sequence):
-            batch = Deliver(b"source", sequence, [(b"c", b"%d" % sequence)])
+            batch = DeliverMessages(b"source", sequence, [(b"c", b"%d" % sequence)])
             return world.call("n1", lambda node: call(node.dispatch.send, "n2", batch, 1))
 
         socket = await subscribed(world, "n2")

@@ -45,7 +45,7 @@ async def store(world, name, user, at="n1", **asked):
 async def found(world, user, at="n1"):
     async def query(api):
         asked = term_query(BUCKET, b"user_bin", user.encode(), user.encode())
-        pages = api.queries.rows(BUCKET, asked, 10)
+        pages = api.queries.find_rows(BUCKET, asked, 10)
         return [name_in(asked.field, row).decode() async for page in pages for row in page]
 
     return await world.ask(at, query)
@@ -53,7 +53,9 @@ async def found(world, user, at="n1"):
 
 async def begun_with(world, prefix):
     async def keys(api):
-        return [key async for page in api.buckets.keys(BUCKET, 10, prefix=prefix) for key in page]
+        return [
+            key async for page in api.buckets.list_keys(BUCKET, 10, prefix=prefix) for key in page
+        ]
 
     return await world.ask("n1", keys)
 
@@ -136,7 +138,9 @@ def test_a_surplus_entry_is_struck_unless_a_pending_write_needs_it(is_written_ag
         objects, writes = first.stores.objects, []
         if is_written_again:
             writes.append(asyncio.create_task(store(world, "k", "ann", w=3)))
-            await until(lambda: objects.newest(key) != objects.get(key), within_s=5, every_s=0.001)
+            await until(
+                lambda: objects.newest_state(key) != objects.get(key), within_s=5, every_s=0.001
+            )
         assert await found(world, "ann") == []
         await asyncio.gather(*writes, asyncio.sleep(2))
         assert (of_ann in entries(world, "n1")) == is_written_again
@@ -224,7 +228,9 @@ def test_a_damaged_record_is_asked_of_others_and_scrubbing_stores_lost_entries_a
         second.stores.engine.commit([DeleteRow(Table.TERMS, whole[-1])], lambda error: None)
         await asyncio.sleep(1)
         assert await found(world, "ann") == ["k"]
-        await world.call("n2", lambda n: n.maintenance.scrubber.scrub(n.ring.partition_of(key)))
+        await world.call(
+            "n2", lambda n: n.maintenance.scrubber.scrub_partition(n.ring.partition_of(key))
+        )
         assert entries(world, "n2") == whole
 
     in_world(1, UNREPAIRED, scenario, excused=["own copy cannot be read"])

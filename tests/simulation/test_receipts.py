@@ -52,7 +52,7 @@ async def traced(
             await request(node, trace)
         except DynamoError as error:
             failure = error
-        await trace.whole(until_s)
+        await trace.wait_for_all_answers(until_s)
         if failure is not None:
             trace.attach_to(failure)
         return trace.receipt(), failure

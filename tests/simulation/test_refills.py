@@ -8,7 +8,7 @@ import pytest
 from chaos.simulation.world import Options, until
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.node import pacing
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from dynamo.node.extensions.flush import sweeper
 from dynamo.node.streaming import partition_copier, partition_inventory
 from dynamo.node.streaming.state_puller import UNIT_BYTES
@@ -137,7 +137,9 @@ def test_a_record_that_is_damaged_at_one_source_comes_from_the_other():
 
 @pytest.mark.usefixtures("overloaded")
 def test_anti_entropy_also_waits_while_a_refill_compares_large_partitions(monkeypatch):
-    monkeypatch.setattr(partition_copier, "root_of", lambda *_: 0)  # roots differ beside writes
+    monkeypatch.setattr(
+        partition_copier, "partition_root_digest", lambda *_: 0
+    )  # roots differ beside writes
     for module in (partition_inventory, partition_copier):
         monkeypatch.setattr(module, "PAGE_KEYS_MAX", 1)
 
@@ -192,7 +194,7 @@ def test_a_refill_that_waits_for_a_node_holds_up_no_repair():
 def test_many_hints_travel_in_batches_and_anti_entropy_does_not_repeat_them(asked):  # noqa: F811
     async def keep_hints(node):
         def keep(key):
-            return committed(
+            return await_commit(
                 lambda on_done: node.stores.hints.merge("n3", key, V, node.wall_ms(), on_done)
             )
 
@@ -205,7 +207,7 @@ def test_many_hints_travel_in_batches_and_anti_entropy_does_not_repeat_them(aske
         await hold(world, ["n1", "n2"], KEYS)
         await world.call("n1", keep_hints)
         await world.start("n3")
-        await until(lambda: not world.node("n1").stores.hints.hints_held, within_s=30)
+        await until(lambda: not world.node("n1").stores.hints.hint_count, within_s=30)
         assert not unsettled(world, KEYS)
         assert asked[ReplicaPut] + asked[ReplicaPuts] < len(KEYS) / 10
 

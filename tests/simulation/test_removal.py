@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.simulation.world import Options, World, until
-from dynamo.core.cluster.levels import Program
+from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Actor, NodeId, encode_key
@@ -54,7 +54,7 @@ def test_a_removed_node_that_starts_again_does_not_come_back_by_gossip(seed: int
         await remove_down(world, N3)
         await world.start(N3)  # with its disk, which knows nothing of it
         returned = world.node(N3)
-        await until(lambda: not returned.serving, within_s=10)
+        await until(lambda: not returned.is_serving, within_s=10)
         await until(lambda: states(world, N3) == {MemberState.REMOVED}, within_s=10)
 
     in_world(seed, FOUR, scenario)
@@ -67,7 +67,7 @@ def test_a_removed_node_that_lost_its_disk_does_not_come_back_either() -> None:
         world.wipe(N3)
         await world.start(N3)
         with pytest.raises(StartupError, match="removed"):
-            await world.call(N3, lambda node: node.until_unfit())
+            await world.call(N3, lambda node: node.wait_until_removed())
         assert states(world, N3) == {MemberState.REMOVED}
 
     in_world(1, FOUR, scenario)
@@ -80,7 +80,7 @@ def test_a_node_that_is_up_is_removed_only_by_force() -> None:
             await world.call(N1, lambda node: node.removal.remove(N3, even_if_up=False))
         await world.call(N1, lambda node: node.removal.remove(N3, even_if_up=True))
         removed = world.node(N3)
-        await until(lambda: not removed.serving, within_s=10)
+        await until(lambda: not removed.is_serving, within_s=10)
 
     in_world(1, FOUR, scenario)
 
@@ -96,13 +96,13 @@ def test_a_node_that_knows_it_was_removed_takes_no_writes_of_those_who_do_not() 
         state = encode_siblings(EMPTY.write(Actor(b"actor--a"), value, {}, 0))
 
         async def write(node: Node) -> Reply:
-            removed.view.learn(record.removed().to_fact())
-            assert not removed.serving
+            removed.view.merge_fact(record.as_removed().to_fact())
+            assert not removed.is_serving
             return await call(node.dispatch.send, N3, ReplicaPut(key, state, ""), 2.0)
 
         with pytest.raises(NotReady, match="n3 was removed"):
             await world.call(N1, write)
-        assert removed.stores.of(key) == (None, {})
+        assert removed.stores.copy_and_hints_of(key) == (None, {})
 
     in_world(1, FOUR, scenario)
 
@@ -115,8 +115,8 @@ def test_a_removed_node_that_has_not_heard_of_it_cannot_write_or_read_at_those_w
     is_old, is_write, error, monkeypatch
 ) -> None:
     if is_old:  # release 0.1.0 sends no standing, and names no version
-        monkeypatch.setattr("dynamo.rpc.handshake._standing_field", lambda _standing: {})
-        monkeypatch.setattr("dynamo.rpc.handshake._program_in", lambda _extras: Program())
+        monkeypatch.setattr("dynamo.rpc.handshake._statement_field", lambda _statement: {})
+        monkeypatch.setattr("dynamo.rpc.handshake._program_in", lambda _extras: ReleaseInfo())
 
     async def scenario(world: World) -> None:
         for machine in world.machines.values() if is_old else ():
@@ -131,14 +131,14 @@ def test_a_removed_node_that_has_not_heard_of_it_cannot_write_or_read_at_those_w
         )
 
         async def ask(node: Node) -> Reply:
-            there.view.learn(record.removed().to_fact())
+            there.view.merge_fact(record.as_removed().to_fact())
             request = ReplicaPut(key, state, "") if is_write else ReadStates([key])
             return await call(node.dispatch.send, N1, request, 2.0)
 
         with pytest.raises(error):
             await world.call(N3, ask)
-        await until(lambda: not world.node(N3).serving, within_s=5)
-        assert there.stores.of(key) == (None, {})
+        await until(lambda: not world.node(N3).is_serving, within_s=5)
+        assert there.stores.copy_and_hints_of(key) == (None, {})
 
     in_world(1, FOUR, scenario)
 

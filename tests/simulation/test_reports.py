@@ -109,7 +109,7 @@ def test_a_node_is_not_ready_until_it_is_refilled():
         await world.start("n3")
         await asyncio.sleep(15)
         admin = Api(world.node("n3")).admin
-        assert (world.node("n3").serving, "refilled" in admin.why_not_ready()) == (True, True)
+        assert (world.node("n3").is_serving, "refilled" in admin.why_not_ready()) == (True, True)
         assert any("n3 is not refilled" in one.sentence for one in (await verdict(world)).also)
         await world.start("n2")
         await until(lambda: not admin.why_not_ready(), within_s=60)
@@ -194,7 +194,7 @@ def test_a_failed_commit_is_reported_for_a_while_and_all_records_are_bounded():
         assert len((await reports.traffic()).notable) == 1
         await asyncio.sleep(3300)
         assert (await reports.traffic()).notable == []
-        assert len(reports.recorder.steps()) in (STEPS, STEPS + 1)
+        assert len(reports.recorder.interval_statistics()) in (STEPS, STEPS + 1)
 
     settings = replace(Options().settings, heartbeat_interval_s=60.0, gossip_interval_s=60.0)
     alone = Options(nodes=1, seeds=1, settings=settings)
@@ -218,7 +218,9 @@ def test_rates_of_all_nodes_add_up_although_their_clocks_differ():
 
 def test_copies_that_each_lack_a_write_are_merged_and_not_repaired():
     async def copies(node):
-        return await node.reports.copies(encode_key(KEY), node.properties.of(Bucket(*KEY[:2])))
+        return await node.reports.copies(
+            encode_key(KEY), node.properties.properties_of(Bucket(*KEY[:2]))
+        )
 
     async def scenario(world):
         await world.start_all()

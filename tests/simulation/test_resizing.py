@@ -15,7 +15,7 @@ from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DynamoError, QuorumError
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
@@ -29,7 +29,7 @@ B = Bucket(DEFAULT_BUCKET_TYPE, BUCKET)
 
 def majority(world, at):
     """The replicas of a key as a node knows them, and more than half of them."""
-    n = world.node(at).properties.of(B).n_val
+    n = world.node(at).properties.properties_of(B).n_val
     return n, n // 2 + 1
 
 
@@ -147,9 +147,9 @@ def test_a_raised_n_val_hides_nothing_while_no_majority_can_follow_it(by):
 
 def test_the_status_is_not_settled_between_a_change_of_n_val_and_its_move():
     async def change(node):
-        assert (await node.elasticity.plans.status()).is_settled
+        assert (await node.rebalancing.plans.status()).is_settled
         await node.bucket_properties.change(Bucket(b"default", b"b"), {"n_val": 4})
-        return await node.elasticity.plans.status()
+        return await node.rebalancing.plans.status()
 
     async def scenario(world):
         await world.start_all()
@@ -158,7 +158,7 @@ def test_the_status_is_not_settled_between_a_change_of_n_val_and_its_move():
         assert not status.moves
         assert not status.is_settled
         await world.wait_until_healthy()
-        assert (await world.call("n2", lambda node: node.elasticity.plans.status())).is_settled
+        assert (await world.call("n2", lambda node: node.rebalancing.plans.status())).is_settled
 
     in_world(1, Options(nodes=4), scenario)
 
@@ -171,7 +171,9 @@ def test_a_listing_that_outlasts_two_changes_of_n_val_omits_no_key():
             await world.wait_until_healthy()
 
         async def listed(node):
-            pages = node.key_lister.keys(B, ReadQuorum(n=5, r=1), Conflicts.SIBLINGS, timeout_s=600)
+            pages = node.key_lister.list_keys(
+                B, ReadQuorum(n=5, r=1), Conflicts.SIBLINGS, timeout_s=600
+            )
             first = await anext(pages)
             await resize(4)
             await resize(1)
@@ -207,7 +209,7 @@ def test_such_a_listing_asks_the_new_replicas_about_keys_that_one_of_them_shows_
             merge = partial(
                 world.node(at).stores.objects.merge, encode_key(key), encode_siblings(state)
             )
-            await world.call(at, lambda _: committed(merge))
+            await world.call(at, lambda _: await_commit(merge))
 
         async def listed(node):
             of = Bucket(b"t", BUCKET) if what == "keys" else b"t"
@@ -234,7 +236,7 @@ def test_such_a_listing_asks_the_new_replicas_about_keys_that_one_of_them_shows_
 def test_buckets_with_fewer_replicas_than_their_type_are_listed_through_any_node():
     async def listed(node):
         quorum = ReadQuorum(n=3, r=1)
-        pages = node.key_lister.buckets(
+        pages = node.key_lister.list_buckets(
             DEFAULT_BUCKET_TYPE, quorum, Conflicts.SIBLINGS, timeout_s=60
         )
         return [name async for page in pages for name in page]

@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.world import Options
 from dynamo.core.buckets.property_settings import DATABASES
-from dynamo.core.dumps.contents import PageGiven
+from dynamo.core.dumps.contents import RestorePageRequest
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.restoring import dumped
@@ -42,8 +42,8 @@ def dumps_after(*commands):
 
 async def restore(world, dump, **how):
     [page] = [page for page in dump[1] if page.keys]
-    given = PageGiven(dump[0].origin, page.keys, page.states, pieces=page.pieces, **how)
-    [outcome] = await world.ask("n2", lambda api: api.dumps.restore(given))
+    given = RestorePageRequest(dump[0].origin, page.keys, page.states, pieces=page.pieces, **how)
+    [outcome] = await world.ask("n2", lambda api: api.dumps.restore_page(given))
     return outcome
 
 
@@ -98,13 +98,13 @@ def test_large_keys_are_merged_although_a_primary_has_missed_the_chunks(properti
         await redis(world, "n1", BOARD.replace("p", "q"))
         first, other, _ = world.node("n1").view.primaries(page.keys[0])
         world.crash(first)
-        chunks = PageGiven(header.origin, [], [], pieces=page.pieces)
-        await world.ask(other, lambda api: api.dumps.restore(chunks))
+        chunks = RestorePageRequest(header.origin, [], [], pieces=page.pieces)
+        await world.ask(other, lambda api: api.dumps.restore_page(chunks))
         await world.start(first)
         await asyncio.sleep(3)
-        head = PageGiven(header.origin, page.keys, page.states)
+        head = RestorePageRequest(header.origin, page.keys, page.states)
         for outcome in ("restored", "kept"):
-            assert await world.ask(first, lambda api: api.dumps.restore(head)) == [outcome]
+            assert await world.ask(first, lambda api: api.dumps.restore_page(head)) == [outcome]
             assert await redis(world, first, "ZADD k 1 p0", "ZCARD k") == [0, 800]
 
     run(scenario)

@@ -37,8 +37,8 @@ async def after_the_heal(world, stays, stops, removed):
     world.network.heal_all()
     await until(lambda: serving(world) == stays, within_s=RESOLVED_S_MAX, every_s=0.5)
     for side, other in ((stays, stops), (stops, stays)):
-        assert world.node(side[0]).gate.rivals
-        assert set(world.node(side[0]).gate.rivals) <= set(other)
+        assert world.node(side[0]).gate.split_brain_nodes
+        assert set(world.node(side[0]).gate.split_brain_nodes) <= set(other)
 
 
 @pytest.mark.slow

@@ -41,7 +41,7 @@ async def put(world, at, body, token="new", asked=ONE):
     async def request(api):
         session, value = api.objects.session(token), Value(body=body, modified_at_ms=api.wall_ms())
         await api.objects.put(KEY, value, None, asked, 5.0, None, session)
-        return session.token()
+        return session.to_token()
 
     return await world.ask(at, request)
 
@@ -96,8 +96,8 @@ def test_a_removal_with_a_token_finds_the_member_that_its_session_added_elsewher
     async def change(world, at, operation, token):
         async def request(api):
             session = api.objects.session(token)
-            await api.datatypes.change(SET, Update((operation,)), ONE, 5.0, None, session)
-            return session.token()
+            await api.datatypes.apply_operations(SET, Update((operation,)), ONE, 5.0, None, session)
+            return session.to_token()
 
         return await world.ask(at, request)
 

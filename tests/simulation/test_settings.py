@@ -6,7 +6,7 @@ import pytest
 
 from chaos.simulation.world import Options, until
 from dynamo.errors import StartupError
-from dynamo.serve import explain_wait
+from dynamo.serve import log_why_not_joined
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from tests.simulation.support.scenario import in_world
 
@@ -26,8 +26,8 @@ def test_a_node_that_waits_for_the_founder_names_it_and_what_each_seed_does(capl
     async def scenario(world):
         await world.start("n2")
         await world.start("n3")
-        await until(lambda: world.node("n3").links.peers.connected, within_s=10)
-        await world.call("n3", explain_wait)
+        await until(lambda: world.node("n3").links.peers.connected_peers, within_s=10)
+        await world.call("n3", log_why_not_joined)
 
     in_world(1, Options(), scenario)
     (warning,) = (record for record in caplog.records if hasattr(record, "seeds"))
@@ -45,6 +45,6 @@ def test_a_node_under_a_removed_name_is_told_to_take_another():
         world.wipe("n3")
         await world.start("n3")
         with pytest.raises(StartupError, match="node_id"):
-            await world.call("n3", lambda node: node.until_unfit())
+            await world.call("n3", lambda node: node.wait_until_removed())
 
     in_world(1, Options(nodes=4), scenario)

@@ -9,7 +9,7 @@ import pytest
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import Options, until
 from dynamo.api.databases import DATABASES
-from dynamo.core.dumps.contents import PageGiven
+from dynamo.core.dumps.contents import RestorePageRequest
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts, WriteQuorum
 from tests.simulation.support.asking import put
@@ -161,7 +161,7 @@ def test_lag_sends_clients_away_only_while_half_of_the_nodes_keep_up(lag, avoide
         await world.start_all()
         view = world.node("n1").view
         view.lagging |= {f"n{digit}" for digit in lag}
-        assert view.avoided() == {f"n{digit}" for digit in avoided}
+        assert view.avoided_nodes() == {f"n{digit}" for digit in avoided}
         assert bool(world.machines["n1"].api.readiness.why_not_ready()) == bool(avoided)
 
     in_world(1, OPTIONS, scenario)
@@ -200,8 +200,8 @@ def test_a_restore_waits_for_a_lagging_primary_only_if_its_quorum_needs_it(is_ne
             await until(lambda: "n3" not in world.node("n2").view.reachable, within_s=10)
         began_s = world.loop.time()
         for page in dump[1]:
-            given = PageGiven(dump[0].origin, page.keys, page.states, True, page.pieces)
-            await world.ask("n2", lambda api, given=given: api.dumps.restore(given))
+            given = RestorePageRequest(dump[0].origin, page.keys, page.states, True, page.pieces)
+            await world.ask("n2", lambda api, given=given: api.dumps.restore_page(given))
         assert (world.loop.time() - began_s > 0.5) == is_needed
         assert await send(world, "n2", "LLEN k0", "LLEN k1") == [1, 1]
 

@@ -137,7 +137,7 @@ def test_expired_keys_make_way_while_a_node_is_down(level):
             await asyncio.sleep(0.15)
         await only(world, *world.names)
         await until(
-            lambda: not any(node.stores.trees.keys() for node in world.running()),
+            lambda: not any(node.stores.trees.key_count() for node in world.running()),
             within_s=90,
             every_s=0.5,
         )
@@ -162,7 +162,7 @@ def test_a_hint_that_must_stay_loses_its_expired_value(is_for_hints):
         [stand_in] = {*world.names} - {first, second}
         await put(world, first, key("pairs"), b"old", w=2)
         await only(world, first, stand_in)
-        context = world.node(first).stores.known(encode_key(key("pairs"))).context()
+        context = world.node(first).stores.merged_copy_and_hints(encode_key(key("pairs"))).context()
         asked = RequestOptions(w=2, ttl_s=1)
         await world.ask(
             first, lambda api: api.objects.put(key("pairs"), Value(body=BODY), context, asked, 5.0)
@@ -170,10 +170,10 @@ def test_a_hint_that_must_stay_loses_its_expired_value(is_for_hints):
         if not is_for_hints:
             fill(world, stand_in)
         hints = world.node(stand_in).stores.hints
-        await until(lambda: hints.bytes_held < 200, within_s=10)
-        assert hints.hints_held == 1
+        await until(lambda: hints.total_bytes < 200, within_s=10)
+        assert hints.hint_count == 1
         await only(world, stand_in, second)
-        await until(lambda: not hints.hints_held, within_s=20)
+        await until(lambda: not hints.hint_count, within_s=20)
         assert await shown(world, second, key("pairs"), r=1) == []
 
 
@@ -309,7 +309,7 @@ def test_an_extension_that_only_stand_ins_have_stored_keeps_the_key():
         async def add(item, ttl_s, w):
             update, asked = Update((Add(Kind.SET, (item,)),)), RequestOptions(ttl_s=ttl_s, w=w)
             await world.ask(
-                "n1", lambda api: api.datatypes.change(key("carts"), update, asked, 5.0)
+                "n1", lambda api: api.datatypes.apply_operations(key("carts"), update, asked, 5.0)
             )
 
         await add(BODY, 5, w=3)
@@ -349,7 +349,7 @@ def test_a_full_replica_that_lacks_a_deleted_key_does_not_hold_up_its_collection
         first, second, full = primaries(world.node("n1"), key("plain"))
         fill(world, full)
         await put(world, first, key("plain"), b"v", ttl_s=1)
-        await until(lambda: world.node(first).stores.hints.hints_held == 1, within_s=5)
+        await until(lambda: world.node(first).stores.hints.hint_count == 1, within_s=5)
         for name in (first, second):
             world.machines[name].disk.full = True
         await until(lambda: not holders(world, key("plain")), within_s=60, every_s=0.5)
@@ -422,14 +422,17 @@ def test_a_replica_goes_on_evicting_while_another_is_always_first(monkeypatch):
         await only(world, "n1", "n2")
         for number in range(25):
             await put(world, "n1", key("nearest", number), ttl_s=3600)
-        space, replace_victims = world.node("n1").stores.objects.space, Evictor.replace
+        space, replace_victims = (
+            world.node("n1").stores.objects.space,
+            Evictor.replace_with_tombstones,
+        )
         gave_up = []
 
         async def as_if_by_another(*args, **options):
             await replace_victims(*args, **options)
             return False
 
-        monkeypatch.setattr(Evictor, "replace", as_if_by_another)
+        monkeypatch.setattr(Evictor, "replace_with_tombstones", as_if_by_another)
         monkeypatch.setattr(space, "give_up", lambda: gave_up.append(True))
         world.machines["n1"].disk.bytes_max = DISK_BYTES // 4
         await until(lambda: space.is_short, within_s=5)

@@ -79,7 +79,7 @@ def test_nodes_store_their_trees_once_older_releases_are_locked_out_and_start_wi
         await asyncio.sleep(1)
         world.crash("n2", silent=True)
         await world.start("n2")
-        assert world.node("n2").stores.trees.keys() == len(KEYS)
+        assert world.node("n2").stores.trees.key_count() == len(KEYS)
         assert not wrong_trees(world, KEYS)
 
     with small_journal(2**13):

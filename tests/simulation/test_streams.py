@@ -10,9 +10,9 @@ from chaos.simulation.world import Options, until
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.errors import PeerLost
 from dynamo.node import pacing
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from dynamo.node.part import IncomingCall as Sender
-from dynamo.node.peers.inbound import Inbound
+from dynamo.node.peers.inbound import InboundRequestGate
 from dynamo.node.streaming import orphans, range_streamer
 from dynamo.rpc.messages.anti_entropy import ReadDigests, ReadRange, ReadRoot, ReadStates
 from dynamo.storage.records import partition_prefix
@@ -38,20 +38,20 @@ class IncomingCall(Counter):
 
 @pytest.fixture
 def asked(monkeypatch):
-    counted, handle = IncomingCall(), Inbound.handle
+    counted, handle = IncomingCall(), InboundRequestGate.handle
 
     def count(inbound, request, *others):
         counted[type(request)] += 1
         handle(inbound, counted.change(request), *others)
 
-    monkeypatch.setattr(Inbound, "handle", count)
+    monkeypatch.setattr(InboundRequestGate, "handle", count)
     return counted
 
 
 async def hold(world, names, keys, encoded=V):
     async def store(node):
         rows = [(encode_key(key), encoded) for key in keys]
-        await committed(lambda on_commit: node.stores.objects.merge_batch(rows, on_commit))
+        await await_commit(lambda on_commit: node.stores.objects.merge_batch(rows, on_commit))
 
     await asyncio.gather(*(world.call(name, store) for name in names))
 
@@ -166,7 +166,7 @@ def test_a_cluster_at_level_1_moves_and_drops_with_the_messages_of_that_level(as
 
 
 def test_a_write_that_reaches_an_old_copy_while_its_page_is_confirmed_is_not_dropped(monkeypatch):
-    confirmed_by, late = orphans.Orphans._confirmed_by, state(B, b"late")
+    confirmed_by, late = orphans.OrphanCleaner._confirmed_by, state(B, b"late")
     written = set()
 
     async def with_a_late_hint(it, node, digests):
@@ -187,7 +187,7 @@ def test_a_write_that_reaches_an_old_copy_while_its_page_is_confirmed_is_not_dro
         assert written
         assert all(b"late" in world.node("n4").stores.objects.get(key) for key in written)
 
-    monkeypatch.setattr(orphans.Orphans, "_confirmed_by", with_a_late_hint)
+    monkeypatch.setattr(orphans.OrphanCleaner, "_confirmed_by", with_a_late_hint)
     in_world(1, TWO_PARTITIONS, scenario)
 
 
@@ -203,7 +203,9 @@ def test_a_stream_skips_a_bucket_of_which_the_node_is_no_replica():
         await hold(world, [owner], lone, state(A, bytes(range_streamer.PAGE_BYTES_MAX)))
         await hold(world, [owner], later)
         [part] = [
-            p for p in world.node(other).elasticity.parts if type(p) is range_streamer.RangeStreamer
+            p
+            for p in world.node(other).rebalancing.parts
+            if type(p) is range_streamer.RangeStreamer
         ]
         whole = range_streamer.Range(partition_prefix(0), partition_prefix(1))
         fetched, rest = await world.call(other, lambda _: part.fetch_page(owner, whole))
@@ -221,7 +223,7 @@ def test_a_write_that_reaches_an_old_copy_while_it_is_dropped_by_range_is_kept(
     monkeypatch, pages_before
 ):
     step, written = ("_is_confirmed", "_dropped")[pages_before], []
-    right = getattr(orphans.Orphans, step)
+    right = getattr(orphans.OrphanCleaner, step)
 
     async def with_a_late_hint(it, partition, *others):
         result = await right(it, partition, *others)
@@ -229,7 +231,9 @@ def test_a_write_that_reaches_an_old_copy_while_it_is_dropped_by_range_is_kept(
             written.append(
                 key := it._objects.key_of(it._objects.storage_keys(partition, b"", 999)[-1])
             )
-            await committed(lambda on_commit: it._objects.merge(key, state(B, b"late"), on_commit))
+            await await_commit(
+                lambda on_commit: it._objects.merge(key, state(B, b"late"), on_commit)
+            )
         return result
 
     async def scenario(world):
@@ -238,7 +242,7 @@ def test_a_write_that_reaches_an_old_copy_while_it_is_dropped_by_range_is_kept(
         await all_in_place(world)
         assert b"late" in world.node("n4").stores.objects.get(written[0])
 
-    monkeypatch.setattr(orphans.Orphans, step, with_a_late_hint)
+    monkeypatch.setattr(orphans.OrphanCleaner, step, with_a_late_hint)
     in_world(1, TWO_PARTITIONS, scenario)
 
 

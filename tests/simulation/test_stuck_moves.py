@@ -38,7 +38,7 @@ async def missed(world, at, quorum):
 
 
 async def waits(world):
-    status = await world.call("n1", lambda node: node.elasticity.plans.status())
+    status = await world.call("n1", lambda node: node.rebalancing.plans.status())
     return {wait.node: wait.reason for wait in status.waits}
 
 
@@ -172,7 +172,7 @@ def test_a_leaver_names_the_node_that_does_not_confirm_its_copies():
         await world.start_all()
         await write(world, KEYS)
         await changed(world, Changes(leave=["n4"]))
-        await until(lambda: world.node("n4").elasticity.decommissioner.is_dismissed, within_s=10)
+        await until(lambda: world.node("n4").rebalancing.decommissioner.is_dismissed, within_s=10)
         split(world, ["n4"], ["n2"])
         await asyncio.sleep(10)
         assert "n2" in (await waits(world))["n4"]

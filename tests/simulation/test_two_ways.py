@@ -9,10 +9,18 @@ import pytest
 
 from chaos.simulation.world import Options
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.operations import Add, AddInteger, Delete, SetText, Take, Touch, Update
+from dynamo.core.datatypes.operations import (
+    Add,
+    AddInteger,
+    Delete,
+    GetAndDelete,
+    SetText,
+    Touch,
+    Update,
+)
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import encode_key
-from dynamo.core.objects.touches import touch_until
+from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.support.metrics import values_by_name
 from dynamo.core.values import Value
@@ -36,14 +44,14 @@ OPERATIONS = [
     SetText(b"x", only_if="missing"),
     Add(Kind.SET, (b"member",)),
     Touch(NEVER_MS),
-    Take(),
+    GetAndDelete(),
     Delete(),
 ]
 VALUES = [
     Value(body=b"one", modified_at_ms=1),
     Value(body=b"two", modified_at_ms=2, expires_at_ms=NEVER_MS),
     Value(body=b"", content_type="", deleted=True),
-    touch_until(NEVER_MS + 1),
+    make_touch_marker(NEVER_MS + 1),
 ]
 
 
@@ -96,9 +104,9 @@ def history(seed, *, falls_back):
         for node in world.running():
             batcher = node.coordinator.batcher
             # The ways differ in speed, and so in the time of a write and in the order of the keys.
-            node.time.now_ms = node.time.passed_ms = lambda: now_ms
-            minter = node.stores.objects.minter
-            minter.mint = lambda minter=minter: (minter.actor, 0)
+            node.time.now_ms = node.time.majority_passed_ms = lambda: now_ms
+            dot_generator = node.stores.objects.dot_generator
+            dot_generator.next_dot = lambda dot_generator=dot_generator: (dot_generator.actor, 0)
             if falls_back:
                 batcher._serve = lambda batch, to=batcher._fall_back: [
                     to(j, FallbackReason.LATE) for j in batch
@@ -119,7 +127,7 @@ def history(seed, *, falls_back):
     settings = replace(Options().settings, anti_entropy=False, siblings_max=4)
     # A claim dates from its read, whose length differs too.
     with replaced(
-        updater, "Moment", lambda right: lambda now, _, *a, **k: right(now, now, *a, **k)
+        updater, "UpdateContext", lambda right: lambda now, _, *a, **k: right(now, now, *a, **k)
     ):
         in_world(seed, Options(nodes=4, settings=settings), scenario)
     return told, metrics

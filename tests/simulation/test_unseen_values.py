@@ -67,7 +67,9 @@ def test_a_loose_redis_database_misses_keys_unless_it_asks_for_a_primary(primari
         names = [name.decode() for name in NAMES]
         await send(world, "n1", *(f"SET {name} x" for name in names))
         loose = {**ANY_NODE, "sloppy_quorum": True, "pr": primaries, "pw": primaries}
-        assert not await world.ask("n1", lambda api: api.buckets.change(DATABASES[0], loose))
+        assert not await world.ask(
+            "n1", lambda api: api.buckets.change_properties(DATABASES[0], loose)
+        )
         await until(lambda: not world.describe_unsettled(), within_s=30)
         split(world, ["n1"], world.names[1:])
         await until(lambda: world.node("n1").view.reachable == {"n1"}, within_s=30)

@@ -10,7 +10,7 @@ from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import Options, until
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.reports.health_summary import Tone
+from dynamo.core.reports.health_summary import Severity
 from dynamo.errors import LevelTooLow, OutcomeUnknown, PeerUnreachable
 from dynamo.node.calls import call
 from dynamo.rpc.messages.membership import PrepareLevel
@@ -55,8 +55,8 @@ def upgrade(world, name="n1"):
 def test_a_new_cluster_has_the_highest_level_before_it_serves():
     async def scenario(world):
         await asyncio.gather(*map(world.start, world.names))
-        while not all(node.serving for node in world.running()):
-            assert all(node.view.level == LEVEL_MAX for node in world.running() if node.serving)
+        while not all(node.is_serving for node in world.running()):
+            assert all(node.view.level == LEVEL_MAX for node in world.running() if node.is_serving)
             await asyncio.sleep(0.005)
         assert levels(world) == {LEVEL_MAX}
         assert locks(world) == [LEVEL_MAX] * 3
@@ -88,7 +88,7 @@ def test_a_new_cluster_is_not_called_healthy_before_it_has_its_level(late_s):
             await asyncio.sleep(late_s)
             await world.start(name)
         async with asyncio.timeout(30):
-            while await tone() is not Tone.OK:  # noqa: ASYNC110  as the command does
+            while await tone() is not Severity.OK:  # noqa: ASYNC110  as the command does
                 await asyncio.sleep(0.02)
         assert levels(world) == {LEVEL_MAX}
 
@@ -196,7 +196,7 @@ def test_an_older_program_that_only_another_member_knows_stops_the_switch():
     async def scenario(world):
         await at_level_1(world)
         record = world.node("n2").view.my_record
-        world.node("n2").view.say(replace(record, node_id="n9"))
+        world.node("n2").view.publish_own_record(replace(record, node_id="n9"))
         with pytest.raises(OutcomeUnknown, match="n9"):
             await upgrade(world)
         assert levels(world) == {1}

@@ -21,11 +21,13 @@ def publish(world, name, make):
 
 
 def create(user):
-    return lambda registry: registry.creation(user, b"1", UserChange(grant=[READ]), b"password")
+    return lambda registry: registry.creation_fact(
+        user, b"1", UserChange(grant=[READ]), b"password"
+    )
 
 
 def grant_write(user):
-    return lambda registry: registry.change(user, UserChange(grant=[WRITE]), None)
+    return lambda registry: registry.change_fact(user, UserChange(grant=[WRITE]), None)
 
 
 def test_changes_on_both_sides_of_a_split_are_joined_and_survive_restarts():
@@ -34,9 +36,11 @@ def test_changes_on_both_sides_of_a_split_are_joined_and_survive_restarts():
         for user in ("stays", "goes"):
             assert await publish(world, "n1", create(user)) == []
         world.crash("n3")
-        assert await publish(world, "n1", lambda registry: registry.removal("goes")) == ["n3"]
+        assert await publish(world, "n1", lambda registry: registry.removal_fact("goes")) == ["n3"]
         await publish(
-            world, "n1", lambda registry: registry.change("stays", UserChange(revoke=[READ]), None)
+            world,
+            "n1",
+            lambda registry: registry.change_fact("stays", UserChange(revoke=[READ]), None),
         )
         for name in ("n1", "n2"):
             world.crash(name)

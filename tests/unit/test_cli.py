@@ -14,7 +14,7 @@ from rich.console import Console
 
 from dynamo.cli import main
 from dynamo.commands.key_requests import KeyTarget
-from dynamo.commands.printing import Exit
+from dynamo.commands.printing import ExitStatus
 
 COMMANDS = (
     "backup",
@@ -50,13 +50,13 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[tuple[KeyTarget, dict[str, ob
     """The calls of `dynamo.commands.key_requests`, without a cluster."""
     calls: list[tuple[KeyTarget, dict[str, object]]] = []
 
-    async def put(target: KeyTarget, body: bytes, **how: object) -> Exit:
+    async def put(target: KeyTarget, body: bytes, **how: object) -> ExitStatus:
         calls.append((target, {"body": body, **how}))
-        return Exit.DONE
+        return ExitStatus.DONE
 
-    async def get(target: KeyTarget, **how: object) -> Exit:
+    async def get(target: KeyTarget, **how: object) -> ExitStatus:
         calls.append((target, how))
-        return Exit.SIBLINGS
+        return ExitStatus.SIBLINGS
 
     monkeypatch.setattr("dynamo.commands.key_requests.put", put)
     monkeypatch.setattr("dynamo.commands.key_requests.get", get)
@@ -186,7 +186,7 @@ def test_wrong_usage_has_status_2(arguments: tuple[str, ...]) -> None:
 
 
 def test_the_outcome_is_the_exit_status(asked: list[object]) -> None:
-    assert run("get", "b", "k").exit_code == Exit.SIBLINGS
+    assert run("get", "b", "k").exit_code == ExitStatus.SIBLINGS
     assert len(asked) == 1
 
 

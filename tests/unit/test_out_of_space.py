@@ -7,7 +7,7 @@ import pytest
 
 from dynamo import OutOfSpace, QuorumError
 from dynamo.client.answers import Answer, server_error
-from dynamo.client.network.endpoints import Endpoints
+from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.requests import ClientRequest
 from dynamo.errors import out_of_space
@@ -55,10 +55,10 @@ def test_the_client_asks_no_other_endpoint(definite):
         return True
 
     async def main():
-        failover = Failover(Endpoints(["http://a", "http://b"], rest_s=1.0), ping)
+        failover = Failover(EndpointSelector(["http://a", "http://b"], rest_s=1.0), ping)
         request = ClientRequest(method="PUT", path="/", is_idempotent=True)
         with pytest.raises(OutOfSpace):
-            await failover.first(request, asyncio.get_running_loop().time() + 5, ask)
+            await failover.first_answer(request, asyncio.get_running_loop().time() + 5, ask)
         await failover.close()
 
     asyncio.run(main())

@@ -3,7 +3,7 @@
 from pathlib import Path
 from typing import Final
 
-from dynamo.process.installation import own_command
+from dynamo.process.installation import dynamo_command
 
 _LAUNCHER: Final = (
     "import runpy, sys; sys.path.insert(0, sys.argv.pop(1)); import chaos; del sys.path[0];"
@@ -13,4 +13,4 @@ _LAUNCHER: Final = (
 
 def module_command(module: str) -> tuple[str, ...]:
     """As `python -m`, but a project's own package `chaos` on PYTHONPATH does not hide this one."""
-    return (*own_command()[:-2], "-c", _LAUNCHER, str(Path(__file__).parents[3]), module)
+    return (*dynamo_command()[:-2], "-c", _LAUNCHER, str(Path(__file__).parents[3]), module)

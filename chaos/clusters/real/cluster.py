@@ -80,7 +80,7 @@ class RealCluster(Cluster):
             if process.pid is None:
                 await process.start()
             if waits and process.state is ProcessState.STARTING:
-                await process.ready()
+                await process.wait_until_ready()
         except StartupError as error:
             why = logs.describe_exit(process) if process.state is ProcessState.DIED else error
             raise NodeLost(f"a node did not come back: {why}") from error

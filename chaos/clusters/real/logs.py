@@ -23,10 +23,10 @@ def error_lines(log: Path, expected: Collection[str]) -> Iterator[str]:
 
 def describe_exit(node: ServerProcess) -> str:
     """Says that a node died. Quotes the end of its log only if that may be the cause."""
-    said = f"{node.name} exited by itself with status {node.exit_status}"
-    line = node.last_words()
+    message = f"{node.name} exited by itself with status {node.exit_status}"
+    line = node.last_log_line()
     is_routine = _level(line) in ("debug", "info", "warning")
-    return said if is_routine else f"{said}; its log ends with: {line[:_LINE_MAX]}"
+    return message if is_routine else f"{message}; its log ends with: {line[:_LINE_MAX]}"
 
 
 def _level(line: str) -> str:

@@ -21,7 +21,7 @@ from chaos.errors import SettingError
 from chaos.faults.links import Link
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster import REDIS_PORT_OFFSET, RPC_PORT_OFFSET, LocalCluster
-from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, number_of
+from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, node_number_of
 from dynamo.local.discovery import HISTORY
 from dynamo.local.node_process import NodeProcess
 from dynamo.settings.schema import ClusterConfig, NodeConfig
@@ -94,7 +94,7 @@ async def start_proxied_cluster(
             raise SettingError(f"the cluster in {data_dir} needs logins; use another --data-dir")
         names = directory.node_ids + directory.unused_ids(ADDED_NODES_MAX)
         shared = None if directory.shared_path.exists() else _SETTINGS
-    http_ports = {name: base_port + number_of(name) - 1 for name in names}
+    http_ports = {name: base_port + node_number_of(name) - 1 for name in names}
     ports = [NodePorts(name, port + RPC_PORT_OFFSET, port) for name, port in http_ports.items()]
     redis_ports = [port + REDIS_PORT_OFFSET for port in http_ports.values()]
     routes = {

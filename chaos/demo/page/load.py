@@ -24,7 +24,7 @@ from chaos.errors import SettingError
 from dynamo.client.buckets import BucketClient
 from dynamo.client.reports import parse_report
 from dynamo.core.quorums.quorum import majority
-from dynamo.core.reports.members import Place
+from dynamo.core.reports.members import KeyLocation
 from dynamo.errors import DynamoError
 
 REQUESTS_PER_S: Final = 50
@@ -150,7 +150,7 @@ class LoadGenerator:
         for kind in self._kinds:
             bucket = self._open_bucket(node, kind)
             for key in choose_keys(kind):
-                place = parse_report(await bucket.locate(key), Place)
+                place = parse_report(await bucket.locate(key), KeyLocation)
                 placements[key] = Placement(
                     bucket=BUCKET,
                     key=key,

@@ -18,9 +18,9 @@ from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.core.cluster.routing_table import RoutingTable, decode_table
 from dynamo.core.reports.dots import NamedDot
-from dynamo.core.reports.gossip import Gossip
-from dynamo.core.reports.local_copies import Held, HeldHint
-from dynamo.core.reports.members import Place
+from dynamo.core.reports.gossip import GossipReport
+from dynamo.core.reports.local_copies import HeldHint, LocalCopyReport
+from dynamo.core.reports.members import KeyLocation
 from dynamo.errors import DynamoError
 
 _ANSWER_S_MAX: Final = 3.0
@@ -51,7 +51,7 @@ class NodeReport(Struct, frozen=True):
 
     copies: Sequence[ReplicaView]
     hints: Mapping[str, int]
-    gossip: Gossip
+    gossip: GossipReport
 
 
 class NodePoller:
@@ -65,7 +65,7 @@ class NodePoller:
 
     def __init__(self, cluster: ClusterControl) -> None:
         self.key = KeyName(bucket="carts", key="ann")
-        self.place: Place | None = None
+        self.place: KeyLocation | None = None
         self.table: RoutingTable | None = None
         self._cluster = cluster
         self._polls_in_flight: dict[str, asyncio.Task[None]] = {}
@@ -103,7 +103,7 @@ class NodePoller:
         """Watch another key. Raises `DynamoError` if no node can locate the key."""
         if key != self.key:
             async with self._cluster.client(*self.reports) as client:
-                place = parse_report(await key.open_bucket(client).locate(key.key), Place)
+                place = parse_report(await key.open_bucket(client).locate(key.key), KeyLocation)
             self._cancel()
             self.key, self.place, self._reports = key, place, {}
 
@@ -128,14 +128,14 @@ class NodePoller:
         client = self.client(node)
         bucket, before = self.key.open_bucket(client), self.reports.get(node)
         with suppress(DynamoError):
-            gossip = parse_report(await client.gossip(), Gossip)
+            gossip = parse_report(await client.gossip(), GossipReport)
             if before is None or before.gossip.digest != gossip.digest:
                 table = decode_table(await client.placement())
-                place = parse_report(await bucket.locate(self.key.key), Place)
+                place = parse_report(await bucket.locate(self.key.key), KeyLocation)
                 if self.table is None or table.epoch >= self.table.epoch:
                     self.table, self.place = table, place
-            held = parse_report(await bucket.local(self.key.key), Held)
-            copies: list[Held | HeldHint] = [held, *held.hints]
+            held = parse_report(await bucket.local(self.key.key), LocalCopyReport)
+            copies: list[LocalCopyReport | HeldHint] = [held, *held.hints]
             counts = await self._cluster.observer.count_hints(node)
             report = NodeReport(
                 [_make_replica_view(copy) for copy in copies if copy.held], counts, gossip
@@ -143,7 +143,7 @@ class NodePoller:
             self._reports[node] = time.monotonic(), report
 
 
-def _make_replica_view(copy: Held | HeldHint) -> ReplicaView:
+def _make_replica_view(copy: LocalCopyReport | HeldHint) -> ReplicaView:
     values = [
         SiblingView(
             None if value.deleted or value.expires_in_ms == 0 else shorten_value(value.body),

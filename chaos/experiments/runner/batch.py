@@ -24,7 +24,7 @@ from chaos.experiments.trial.deployments.startup import DEPLOYMENTS
 from chaos.faults.links import all_links
 from chaos.report import terminal
 from chaos.report.build import build_report, export_judgement
-from dynamo.process.installation import command_for_extra
+from dynamo.process.installation import install_command_for_extra
 
 
 class Batch(NamedTuple):
@@ -178,7 +178,7 @@ def _report(
         export_judgement(judgement, directory)
         terminal.show_judgement(console, recording, judgement, None)
         again = f"dynamo chaos report {shlex.quote(str(directory))}"
-        remedy = f"For the pictures: {command_for_extra('chaos')} && {again}"
+        remedy = f"For the pictures: {install_command_for_extra('chaos')} && {again}"
         console.print(remedy, markup=False, highlight=False, soft_wrap=True)
     else:
         path = build_report(recording, judgement, directory, find_anomalies(recording))

@@ -27,7 +27,10 @@ async def check_machine(say: LinePrinter) -> tuple[Probe, ...]:
 def _packages() -> tuple[Probe, ...]:
     versions = {"Python": platform.python_version(), "dynamo": STORE_VERSION}
     versions |= {package: version(package) for package in EXTRA_MODULES}
-    return tuple(Probe(name=name, passed=True, description=said) for name, said in versions.items())
+    return tuple(
+        Probe(name=name, passed=True, description=description)
+        for name, description in versions.items()
+    )
 
 
 def _ports() -> Probe:
@@ -36,8 +39,8 @@ def _ports() -> Probe:
         base_port = free_base_port(_NODES)
     except MeshError as error:
         return Probe(name="ports", passed=False, description=str(error))
-    said = f"{_LINKS} for links from {ports[0]} on, {_NODES} nodes from {base_port} on"
-    return Probe(name="ports", passed=True, description=said)
+    description = f"{_LINKS} for links from {ports[0]} on, {_NODES} nodes from {base_port} on"
+    return Probe(name="ports", passed=True, description=description)
 
 
 async def _toxiproxy(say: LinePrinter) -> tuple[Probe, ...]:
@@ -53,5 +56,5 @@ async def _toxiproxy(say: LinePrinter) -> tuple[Probe, ...]:
     except LabError as error:
         return (Probe(name="Toxiproxy", passed=False, description=f"{place}: {error}"),)
     known = "" if its_version == VERSION else f" (the lab was measured with {VERSION})"
-    said = f"{its_version}{known}: {place}"
-    return (Probe(name="Toxiproxy", passed=True, description=said), *probes)
+    description = f"{its_version}{known}: {place}"
+    return (Probe(name="Toxiproxy", passed=True, description=description), *probes)

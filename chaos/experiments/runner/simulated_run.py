@@ -22,7 +22,7 @@ from chaos.experiments.trial.deployments.simulated import SimulatedNodes, find_m
 from chaos.experiments.trial.deployments.startup import run_deployment
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.simulation.loop import simulate
-from dynamo.process.installation import command_for_extra
+from dynamo.process.installation import install_command_for_extra
 
 
 def require_simulable(order: RunRequest) -> None:
@@ -33,7 +33,7 @@ def require_simulable(order: RunRequest) -> None:
         )
     modes = (mode for plan in order.plans() for mode in plan.modes)
     if not has_redis() and any(mode.conflicts is Conflicts.REDIS for mode in modes):
-        raise SettingError(f"Redis clients need redis-py: {command_for_extra('chaos')}")
+        raise SettingError(f"Redis clients need redis-py: {install_command_for_extra('chaos')}")
     has_script = type(order.experiment).run_trial is not Experiment.run_trial
     lacking = "real nodes for its script" if has_script else ""
     if lacking := next(filter(None, [lacking, *map(find_missing_feature, order.plans())]), ""):

@@ -28,7 +28,7 @@ class FaultLog:
     def begin(
         self,
         kind: str,
-        said: str,
+        description: str,
         targets: Sequence[str],
         bounds: TimeBounds,
     ) -> int:
@@ -37,7 +37,7 @@ class FaultLog:
             self.mark("broken", bounds.until_s)
         number = len(self.faults)
         self.faults.append(
-            RecordedFault(kind=kind, description=said, targets=tuple(targets), began=bounds)
+            RecordedFault(kind=kind, description=description, targets=tuple(targets), began=bounds)
         )
         self._lasting.add(number)
         return number

@@ -47,11 +47,11 @@ async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -
     past = [f"{link} led on" for link, is_open in zip(clients, reached, strict=True) if is_open]
     if past:
         leak = f"with all links cut, {', '.join(past)}: some link leads past the mesh"
-    said = leak or (
+    description = leak or (
         f"with all links cut, no node heard another for {_HEARTBEATS} heartbeats, and no client"
         " reached a node"
     )
-    return Probe(name="leak test", passed=not leak, description=said)
+    return Probe(name="leak test", passed=not leak, description=description)
 
 
 async def _leak(deployment: Deployment, during_s: float) -> str:

@@ -11,7 +11,7 @@ from chaos.faults.kinds import KINDS
 from chaos.testing.runs.cases import CallerFault
 from chaos.testing.runs.ports import BASE_PORTS
 from chaos.testing.search.placements import SEARCHED_KINDS
-from dynamo.core.support.typos import suspected_name
+from dynamo.core.support.typos import probably_meant_name
 
 NODES_MAX: Final = 20
 SEEDS_DEFAULT: Final = 20
@@ -87,7 +87,7 @@ class SearchSettings:
         """Raises `SettingError` for an unknown or invalid argument."""
         for name, value in given.items():
             if name not in _RULES:
-                meant = suspected_name(name, _RULES)
+                meant = probably_meant_name(name, _RULES)
                 hint = f"did you mean {meant}?" if meant else f"it has {', '.join(_RULES)}"
                 raise SettingError(f"the marker dynamo_faults has no argument {name}; {hint}")
             is_valid, valid = _RULES[name]

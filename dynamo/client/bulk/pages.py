@@ -97,19 +97,19 @@ class BulkCall(Generic[_Given, _Done]):
         """The result for each key, in order.
 
         Raises:
-            Refused: as for `each`.
+            Refused: as for `iter_results`.
             BulkError: any other failure.
         """
         # Consume the input first, so that its errors come before any write.
         self._items = list(self._items)
         results: list[Any] = [None] * len(self._items)
-        async for entry, result in self.each():
+        async for entry, result in self.iter_results():
             results[entry.position] = result
         if any(isinstance(result, DynamoError) for result in results):
             raise BulkError(results, is_read=self._is_read)
         return results
 
-    async def each(self) -> AsyncIterator[tuple[BulkEntry[_Given], _Done | DynamoError]]:
+    async def iter_results(self) -> AsyncIterator[tuple[BulkEntry[_Given], _Done | DynamoError]]:
         """Each key with its result, as they come. Only one answer is held at a time.
 
         Raises:
@@ -228,11 +228,11 @@ def key_bytes(key: Name) -> bytes:
 
 def error_of(result: BulkResult, *, is_read: bool) -> DynamoError:
     """The error that a single request with this result would raise."""
-    said = result.error or ""
+    message = result.error or ""
     if result.status == 412:
         return ConditionFailed()
     if result.status == 429:
-        return RateLimited(said, result.retry_after_s or 1.0)
+        return RateLimited(message, result.retry_after_s or 1.0)
     headers = {"x-dynamo-definite": str(result.definite), "x-dynamo-acks": str(result.acks)}
-    answer = Answer(status=result.status, headers=headers, body=said.encode(errors="replace"))
-    return server_error(answer, read=is_read) or Refused(result.status, said)
+    answer = Answer(status=result.status, headers=headers, body=message.encode(errors="replace"))
+    return server_error(answer, read=is_read) or Refused(result.status, message)

@@ -9,13 +9,20 @@ from dynamo.client.codecs import Codec, T
 from dynamo.client.options import ReadOptions
 from dynamo.client.paths import Name
 from dynamo.client.values import Context, Found, Resolver
-from dynamo.core.bulk.bulk import BulkResult, BulkSibling, Item, text_or_binary, to_json, value_of
+from dynamo.core.bulk.bulk import (
+    BulkResult,
+    BulkSibling,
+    Item,
+    encode_text_or_binary,
+    to_json,
+    value_of,
+)
 from dynamo.core.values import Value
 
 _Key = TypeVar("_Key", bound=Name)
 
 
-def read_pages(
+def make_read_call(
     requests: BucketRequests,
     keys: Iterable[_Key],
     options: ReadOptions,
@@ -44,7 +51,7 @@ def read_pages(
 
 def _encode(key: Name) -> tuple[bytes, bytes]:
     name = key_bytes(key)
-    return name, to_json(Item(*text_or_binary(name)))
+    return name, to_json(Item(*encode_text_or_binary(name)))
 
 
 def _value_of(sibling: BulkSibling) -> Value:

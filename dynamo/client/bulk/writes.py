@@ -16,8 +16,8 @@ from dynamo.core.bulk.bulk import (
     BulkResult,
     DeleteItem,
     PutItem,
+    encode_text_or_binary,
     fields_of,
-    text_or_binary,
     to_json,
 )
 from dynamo.core.expiry.ttl import lifetime_errors
@@ -57,7 +57,7 @@ async def put_many(
         if ttl_s is not None and (wrong := lifetime_errors({"ttl_s": ttl_s})):
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
         name = key_bytes(key)
-        text, binary = text_or_binary(name)
+        text, binary = encode_text_or_binary(name)
         item = PutItem(text, binary, *fields_of(with_indexes(encode_with(value, codec), indexes)))
         item.ttl_s, item.context = ttl_s, _context_token(context)
         return name, to_json(item)
@@ -99,7 +99,7 @@ def _context_token(context: object) -> bytes | None:
 def _encode_delete(given: _Delete) -> tuple[bytes, bytes]:
     key, context = given if isinstance(given, tuple) and len(given) == 2 else (given, None)
     name = key_bytes(key)
-    return name, to_json(DeleteItem(*text_or_binary(name), _context_token(context)))
+    return name, to_json(DeleteItem(*encode_text_or_binary(name), _context_token(context)))
 
 
 def _warn_if_at_stand_ins(result: BulkResult) -> None:

@@ -18,8 +18,8 @@ from dynamo.client.answers import (
     Json,
     JsonObject,
     expect_status,
+    has_reached_primary,
     is_not_found,
-    reached_primary,
     require_route,
 )
 from dynamo.client.bucket_requests import BucketRequests
@@ -27,11 +27,11 @@ from dynamo.client.datatypes.operations import (
     Changes,
     Members,
     counter_operation,
+    has_removals,
     map_operation,
     read_fields,
     read_members,
     read_number,
-    removes_any,
     set_operation,
 )
 from dynamo.client.errors import BadAnswer, Refused
@@ -144,7 +144,7 @@ class DataTypeKey(Generic[_V]):
     async def _ask(
         self, request: ClientRequest, options: KeyOptions, kind: type[KeyOptions]
     ) -> Answer:
-        answer = await self._requests.ask(self._key, request, options, kind)
+        answer = await self._requests.send_request(self._key, request, options, kind)
         if answer.status in (403, 404) and answer.body.startswith(b"Bucket datatype"):
             raise self._wrong_type_error("the bucket's type has no datatype")
         if answer.status == 409 and b"allow_mult" in answer.body:
@@ -165,22 +165,22 @@ class DataTypeKey(Generic[_V]):
             expect_status(answer, 200, read=read)
         try:
             if self._is_plain:
-                said: Any = {"type": "counter", "value": int(answer.body) if exists else 0}
+                document: Any = {"type": "counter", "value": int(answer.body) if exists else 0}
             else:
-                said = json.loads(answer.body)
-            if said["type"] in self._kinds:
+                document = json.loads(answer.body)
+            if document["type"] in self._kinds:
                 return Fetched(
-                    value=self._read(said["value"] if exists else self._empty),
+                    value=self._read(document["value"] if exists else self._empty),
                     exists=exists,
-                    context=Context.parse(said["context"]) if said.get("context") else None,
+                    context=Context.parse(document["context"]) if document.get("context") else None,
                     ttl_s=read_ttl_s(answer.headers),
-                    reached_primary=reached_primary(answer),
-                    count=said.get("count"),
-                    continuation=said.get("continuation"),
+                    reached_primary=has_reached_primary(answer),
+                    count=document.get("count"),
+                    continuation=document.get("continuation"),
                 )
         except (ValueError, LookupError, TypeError, RecursionError, DynamoError) as error:
             raise BadAnswer(f"not the value of a data type: {error!r}", definite=read) from error
-        raise self._wrong_type_error(f"the bucket's type has the datatype {said['type']}")
+        raise self._wrong_type_error(f"the bucket's type has the datatype {document['type']}")
 
     def _wrong_type_error(self, reason: str) -> BadRequest:
         kind = self._kinds[0]
@@ -314,7 +314,7 @@ class MapKey(CollectionKey[dict[str, Any]]):
         Removals take away what `context` has seen, or what a read sees now.
         """
         operation = map_operation(changes)
-        if context is None and removes_any(changes):
+        if context is None and has_removals(changes):
             seen = await self._read_before_removal(options)
             operation, context = map_operation(changes, may_remove=seen.exists), seen.context
         await self._apply(operation, context, options)
@@ -323,7 +323,7 @@ class MapKey(CollectionKey[dict[str, Any]]):
 def _warn_if_only_stand_ins(fetched: Fetched[_V], consequence: str) -> Fetched[_V]:
     """Return `fetched`, after a warning if only stand-ins answered.
 
-    For methods whose result has no `reached_primary`.
+    For methods whose result has no `has_reached_primary`.
     """
     if not fetched.reached_primary:
         warn_of_stand_ins(consequence)

@@ -88,13 +88,13 @@ def map_operation(changes: Changes, *, may_remove: bool = True) -> JsonObject:
     return {name: part for name, part in both.items() if part}
 
 
-def removes_any(changes: Changes) -> bool:
+def has_removals(changes: Changes) -> bool:
     """Whether the changes remove a field or a member, or disable a flag."""
     return any(
         change is None
         or change is False
         or (isinstance(change, Members) and bool(change.remove))
-        or (isinstance(change, Mapping) and removes_any(change))
+        or (isinstance(change, Mapping) and has_removals(change))
         for change in changes.values()
     )
 

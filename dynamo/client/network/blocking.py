@@ -18,7 +18,7 @@ from typing import TypeVar
 
 from dynamo.client.answers import Answer
 from dynamo.client.errors import Unreachable
-from dynamo.client.network.threads import unpatched
+from dynamo.client.network.threads import unpatched_attribute
 from dynamo.client.network.transport import Transport
 from dynamo.client.network.worker import Call, Work, Worker, new_loop
 from dynamo.client.requests import ClientRequest, checked_timeout_s
@@ -39,7 +39,7 @@ def run_blocking(work: Awaitable[_R]) -> _R:
     raise BadRequest("SyncClient cannot wait for a coroutine: pass a plain function, or use Client")
 
 
-def iterate(items: AsyncIterator[_R]) -> Iterator[_R]:
+def iterate_blocking(items: AsyncIterator[_R]) -> Iterator[_R]:
     """Make an async iterator synchronous. It may await only `BlockingConnections`."""
     while True:
         try:
@@ -134,7 +134,7 @@ class _ProcessState:
 
     def __init__(self, connect: Callable[[], Transport]) -> None:
         # Reentrant, because a signal handler or a `__del__` may use the client.
-        self.lock = unpatched(_thread, "RLock")()
+        self.lock = unpatched_attribute(_thread, "RLock")()
         self.users = 0
         self._connect = connect
         self._worker: Worker | None = None

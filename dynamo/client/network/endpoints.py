@@ -22,7 +22,7 @@ class _Observation(NamedTuple):
     at_s: float
 
 
-class Endpoints:
+class EndpointSelector:
     """The endpoints of a cluster and the last observation of each.
 
     An endpoint that failed is tried last until it answers again. If several have failed, the one
@@ -37,12 +37,12 @@ class Endpoints:
             raise ConfigError(f"endpoints must be a list of URLs, got a single one: {urls!r:.80}")
         if not urls:
             raise ConfigError("no endpoint given")
-        self.urls = tuple(origin_of(url) for url in urls)
+        self.urls = tuple(normalize_origin(url) for url in urls)
         self._cooldown_s = rest_s
         self._observations: dict[str, _Observation] = {}
         self._rotation = 0
 
-    def order(self, preferred: Sequence[str] = ()) -> list[str]:
+    def ordered_urls(self, preferred: Sequence[str] = ()) -> list[str]:
         """The `preferred` URLs and all endpoints, in the order to try them."""
         turn = self._rotation
         self._rotation = (turn + 1) % len(self.urls)
@@ -75,7 +75,7 @@ class Endpoints:
         seen = self._observations.get(url)
         return seen.answered if seen is not None and now_s - seen.at_s < SEEN_S else None
 
-    def record(self, url: str, now_s: float, *, answered: bool) -> None:
+    def record_outcome(self, url: str, now_s: float, *, answered: bool) -> None:
         """Record whether an endpoint has answered."""
         self._observations[url] = _Observation(answered, now_s)
 
@@ -86,7 +86,7 @@ class Endpoints:
         }
 
 
-def origin_of(url: str) -> str:
+def normalize_origin(url: str) -> str:
     """Check that a URL is only `http://host:port`, and normalize it."""
     if "@" in str(url):  # the error omits the URL, which may contain a password
         raise ConfigError("not an endpoint: give user and password separately, not in the URL")

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import TypeVar
 
 from dynamo.client.errors import Lost, NoAnswer, Unreachable
-from dynamo.client.network.endpoints import Endpoints
+from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.requests import Attempt, ClientRequest
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutOfSpace, QuorumError
 
@@ -28,7 +28,7 @@ _T = TypeVar("_T")
 class Failover:
     """Sends requests to the endpoints of a cluster. Must be created in a running event loop."""
 
-    def __init__(self, endpoints: Endpoints, ping: Callable[[str], Awaitable[bool]]) -> None:
+    def __init__(self, endpoints: EndpointSelector, ping: Callable[[str], Awaitable[bool]]) -> None:
         """Start without requests.
 
         Args:
@@ -47,7 +47,7 @@ class Failover:
             ping.cancel()
         await asyncio.gather(*pings, return_exceptions=True)
 
-    async def first(
+    async def first_answer(
         self,
         request: ClientRequest,
         deadline_s: float,
@@ -63,7 +63,7 @@ class Failover:
         for url in self._endpoints.due_for_ping(self._now_s()):
             self._start_ping(url)
         failures: list[DynamoError] = []
-        untried = self._endpoints.order(preferred)
+        untried = self._endpoints.ordered_urls(preferred)
         while untried:
             url, *untried = self._endpoints.order_by_failure(untried)
             try:
@@ -76,13 +76,13 @@ class Failover:
                 raise  # all endpoints would reject it
             except DynamoError as error:
                 has_failed = isinstance(error, Unreachable | Lost | DeadlineExceeded)
-                self._endpoints.record(url, self._now_s(), answered=not has_failed)
+                self._endpoints.record_outcome(url, self._now_s(), answered=not has_failed)
                 failures.append(error)
                 may_go_on = error.definite or request.may_be_repeated
                 if not may_go_on or isinstance(error, OutOfSpace) or self._now_s() >= deadline_s:
                     break
             else:
-                self._endpoints.record(url, self._now_s(), answered=True)
+                self._endpoints.record_outcome(url, self._now_s(), answered=True)
                 return answer
         raise _most_informative(failures)
 
@@ -152,7 +152,7 @@ class Failover:
                 answered = await self._ping(url)
         except TimeoutError:
             answered = False
-        self._endpoints.record(url, self._now_s(), answered=answered)
+        self._endpoints.record_outcome(url, self._now_s(), answered=answered)
         return answered
 
 

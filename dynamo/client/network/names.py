@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from aiohttp.abc import AbstractResolver, ResolveResult
 
-from dynamo.client.network.threads import start_thread, unpatched
+from dynamo.client.network.threads import start_thread, unpatched_attribute
 
 _Outcome = list[ResolveResult] | Exception
 
@@ -45,7 +45,10 @@ class NameResolver(AbstractResolver):
 
 
 def _addresses(host: str, port: int, family: socket.AddressFamily) -> list[ResolveResult]:
-    getaddrinfo, getnameinfo = unpatched(socket, "getaddrinfo"), unpatched(socket, "getnameinfo")
+    getaddrinfo, getnameinfo = (
+        unpatched_attribute(socket, "getaddrinfo"),
+        unpatched_attribute(socket, "getnameinfo"),
+    )
     found = getaddrinfo(host, port, family, socket.SOCK_STREAM, flags=socket.AI_ADDRCONFIG)
     return [
         ResolveResult(

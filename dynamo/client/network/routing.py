@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from dynamo.client.network.endpoints import Endpoints, origin_of
+from dynamo.client.network.endpoints import EndpointSelector, normalize_origin
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.errors import ConfigError, DynamoError
 
@@ -34,7 +34,7 @@ class ClientRouter:
 
     def __init__(
         self,
-        endpoints: Endpoints,
+        endpoints: EndpointSelector,
         fetch: Callable[[str], Awaitable[RoutingTable]],
         *,
         may_use: Callable[[str], bool] | None,
@@ -72,7 +72,7 @@ class ClientRouter:
             fetch.cancel()
         await asyncio.gather(*fetches, return_exceptions=True)
 
-    def primaries(self, encoded_key: bytes) -> list[str]:
+    def primary_urls(self, encoded_key: bytes) -> list[str]:
         """The URLs to try first for a key, best first."""
         if self._table is None:
             return []
@@ -83,11 +83,11 @@ class ClientRouter:
             if url is not None and self._avoided_until_s.get(url, now_s) <= now_s
         ]
 
-    def failed(self, url: str) -> None:
+    def record_failure(self, url: str) -> None:
         """Avoid this URL for `AVOID_S`, because a request to it failed."""
         self._avoided_until_s[url] = self._now_s() + AVOID_S
 
-    def answered(self, url: str, epoch: str) -> None:
+    def record_answer(self, url: str, epoch: str) -> None:
         """Fetch the placement if an answer's epoch header ("" if absent) is newer than ours."""
         is_number = epoch.isdecimal() and len(epoch) <= _EPOCH_DIGITS_MAX
         is_later = is_number and int(epoch) > self.epoch
@@ -123,7 +123,7 @@ class ClientRouter:
         advertised = {}
         for node, address in table.members.items():
             with suppress(ConfigError):
-                advertised[origin_of(f"{self._scheme}://{address}")] = node
+                advertised[normalize_origin(f"{self._scheme}://{address}")] = node
         nodes = advertised | self._node_by_endpoint
         given = self._endpoints.urls
         usable = [*filter(self._may_use, advertised), *given] if self._may_use else given

@@ -17,7 +17,7 @@ from types import ModuleType
 from typing import Any
 
 
-def unpatched(module: ModuleType, name: str) -> Any:  # noqa: ANN401 - whatever the module has
+def unpatched_attribute(module: ModuleType, name: str) -> Any:  # noqa: ANN401 - whatever the module has
     """An attribute of a standard module, as it is without gevent."""
     if _gevent() is None:
         return getattr(module, name)
@@ -43,9 +43,9 @@ def start_thread(run: Callable[[], None], name: str) -> Callable[[float], object
             gevent.get_hub().destroy(destroy_loop=True)  # otherwise the hub's file descriptors leak
             running.release()
 
-    running = unpatched(_thread, "allocate_lock")()
+    running = unpatched_attribute(_thread, "allocate_lock")()
     running.acquire()
-    unpatched(_thread, "start_new_thread")(run_and_free_hub, ())
+    unpatched_attribute(_thread, "start_new_thread")(run_and_free_hub, ())
     return partial(running.acquire, True)
 
 

@@ -14,7 +14,7 @@ from yarl import URL
 from dynamo.client.answers import Answer, expect_status, json_object, server_error
 from dynamo.client.errors import BadAnswer, Lost, NoAnswer, Unreachable
 from dynamo.client.headers import EPOCH, RECEIPT
-from dynamo.client.network.endpoints import Endpoints
+from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.network.names import NameResolver
 from dynamo.client.network.routing import ClientRouter
@@ -51,7 +51,12 @@ class Transport:
     """The connections to the endpoints of one cluster; made inside a running loop."""
 
     def __init__(
-        self, endpoints: Endpoints, credentials: Credentials, *, direct: bool, all_members: bool
+        self,
+        endpoints: EndpointSelector,
+        credentials: Credentials,
+        *,
+        direct: bool,
+        all_members: bool,
     ) -> None:
         """Connect to nothing yet. For the options see `Client`."""
         self._now_s = asyncio.get_running_loop().time
@@ -72,7 +77,7 @@ class Transport:
         # Pings must not wait for a connection while many requests wait for answers.
         self._pings = aiohttp.ClientSession(connector=connector(limit=0))
         self._failover = Failover(endpoints, self._answers_ping)
-        may_use = credentials.may_go_to if all_members else None
+        may_use = credentials.is_safe_to_send_to if all_members else None
         self._router = ClientRouter(endpoints, self._fetch_placement, may_use=may_use)
         self._is_direct = direct and (all_members or len(endpoints.urls) > 1)
 
@@ -91,13 +96,13 @@ class Transport:
         """
         deadline_s = self._now_s() + checked_timeout_s(timeout_s)
         if request.encoded_key is None or not self._is_direct:
-            return await self._failover.first(
+            return await self._failover.first_answer(
                 request, deadline_s, partial(self._send_and_read, request)
             )
-        primaries = self._router.primaries(request.encoded_key)
+        primaries = self._router.primary_urls(request.encoded_key)
         request = replace(request, headers={**request.headers, EPOCH: str(self._router.epoch)})
         ask = partial(self._send_routed, request)
-        return await self._failover.first(request, deadline_s, ask, primaries)
+        return await self._failover.first_answer(request, deadline_s, ask, primaries)
 
     async def _send_and_read(self, request: ClientRequest, attempt: Attempt) -> Answer:
         with _translate_errors(request, attempt.url):
@@ -108,9 +113,9 @@ class Transport:
         try:
             answer = await self._send_and_read(request, attempt)
         except DynamoError:
-            self._router.failed(attempt.url)
+            self._router.record_failure(attempt.url)
             raise
-        self._router.answered(attempt.url, answer.headers.get(EPOCH, ""))
+        self._router.record_answer(attempt.url, answer.headers.get(EPOCH, ""))
         return answer
 
     async def _fetch_placement(self, url: str) -> RoutingTable:
@@ -138,7 +143,7 @@ class Transport:
                         expect_status(await _read(response, read=True), 200, read=True)
                     return response
 
-        response = await self._failover.first(request, deadline_s, opened)
+        response = await self._failover.first_answer(request, deadline_s, opened)
         try:
             while True:
                 with _translate_errors(request, str(response.url.origin())):
@@ -231,8 +236,10 @@ def _translate_errors(request: ClientRequest, url: str) -> Iterator[None]:
         raise NoAnswer(f"no answer from {url} in time", definite=read) from error
     except aiohttp.ClientResponseError as error:
         # Not chained, because the error's repr shows the request headers with the password.
-        said = f"{url} does not speak HTTP: give a node's http_port, not its redis_port or rpc_port"
-        raise BadAnswer(f"{said} ({error.message})", definite=read) from None
+        message = (
+            f"{url} does not speak HTTP: give a node's http_port, not its redis_port or rpc_port"
+        )
+        raise BadAnswer(f"{message} ({error.message})", definite=read) from None
     except (aiohttp.ClientError, OSError) as error:
         raise Lost(f"the connection to {url} ended: {error}", definite=read) from error
 

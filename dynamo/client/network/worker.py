@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
 from dynamo.client.errors import NoAnswer, Unreachable
-from dynamo.client.network.threads import Wakeup, start_thread, unpatched
+from dynamo.client.network.threads import Wakeup, start_thread, unpatched_attribute
 from dynamo.client.network.transport import Transport
 
 _R = TypeVar("_R")
@@ -101,7 +101,7 @@ class Worker:
         self._stopping = asyncio.Event()
         self._tasks: set[asyncio.Future[Any]] = set()
         self._busy_until_s = 0.0
-        self._start_lock = unpatched(_thread, "allocate_lock")()
+        self._start_lock = unpatched_attribute(_thread, "allocate_lock")()
         self._start_lock.acquire()
         self._join = start_thread(lambda: self._run(connect), "dynamo-client")
         self._start_lock.acquire(timeout=_START_S_MAX)
@@ -138,11 +138,11 @@ class Worker:
         with suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(self._stopping.set)
         # A finalizer may call this in the worker thread, which cannot join itself.
-        if unpatched(_thread, "get_ident")() != self._thread_id:
+        if unpatched_attribute(_thread, "get_ident")() != self._thread_id:
             self._join(GRACE_S)
 
     def _run(self, connect: Callable[[], Transport]) -> None:
-        self._thread_id = unpatched(_thread, "get_ident")()
+        self._thread_id = unpatched_attribute(_thread, "get_ident")()
         try:
             # Made here, because gevent ties sockets and selectors to the thread that makes them.
             with asyncio.Runner(loop_factory=new_loop) as runner:

@@ -26,7 +26,7 @@ from dynamo.commands.prepare.site import Deployment, validate_deployment
 from dynamo.commands.prepare.texts import INSTALL, SETTINGS_FILE, USERS, node_files, shared_files
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import ConfigError
-from dynamo.files.private_files import DIRECTORY_MODE, FILE_MODE, write_whole
+from dynamo.files.private_files import DIRECTORY_MODE, FILE_MODE, write_atomically
 from dynamo.files.text_files import NotText, read_text
 from dynamo.settings.schema import ClusterConfig
 from dynamo.settings.toml_files import load
@@ -192,7 +192,7 @@ def _fill_draft(
         (written.edited if is_edited else written.files).append(path)
         _write(draft / f"{path}{'.new' * is_edited}", text)
     record = msgspec.json.encode(msgspec.structs.replace(site, digests=digests))
-    write_whole(draft / SITE_FILE, msgspec.json.format(record) + b"\n")
+    write_atomically(draft / SITE_FILE, msgspec.json.format(record) + b"\n")
     return written
 
 
@@ -202,7 +202,7 @@ def _digest(content: bytes) -> str:
 
 def _write(path: Path, text: str) -> None:
     path.parent.mkdir(DIRECTORY_MODE, exist_ok=True)
-    write_whole(path, os.fsencode(text), _SCRIPT_MODE if path.name == INSTALL else FILE_MODE)
+    write_atomically(path, os.fsencode(text), _SCRIPT_MODE if path.name == INSTALL else FILE_MODE)
 
 
 @contextmanager

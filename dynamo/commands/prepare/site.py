@@ -48,7 +48,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     digests: dict[str, str] = {}
 
     @property
-    def given_out(self) -> set[str]:
+    def assigned_node_ids(self) -> set[str]:
         """The ids of all nodes, also of those that have left."""
         return {f"n{number + 1}" for number in range(self.named)}
 
@@ -98,7 +98,7 @@ def validate_deployment(site: Deployment) -> Deployment:
         raise ConfigError("it lacks nodes, ports or partitions")
     if (highest := max(site.fixed[port] for port in PORTS)) > 65535:
         raise ConfigError(f"{highest} is no port")
-    if not site.nodes.keys() <= site.given_out:
+    if not site.nodes.keys() <= site.assigned_node_ids:
         raise ConfigError(f"its nodes are not among the {site.named} that were named")
     if not is_node_id(site.name):
         raise ConfigError(f"{site.name!r:.80} is no name for a cluster")
@@ -135,7 +135,7 @@ def update_deployment(site: Deployment, wish: PrepareArguments) -> Deployment:
     """
     if kept := {key: site.fixed[key] for key, it in wish.fixed.items() if it != site.fixed[key]}:
         raise ConfigError(f"{site.name} was prepared with {_options_text(kept)}, and keeps that")
-    if unknown := [node for node in wish.without if node not in site.given_out]:
+    if unknown := [node for node in wish.without if node not in site.assigned_node_ids]:
         raise ConfigError(f"{unknown[0]!r:.80} is no node; there are {', '.join(site.nodes)}")
     nodes = {node: machine for node, machine in site.nodes.items() if node not in wish.without}
     if site.nodes and not nodes:

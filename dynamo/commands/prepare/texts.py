@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.commands.prepare.site import PORTS, Deployment
-from dynamo.commands.samples import sample
+from dynamo.commands.samples import read_sample
 from dynamo.core.ids import Address
 from dynamo.settings.schema import ClusterConfig
 from dynamo.settings.toml_files import toml_value
@@ -50,8 +50,8 @@ def node_files(
         lines += ["", f"[{title}]", *(f"{key} = {toml_value(it)}" for key, it in table.items())]
     return {
         SETTINGS_FILE: "\n".join(lines) + "\n",
-        "dynamo.service": sample("dynamo.service"),
-        INSTALL: sample("install/node.sh"),
+        "dynamo.service": read_sample("dynamo.service"),
+        INSTALL: read_sample("install/node.sh"),
     }
 
 
@@ -66,18 +66,18 @@ def shared_files(site: Deployment, directory: Path) -> dict[str, str]:
     first = next(iter(site.nodes.values())).host
     files = {
         ADMIN_FILE: "".join(f"export {key}={shlex.quote(it)}\n" for key, it in variables.items()),
-        f"logins/{INSTALL}": sample("install/logins.sh").replace("10.0.0.1", first),
+        f"logins/{INSTALL}": read_sample("install/logins.sh").replace("10.0.0.1", first),
         "haproxy/haproxy.cfg": _haproxy_config(site),
-        f"haproxy/{INSTALL}": sample("install/haproxy.sh"),
+        f"haproxy/{INSTALL}": read_sample("install/haproxy.sh"),
         "prometheus/prometheus.yml": _prometheus_config(site),
         "prometheus/dynamo-nodes.yml": f"- targets: {toml_value(addresses)}\n",
-        "prometheus/alerts.yml": sample("alerts.yml"),
-        "prometheus/dashboard.json": sample("dashboard.json"),
-        f"prometheus/{INSTALL}": sample("install/prometheus.sh"),
+        "prometheus/alerts.yml": read_sample("alerts.yml"),
+        "prometheus/dashboard.json": read_sample("dashboard.json"),
+        f"prometheus/{INSTALL}": read_sample("install/prometheus.sh"),
         "dump/nightly": re.sub(
-            "(?<=DYNAMO_NODES=).*", shlex.quote(variables["DYNAMO_NODES"]), sample("dump.sh")
+            "(?<=DYNAMO_NODES=).*", shlex.quote(variables["DYNAMO_NODES"]), read_sample("dump.sh")
         ),
-        f"dump/{INSTALL}": sample("install/dump.sh"),
+        f"dump/{INSTALL}": read_sample("install/dump.sh"),
     }
     return {path: it for path, it in files.items() if site.balancers or "haproxy" not in path}
 
@@ -90,7 +90,7 @@ def _haproxy_config(site: Deployment) -> str:
     """The sample haproxy.cfg, with each server line for n1 repeated for every node."""
     ports = {str(default): site.fixed[port] for port, default in PORTS.items()}
     has_ipv6 = any(":" in host for host in site.balancers)
-    text = _with_cluster_title(sample("haproxy.cfg"), site)
+    text = _with_cluster_title(read_sample("haproxy.cfg"), site)
     text = re.sub(r"(?<=[: ])(8098|6379)\b", lambda port: str(ports[port[0]]), text)
     text = re.sub(r"bind :(\d+)", r"bind :::\1 v4v6" if has_ipv6 else r"\g<0>", text)
     text = re.sub(r" +server n[23].*\n", "", text)
@@ -111,7 +111,7 @@ def _prometheus_config(site: Deployment) -> str:
 
     Nodes are listed in a separate file, so users can edit this one.
     """
-    start = _with_cluster_title(sample("prometheus.yml"), site).partition("static_configs:")[0]
+    start = _with_cluster_title(read_sample("prometheus.yml"), site).partition("static_configs:")[0]
     return f"{start}file_sd_configs:\n      - files: [dynamo-nodes.yml]\n"
 
 

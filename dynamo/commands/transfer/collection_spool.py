@@ -11,15 +11,20 @@ from itertools import islice, zip_longest
 from typing import Final
 from weakref import finalize
 
-from dynamo.core.bulk.transfers import Elements, RedisValue, is_sorted_set
+from dynamo.core.bulk.transfers import ListElements, RedisValue, is_sorted_set
 from dynamo.core.chunks.chunk import ChunkId, TrieChunk, children_of, decode_chunk
-from dynamo.core.chunks.edits import edited
-from dynamo.core.chunks.heads import Tries
+from dynamo.core.chunks.edits import edit_trie
+from dynamo.core.chunks.heads import TrieRoots
 from dynamo.core.chunks.trie import Trie
-from dynamo.core.chunks.workspace import Forest
+from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.content import POSITION_BYTES, ContentNode, Kind, Presence, Score, Text
 from dynamo.core.datatypes.lists import FIRST_POSITION
-from dynamo.core.datatypes.members.chunked import HASH_BYTES, ChunkedMembers, score_in, sortable
+from dynamo.core.datatypes.members.chunked import (
+    HASH_BYTES,
+    ChunkedMembers,
+    decode_index_score,
+    encode_sortable_score,
+)
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import Dot
 from dynamo.errors import BadRequest, StorageError
@@ -64,7 +69,7 @@ class SpooledCollection:
     def __init__(self, first: RedisValue) -> None:
         self.kind = _kind_of(first)
         self.member_bytes_max = self._added = 0
-        self._key_of = ChunkedMembers(self.kind, Tries()).key_of
+        self._key_of = ChunkedMembers(self.kind, TrieRoots()).trie_key_of
         with _as_storage_error():
             self._database = sqlite3.connect("", check_same_thread=False)
             self._database.executescript(_TABLES)
@@ -76,12 +81,15 @@ class SpooledCollection:
         """Add members, replacing earlier members of the same name. Raises `BadRequest`."""
         if isinstance(page, bytes) or _kind_of(page) is not self.kind:
             raise BadRequest("all parts of a key are hashes, or sets, or sorted sets, or lists")
-        if isinstance(page, Elements):
+        if isinstance(page, ListElements):
             numbered = enumerate(page, FIRST_POSITION + self._added)
             rows = [(position.to_bytes(POSITION_BYTES), text) for position, text in numbered]
         else:
             pairs = (page if isinstance(page, dict) else dict.fromkeys(page, b"")).items()
-            rows = [(self._key_of(n), v if isinstance(v, bytes) else sortable(v)) for n, v in pairs]
+            rows = [
+                (self._key_of(n), v if isinstance(v, bytes) else encode_sortable_score(v))
+                for n, v in pairs
+            ]
         self._added += len(rows)
         self.member_bytes_max = max([self.member_bytes_max, *(len(k) + len(v) for k, v in rows)])
         self._database.executemany("INSERT INTO unsorted VALUES (?, ?)", rows)
@@ -100,12 +108,12 @@ class SpooledCollection:
         return self.kind is other.kind and all(ours == theirs for ours, theirs in pairs)
 
     @_as_storage_error()
-    def build(self, dot: Dot, now_ms: int) -> Tries:
+    def build_tries(self, dot: Dot, now_ms: int) -> TrieRoots:
         """Build the collection's tries, as if the single update `dot` had added all members."""
 
         def node(value: bytes) -> ContentNode:
             if self.kind is Kind.ZSET:
-                return ContentNode((Score(*dot, score_in(value)),))
+                return ContentNode((Score(*dot, decode_index_score(value)),))
             return ContentNode(
                 (Presence(*dot) if self.kind is Kind.SET else Text(*dot, now_ms, value),)
             )
@@ -118,7 +126,7 @@ class SpooledCollection:
             ranked = "SELECT value, substr(key, ?) FROM members ORDER BY 1, 2"
             rows = self._database.execute(ranked, [HASH_BYTES + 1])
             index = self._trie((score + name, b"") for score, name in rows)
-        return Tries(members, index, dot)
+        return TrieRoots(members, index, dot)
 
     def chunks(self, roots: Iterable[ChunkId]) -> Iterator[bytes]:
         """The encoded chunks of tries that were built, parents first."""
@@ -129,7 +137,7 @@ class SpooledCollection:
                 waiting += children_of(data)
 
     def load(self, chunk_id: ChunkId) -> TrieChunk:
-        """A chunk that `build` has made, by its id."""
+        """A chunk that `build_tries` has made, by its id."""
         return decode_chunk(self._encoded(chunk_id))
 
     def _encoded(self, chunk_id: ChunkId) -> bytes:
@@ -143,13 +151,13 @@ class SpooledCollection:
     def _trie(self, items: Iterator[tuple[bytes, bytes]]) -> Trie:
         trie = None
         while batch := _next_batch(items):
-            trie = edited(forest := Forest(self), trie, batch)
-            made = [(chunk_id, data) for chunk_id, (data, _) in forest.made.items()]
+            trie = edit_trie(workspace := ChunkWorkspace(self), trie, batch)
+            made = [(chunk_id, data) for chunk_id, (data, _) in workspace.made.items()]
             self._database.executemany("REPLACE INTO chunks VALUES (?, ?)", made)
         return trie
 
 
-def spooled(pages: Iterable[RedisValue]) -> SpooledCollection | None:
+def spool_collection(pages: Iterable[RedisValue]) -> SpooledCollection | None:
     """Spool the members of these pages into one collection; None if all pages are empty."""
     rest = filter(None, pages)
     if (first := next(rest, None)) is None:
@@ -172,4 +180,4 @@ def _next_batch(items: Iterator[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
 def _kind_of(page: RedisValue) -> Kind:
     if isinstance(page, dict):
         return Kind.ZSET if is_sorted_set(page) else Kind.HASH
-    return Kind.LIST if isinstance(page, Elements) else Kind.SET
+    return Kind.LIST if isinstance(page, ListElements) else Kind.SET

@@ -16,30 +16,41 @@ from dynamo.client.paths import Quorum, name_bytes
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
 from dynamo.commands.dump_requests import KeysInConflict, ProgressLine, retry_option
-from dynamo.commands.key_options import examples
+from dynamo.commands.key_options import help_examples
 from dynamo.commands.key_requests import write_options
 from dynamo.commands.output_files import is_stream
 from dynamo.commands.transfer.destination import Destination
-from dynamo.commands.transfer.exporting import list_into, may_have_ttl, read_listed
-from dynamo.commands.transfer.files import created, errors_of, opened, read_entries
+from dynamo.commands.transfer.exporting import may_have_ttl, read_spooled_values, spool_keys
+from dynamo.commands.transfer.files import (
+    name_file_in_errors,
+    open_input,
+    open_output,
+    read_entries,
+)
 from dynamo.commands.transfer.importer import Done, Importer
-from dynamo.commands.transfer.json_lines import line_of
+from dynamo.commands.transfer.json_lines import encode_json_line
 from dynamo.commands.transfer.large_keys import LargeKeyTransfer, is_large
 from dynamo.commands.transfer.lines import BadLine
-from dynamo.commands.transfer.records import ImportEntry, Layout, Record, in_parts, records_of
-from dynamo.commands.transfer.requests import Requests
+from dynamo.commands.transfer.records import (
+    ColumnLayout,
+    ImportEntry,
+    Record,
+    records_of,
+    split_into_part_records,
+)
+from dynamo.commands.transfer.requests import TransferClient
 from dynamo.commands.transfer.summary import TransferSummary
-from dynamo.commands.transfer.tables import header_row, row_of
+from dynamo.commands.transfer.tables import encode_row, header_row
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Bucket
 from dynamo.core.reports.wording import pluralize
-from dynamo.process.installation import command_for_extra
+from dynamo.process.installation import install_command_for_extra
 from dynamo.terminal.options import (
     STANDARD_OUTPUT,
     OutputPath,
     RepeatableCommand,
-    asks_nodes,
     credentials,
+    with_node_options,
 )
 
 _REQUEST_S: Final = 60.0
@@ -55,13 +66,13 @@ class _InputPath(click.Path):
     def fail(
         self, message: str, param: click.Parameter | None = None, ctx: click.Context | None = None
     ) -> NoReturn:
-        said = "it is a URL. To read Redis, give --from URL." if "://" in message else message
-        super().fail(said, param, ctx)
+        text = "it is a URL. To read Redis, give --from URL." if "://" in message else message
+        super().fail(text, param, ctx)
 
 
 def _format(default: str) -> Callable[[options.Command], options.Command]:
-    said = f"Default: by the file's name, else {default}."
-    return click.option("--format", "form", type=click.Choice(["jsonl", "csv"]), help=said)
+    description = f"Default: by the file's name, else {default}."
+    return click.option("--format", "form", type=click.Choice(["jsonl", "csv"]), help=description)
 
 
 def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> str | None:
@@ -75,14 +86,14 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
 @click.command(
     "import",
     cls=RepeatableCommand,
-    epilog=examples(
+    epilog=help_examples(
         "dynamo import fruit fruit.jsonl",
         "dynamo import users users.csv --key email --replace",
         "zcat fruit.jsonl.gz | dynamo import fruit -",
         "dynamo import --from redis://old:6379",
     ),
 )
-@asks_nodes
+@with_node_options
 @options.bucket_type
 @click.option(
     "--key", metavar="FIELD", help="Store each record as JSON, under this field or path a.b of it."
@@ -159,7 +170,9 @@ def import_(
                 "--from takes no FILE, --type, --ttl, --objects, or option for a file's format"
             )
         if importlib.util.find_spec("redis") is None:
-            raise click.ClickException(f"--from needs redis-py: {command_for_extra('redis')}")
+            raise click.ClickException(
+                f"--from needs redis-py: {install_command_for_extra('redis')}"
+            )
         from dynamo.commands.transfer.from_redis.migration import import_from
 
         with _client(urls) as client:
@@ -183,7 +196,7 @@ def import_(
         raise click.UsageError("--value needs --key")
     if columns is not None and (form == "jsonl" or not columns.strip(", ")):
         raise click.UsageError("--columns names the columns of a CSV file, such as id,name")
-    layout = None if key is None else Layout(key, value)
+    layout = None if key is None else ColumnLayout(key, value)
     read = partial(
         read_entries,
         form="csv" if columns else form or _FORMATS.get(path.suffix.lower()),
@@ -191,15 +204,15 @@ def import_(
         layout=layout,
         columns=[one.strip() for one in columns.split(",")] if columns else None,
     )
-    with errors_of(path), opened(path) as file, _client(urls) as client:
+    with name_file_in_errors(path), open_input(path) as file, _client(urls) as client:
         bucket = client.bucket(name, bucket_type=bucket_type)
-        requests = Requests(urls, Bucket(name_bytes(bucket_type), name_bytes(name)))
+        requests = TransferClient(urls, Bucket(name_bytes(bucket_type), name_bytes(name)))
         destination = Destination(bucket, requests, as_objects=objects)
         if name_bytes(bucket_type) == REDIS_TYPE and not (destination.is_redis or objects):
             ProgressLine.print_message(
                 "warning: Redis clients cannot read this bucket, only databases 0 to 15"
             )
-        storable, read = destination.storable, partial(read, is_redis=destination.is_redis)
+        storable, read = destination.validate_entries, partial(read, is_redis=destination.is_redis)
         total = None
         if file.seekable():
             start, size_bytes = file.tell(), file.seek(0, io.SEEK_END)
@@ -235,9 +248,9 @@ def _import(
         for line in summary.lines():
             ProgressLine.print_message(line, err=False)
     if summary.failed:
-        raise click.ClickException(summary.failure())
-    if summary.conflicts:
-        raise KeysInConflict(summary.conflicts)
+        raise click.ClickException(summary.failure_message())
+    if summary.conflict_count:
+        raise KeysInConflict(summary.conflict_count)
 
 
 def _checked(entries: Iterable[ImportEntry], file: io.BufferedReader, size_bytes: int) -> int:
@@ -253,13 +266,13 @@ def _checked(entries: Iterable[ImportEntry], file: io.BufferedReader, size_bytes
 
 
 @click.command(
-    epilog=examples(
+    epilog=help_examples(
         "dynamo export fruit fruit.jsonl",
         "dynamo export fruit fruit.csv --separator ';'",
         "dynamo export fruit - | gzip > fruit.jsonl.gz",
     )
 )
-@asks_nodes
+@with_node_options
 @options.bucket_type
 @options.prefix
 @_format("jsonl")
@@ -289,30 +302,30 @@ def export(
     suffix, preamble = path.suffix.lower(), b""
     if suffix in (".xlsx", ".xls", ".ods", ".gz", ".zip") and form is None:
         raise click.UsageError(f"cannot write {suffix} files: name a .csv or .jsonl file, or `-`")
-    render: Callable[[Record], bytes] = line_of
+    render: Callable[[Record], bytes] = encode_json_line
     if (form or _FORMATS.get(suffix)) == "csv":
         between = (separator or ("tab" if suffix == ".tsv" else ",")).replace("tab", "\t")
         # Excel needs a byte order mark to read UTF-8, but programs in a pipe do not expect one.
         preamble = (b"" if is_stream(path) else codecs.BOM_UTF8) + header_row(between)
-        render = partial(row_of, separator=between)
+        render = partial(encode_row, separator=between)
     elif separator is not None:
         raise click.UsageError("--separator needs a .csv file, or --format csv")
     keys = conflicts = 0
     with (
-        created(path) as file,
+        open_output(path) as file,
         tempfile.TemporaryFile() as spool,
         _client(urls) as client,
     ):
         bucket = client.bucket(name, bucket_type=bucket_type)
-        progress = ProgressLine("exporting", list_into(spool, bucket, prefix))
+        progress = ProgressLine("exporting", spool_keys(spool, bucket, prefix))
         database = _database(urls, named := Bucket(name_bytes(bucket_type), name_bytes(name)))
         records = partial(records_of, says_never=may_have_ttl(bucket), is_redis=bool(database))
         file.write(preamble)
-        for key, found in read_listed(spool, bucket, database, retry_s):
+        for key, found in read_spooled_values(spool, bucket, database, retry_s):
             its = records(key, found, time.time())
             if is_large(found):
-                large = LargeKeyTransfer(database or Requests(urls, named), retry_s)
-                its = in_parts(its, large.parts(key, is_redis=bool(database)))
+                large = LargeKeyTransfer(database or TransferClient(urls, named), retry_s)
+                its = split_into_part_records(its, large.read_pages(key, is_redis=bool(database)))
             file.writelines(map(render, its))
             keys += bool(found.siblings)
             conflicts += len(found.siblings) > 1
@@ -324,12 +337,12 @@ def export(
         )
 
 
-def _database(urls: list[str], bucket: Bucket) -> Requests | None:
+def _database(urls: list[str], bucket: Bucket) -> TransferClient | None:
     """The request helper if the bucket is a Redis database; else None."""
     if bucket.bucket_type != REDIS_TYPE:
         return None
-    requests = Requests(urls, bucket)
-    limits = requests.limits()
+    requests = TransferClient(urls, bucket)
+    limits = requests.read_limits()
     return requests if limits is None or limits.is_redis_database else None
 
 

@@ -10,12 +10,12 @@ from dynamo.client.errors import Denied, Unsupported
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.commands.transfer import redis_values
 from dynamo.commands.transfer.collection_spool import SpooledCollection
-from dynamo.commands.transfer.instants import instant_text
+from dynamo.commands.transfer.instants import format_timestamp
 from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
-from dynamo.commands.transfer.requests import Requests
+from dynamo.commands.transfer.requests import TransferClient
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.bulk.transfers import Elements, is_sorted_set
+from dynamo.core.bulk.transfers import ListElements, is_sorted_set
 from dynamo.core.cluster.features import Feature
 from dynamo.core.expiry.ttl import TTL_S_MAX, lifetime_of
 from dynamo.core.values import value_bytes
@@ -32,7 +32,9 @@ class Destination:
         ttl_s: the bucket's own; 0 if it has none, or if that cannot be read.
     """
 
-    def __init__(self, bucket: SyncBucketClient, requests: Requests, *, as_objects: bool) -> None:
+    def __init__(
+        self, bucket: SyncBucketClient, requests: TransferClient, *, as_objects: bool
+    ) -> None:
         """Fetch the bucket's properties and limits.
 
         With `as_objects`, a Redis database is treated as an ordinary bucket.
@@ -53,13 +55,13 @@ class Destination:
             raise BadRequest("this bucket holds data types: use `dynamo dump` and `dynamo restore`")
         keeps_siblings = properties.get("allow_mult") and not properties.get("last_write_wins")
         self._why_no_siblings = None if keeps_siblings else why
-        self._limits = limits = requests.limits()
+        self._limits = limits = requests.read_limits()
         if limits is None and requests.bucket.bucket_type == REDIS_TYPE and not as_objects:
             raise Unsupported("without --objects, Redis keys cannot be imported", definite=True)
         self.is_redis = bool(limits and limits.is_redis_database and not as_objects)
         self.ttl_s = 0 if self.is_redis else lifetime_of(properties).ttl_s
 
-    def storable(self, entries: Iterable[ImportEntry]) -> Iterator[ImportEntry]:
+    def validate_entries(self, entries: Iterable[ImportEntry]) -> Iterator[ImportEntry]:
         """Validate each entry against the bucket's limits, and convert it for Redis if needed.
 
         Raises:
@@ -104,9 +106,9 @@ class Destination:
             held = redis_values.as_redis_value(value)
             if limits and limits.level < Feature.SORTED_SETS.level and is_sorted_set(held):
                 raise BadRequest("a sorted set needs level 3: run `dynamo cluster upgrade` first")
-            if limits and limits.level < Feature.ORDERING.level and isinstance(held, Elements):
+            if limits and limits.level < Feature.ORDERING.level and isinstance(held, ListElements):
                 raise BadRequest("a list needs level 4: run `dynamo cluster upgrade` first")
-            sibling, size_bytes = replace(sibling, redis=held), redis_values.stored_bytes(held)
+            sibling, size_bytes = replace(sibling, redis=held), redis_values.stored_bytes_max(held)
             is_too_large = limits and size_bytes > limits.object_bytes_max
             has_chunks = limits and limits.has_chunks
             if is_collection and is_too_large and has_chunks and sibling.large is None:
@@ -114,13 +116,15 @@ class Destination:
             if limits and sibling.large is not None:
                 size_bytes = sibling.large.member_bytes_max
                 if not has_chunks or sibling.large.count > limits.members_max:
-                    raise BadRequest(f"it is in parts, and no key here has {limits.too_many}")
+                    raise BadRequest(
+                        f"it is in parts, and no key here has {limits.why_too_many_members}"
+                    )
         else:
             size_bytes = value_bytes(value)
             if at_s is not None and at_s - time.time() > TTL_S_MAX:
                 raise BadRequest(
-                    f"expires_at is {instant_text(at_s)}, but an object expires within ten years;"
-                    " to keep it for good, write never"
+                    f"expires_at is {format_timestamp(at_s)}, but an object expires within ten"
+                    " years; to keep it for good, write never"
                 )
         if limits and size_bytes > limits.object_bytes_max:
             raise BadRequest(

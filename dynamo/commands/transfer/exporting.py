@@ -13,10 +13,10 @@ from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Found
 from dynamo.commands.dump_requests import ProgressLine
-from dynamo.commands.printing import one_line
+from dynamo.commands.printing import as_one_line
 from dynamo.commands.transfer.large_keys import is_large
-from dynamo.commands.transfer.redis_values import as_value, may_be_inexact
-from dynamo.commands.transfer.requests import Requests
+from dynamo.commands.transfer.redis_values import as_record_value, may_be_inexact
+from dynamo.commands.transfer.requests import TransferClient
 from dynamo.commands.transfer.retries import with_retries
 from dynamo.core.bulk.bulk import KEYS_MAX
 from dynamo.core.expiry.ttl import lifetime_of
@@ -29,7 +29,7 @@ _EXACT_KEYS_MAX: Final = 32  # keys held in memory at once; each may be large
 _T = TypeVar("_T")
 
 
-def list_into(spool: IO[bytes], bucket: SyncBucketClient, prefix: str | None = None) -> int:
+def spool_keys(spool: IO[bytes], bucket: SyncBucketClient, prefix: str | None = None) -> int:
     """Write a bucket's keys to the file `spool`, and return their number.
 
     They are spooled because a streamed listing times out if it is consumed slowly.
@@ -44,8 +44,8 @@ def list_into(spool: IO[bytes], bucket: SyncBucketClient, prefix: str | None = N
     return count
 
 
-def listed(spool: IO[bytes]) -> Iterator[list[bytes]]:
-    """Read back the keys that `list_into` spooled, in pages of one bulk request each."""
+def read_spooled_keys(spool: IO[bytes]) -> Iterator[list[bytes]]:
+    """Read back the keys that `spool_keys` spooled, in pages of one bulk request each."""
     while keys := [bytes.fromhex(line.decode()) for line in itertools.islice(spool, KEYS_MAX)]:
         yield keys
 
@@ -58,18 +58,18 @@ def may_have_ttl(bucket: SyncBucketClient) -> bool:
         return True
 
 
-def read_listed(
-    spool: IO[bytes], bucket: SyncBucketClient, database: Requests | None, retry_s: float
+def read_spooled_values(
+    spool: IO[bytes], bucket: SyncBucketClient, database: TransferClient | None, retry_s: float
 ) -> Iterator[tuple[bytes, Found]]:
-    """Read the keys of `list_into`. `database` is for a bucket of Redis clients.
+    """Read the keys of `spool_keys`. `database` is for a bucket of Redis clients.
 
     Raises:
         DynamoError: one cannot be read.
     """
     read = partial(bucket.get_each, sloppy_quorum=False)
-    for keys in listed(spool):
+    for keys in read_spooled_keys(spool):
         inexact, large = [], []
-        for key, found in all_of(read, keys, retry_s):
+        for key, found in read_all_or_raise(read, keys, retry_s):
             if is_large(found):
                 large.append(key)
             elif database and len(found.siblings) == 1 and may_be_inexact(found.siblings[0]):
@@ -78,7 +78,7 @@ def read_listed(
                 yield key, found
         while database and (some := inexact[:_EXACT_KEYS_MAX]):
             del inexact[:_EXACT_KEYS_MAX]
-            for key, held in all_of(database.read, some, retry_s):
+            for key, held in read_all_or_raise(database.read, some, retry_s):
                 if held is None:  # deleted since, or a plain object
                     yield key, bucket.get(key, sloppy_quorum=False)
                 else:
@@ -86,16 +86,18 @@ def read_listed(
                     yield (
                         key,
                         Found(
-                            siblings=(as_value(held.typed_value),), context=None, ttls_s=(ttl_s,)
+                            siblings=(as_record_value(held.typed_value),),
+                            context=None,
+                            ttls_s=(ttl_s,),
                         ),
                     )
         # Exporting a large collection can take minutes, which would outdate the TTLs of the keys
         # that were read with it. So each is read again by itself.
         for key in large:
-            yield from all_of(read, [key], retry_s)
+            yield from read_all_or_raise(read, [key], retry_s)
 
 
-def all_of(
+def read_all_or_raise(
     read: Callable[[Sequence[bytes]], Iterable[tuple[bytes, _T | DynamoError]]],
     keys: Sequence[bytes],
     retry_s: float,
@@ -104,7 +106,7 @@ def all_of(
     for key, found in with_retries(read, keys, retry_s):
         if isinstance(found, DynamoError):
             found.add_note(
-                f"The key {one_line(key.decode(errors='surrogateescape'))} cannot be read."
+                f"The key {as_one_line(key.decode(errors='surrogateescape'))} cannot be read."
             )
             raise found
         yield key, found

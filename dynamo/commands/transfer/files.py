@@ -11,10 +11,10 @@ from typing import IO, cast
 
 import click
 
-from dynamo.commands.output_files import is_stream, partial_of, stream, whole_file
+from dynamo.commands.output_files import is_stream, open_atomic_file, open_stream, partial_path_of
 from dynamo.commands.transfer.json_lines import read_json_lines
 from dynamo.commands.transfer.lines import lines_of
-from dynamo.commands.transfer.records import ImportEntry, Layout, entries_of
+from dynamo.commands.transfer.records import ColumnLayout, ImportEntry, entries_of
 from dynamo.commands.transfer.tables import read_table
 
 
@@ -24,7 +24,7 @@ def read_entries(
     *,
     form: str | None,
     encoding: str | None,
-    layout: Layout | None,
+    layout: ColumnLayout | None,
     columns: list[str] | None = None,
     is_redis: bool = False,
 ) -> Iterator[ImportEntry]:
@@ -45,23 +45,23 @@ def read_entries(
 
 
 @contextlib.contextmanager
-def created(path: Path) -> Iterator[IO[bytes]]:
+def open_output(path: Path) -> Iterator[IO[bytes]]:
     """Open the output: a stream, or a temporary file that replaces `path` on success."""
     if is_stream(path):
-        with stream(path) as out:
+        with open_stream(path) as out:
             yield out
         return
     path = Path(os.path.realpath(path))  # replace a symlink's target, not the link
-    with whole_file(path) as out:
+    with open_atomic_file(path) as out:
         out.truncate()
         try:
             yield out
         except BaseException:
-            partial_of(path).unlink()
+            partial_path_of(path).unlink()
             raise
 
 
-def opened(path: Path) -> contextlib.AbstractContextManager[io.BufferedReader]:
+def open_input(path: Path) -> contextlib.AbstractContextManager[io.BufferedReader]:
     """A file to read; `-` is standard input."""
     if str(path) == "-":
         return contextlib.nullcontext(io.BufferedReader(cast("io.RawIOBase", sys.stdin.buffer)))
@@ -69,7 +69,7 @@ def opened(path: Path) -> contextlib.AbstractContextManager[io.BufferedReader]:
 
 
 @contextlib.contextmanager
-def errors_of(path: Path) -> Iterator[None]:
+def name_file_in_errors(path: Path) -> Iterator[None]:
     """Add the file name to an `OSError`. Errors of standard output are left to `cli.py`."""
     try:
         yield

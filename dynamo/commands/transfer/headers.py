@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from dynamo.commands.transfer.lines import BadLine, Line
-from dynamo.commands.transfer.rows import CELLS_MAX, BadRow, Dialect, TableRow, row_from
+from dynamo.commands.transfer.rows import CELLS_MAX, BadRow, Dialect, TableRow, parse_row
 
 SEPARATORS: Final = ",;\t|"
 TITLE_LINES_MAX: Final = 50
@@ -33,12 +33,12 @@ class HeaderRow(NamedTuple):
     dialect: Dialect
 
 
-def plain(name: str) -> str:
+def normalize_column_name(name: str) -> str:
     """Normalize a column name for comparison: lower case, with `_` for spaces and dashes."""
     return name.strip().casefold().replace(" ", "_").replace("-", "_")
 
 
-def labels(names: Sequence[str]) -> list[str]:
+def column_labels(names: Sequence[str]) -> list[str]:
     """The column names, with `column_N` for unnamed columns, which pandas and R write.
 
     Unnamed columns at the end are dropped.
@@ -62,7 +62,9 @@ def find_header(
         fitting = []
         for row, dialect, count in ahead.rows(position):
             names = [cell.strip() for cell in row.cells]
-            if any(names) and {*map(plain, wanted)} <= {*map(plain, labels(names))}:
+            if any(names) and {*map(normalize_column_name, wanted)} <= {
+                *map(normalize_column_name, column_labels(names))
+            }:
                 fitting.append((HeaderRow(number, names, dialect), count))
         if fitting:
             if titles:
@@ -116,7 +118,7 @@ class _LookaheadBuffer:
         for separator in SEPARATORS:
             lines = self.lines(start)
             try:
-                row = row_from(next(lines), lines, Dialect(separator, is_padded=True))
+                row = parse_row(next(lines), lines, Dialect(separator, is_padded=True))
             except BadRow:
                 continue
             taken = self._kept[start : start + row.last_line - row.line + 1]

@@ -20,13 +20,13 @@ from dynamo.client.options import PutOptions
 from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Context, Found
-from dynamo.commands.transfer.exporting import all_of
+from dynamo.commands.transfer.exporting import read_all_or_raise
 from dynamo.commands.transfer.large_keys import LargeKeyTransfer
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
-from dynamo.commands.transfer.redis_values import as_shown
-from dynamo.commands.transfer.requests import Requests
-from dynamo.commands.transfer.retries import each_of, with_retries
-from dynamo.core.bulk.transfers import Elements, RedisWrite
+from dynamo.commands.transfer.redis_values import as_http_body
+from dynamo.commands.transfer.requests import TransferClient
+from dynamo.commands.transfer.retries import with_item_results, with_retries
+from dynamo.core.bulk.transfers import ListElements, RedisWrite
 from dynamo.core.encoding.codec import encode_context
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.expiry.ttl import TTL_S_MIN
@@ -61,7 +61,7 @@ class Importer:
     def __init__(
         self,
         bucket: SyncBucketClient,
-        requests: Requests,
+        requests: TransferClient,
         options: PutOptions,
         *,
         replaces: bool,
@@ -69,13 +69,13 @@ class Importer:
     ) -> None:
         # `pr=1`, because stand-in (fallback) nodes alone cannot tell whether a key exists.
         self._get = partial(bucket.get_each, pr=1)
-        self._put = each_of(partial(bucket.put_many, **options))
+        self._put = with_item_results(partial(bucket.put_many, **options))
         # The bucket's TTL jitter must not shift an absolute expiry time.
-        self._put_without_jitter = each_of(
+        self._put_without_jitter = with_item_results(
             partial(bucket.put_many, **options | PutOptions(ttl_jitter=0))
         )
         self._requests, self._options = requests, options
-        self._delete = each_of(
+        self._delete = with_item_results(
             partial(bucket.delete_many, w=options.get("w"), dw=options.get("dw"))
         )
         self.large = LargeKeyTransfer(requests, retry_s)
@@ -171,7 +171,10 @@ class Importer:
         self, key: bytes, sibling: ImportedValue, found: Found
     ) -> ImportOutcome | DynamoError:
         def is_wanted() -> bool:
-            return self._replaces or not dict(all_of(self._get, [key], self._retry_s))[key].siblings
+            return (
+                self._replaces
+                or not dict(read_all_or_raise(self._get, [key], self._retry_s))[key].siblings
+            )
 
         assert sibling.large is not None
         try:
@@ -179,7 +182,7 @@ class Importer:
                 key, sibling.large, found, self._left_s(sibling), is_wanted, replaces=self._replaces
             ):
                 return self._outcome([sibling], found)
-            is_equal = self.large.holds(key, sibling.large)
+            is_equal = self.large.has_same_members(key, sibling.large)
         except DynamoError as error:
             return error
         return ImportOutcome.EQUAL if is_equal else ImportOutcome.KEPT
@@ -193,7 +196,7 @@ class Importer:
         ttl_s = self._left_s(sibling)
         left_ms = min(round(ttl_s * 1000), NEVER_MS) if ttl_s else None
         return RedisWrite(
-            sibling.redis, left_ms, self._replaces, isinstance(sibling.redis, Elements)
+            sibling.redis, left_ms, self._replaces, isinstance(sibling.redis, ListElements)
         )
 
     def _outcome(self, siblings: Sequence[ImportedValue], found: Found) -> ImportOutcome:
@@ -235,7 +238,7 @@ def _as_read(sibling: ImportedValue) -> Value:
     """The value as a read would show it."""
     if sibling.redis is None or isinstance(sibling.redis, bytes):
         return sibling.value
-    return Value(body=as_shown(sibling.redis)[1])
+    return Value(body=as_http_body(sibling.redis)[1])
 
 
 def _bodies(values: Iterable[Value]) -> Counter[bytes | None]:

@@ -24,14 +24,14 @@ _TIME: Final = re.compile(
 )
 
 
-def instant_text(at_s: float) -> str:
+def format_timestamp(at_s: float) -> str:
     """A Unix time as in RFC 3339, to the millisecond, with as many digits as its year needs."""
     cycles, at_ms = divmod(round(at_s * 1000), _CYCLE_MS)
     time = datetime.fromtimestamp(at_ms / 1000, UTC).replace(tzinfo=None)
     return f"{time.year + cycles * _CYCLE_YEARS}{time.isoformat()[4:]}Z"
 
 
-def instant_s(given: str | float) -> float:
+def parse_timestamp_s(given: str | float) -> float:
     """The Unix time that a file names; infinite for "never".
 
     Raises:

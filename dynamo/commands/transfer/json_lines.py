@@ -14,7 +14,7 @@ from msgspec import Raw
 from msgspec.json import Decoder
 
 from dynamo.commands.transfer.lines import BadLine, Line
-from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, Layout, Record
+from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, ColumnLayout, Record
 from dynamo.core.bulk.bulk import from_json, to_json
 from dynamo.files.text_files import MARK
 
@@ -36,13 +36,13 @@ class _Null(str):
     __slots__ = ()
 
 
-def line_of(record: Record) -> bytes:
+def encode_json_line(record: Record) -> bytes:
     """Encode a record as one line of JSON, with its line end."""
     return to_json(record) + b"\n"
 
 
 def read_json_lines(
-    lines: Iterable[Line], layout: Layout | None, note_null: Callable[[str], None] | None
+    lines: Iterable[Line], layout: ColumnLayout | None, note_null: Callable[[str], None] | None
 ) -> Iterator[tuple[int, Record]]:
     """The records with the numbers of their lines. Empty lines are skipped.
 
@@ -112,7 +112,7 @@ def _record(text: str) -> Record:
     return record
 
 
-def _record_by_layout(text: str, layout: Layout) -> Record:
+def _record_by_layout(text: str, layout: ColumnLayout) -> Record:
     record = Record(_key(_field_at(text, layout.key, "--key")))
     _set_value(
         record, Raw(text) if layout.value is None else _field_at(text, layout.value, "--value")
@@ -132,11 +132,11 @@ def _field_at(text: str, path: str, option: str) -> Raw:
         if not deeper or first not in fields or not _is_object(fields[first]):
             break
         within, rest = fields[first], deeper
-    said, fields = f"it has no field {path!r}", _fields(text, ())
+    message, fields = f"it has no field {path!r}", _fields(text, ())
     for name, field in fields.items():
         if _is_object(field) and path in _fields(field, ()):
-            raise ValueError(f"{said}: give {option} {_quoted(f'{name}.{path}')}")
-    raise ValueError(f"{said}, only {', '.join(map(repr, fields)):.200}" if fields else said)
+            raise ValueError(f"{message}: give {option} {_quoted(f'{name}.{path}')}")
+    raise ValueError(f"{message}, only {', '.join(map(repr, fields)):.200}" if fields else message)
 
 
 def _fields(
@@ -154,15 +154,15 @@ def _fields(
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
     except msgspec.DecodeError as error:
-        said = f"it is not one whole JSON object ({error!s:.200})"
+        message = f"it is not one whole JSON object ({error!s:.200})"
         if isinstance(text, str) and (text.startswith("[") or text == "{"):
             each = "'.[]'" if text.startswith("[") else "."
-            said += f". To get one on each line, use `jq -c {each} FILE`"
-        elif "truncated" in said:
-            said += ", so the file may be cut off"
-        elif "unknown field" in said:
-            said = f"{error!s:.200}. {OTHER_LAYOUT}"
-        raise ValueError(said) from None
+            message += f". To get one on each line, use `jq -c {each} FILE`"
+        elif "truncated" in message:
+            message += ", so the file may be cut off"
+        elif "unknown field" in message:
+            message = f"{error!s:.200}. {OTHER_LAYOUT}"
+        raise ValueError(message) from None
 
 
 @functools.cache
@@ -200,9 +200,9 @@ def _key(field: Raw) -> str:
     if written.startswith(b'"'):
         return from_json(written, _TEXT)
     if not written.removeprefix(b"-").isdigit():
-        said = f"a key must be a string or a whole number, not {written.decode()!r:.80}"
+        message = f"a key must be a string or a whole number, not {written.decode()!r:.80}"
         raise ValueError(
-            f"{said}. --key FIELD.INNER names a field in it" if _is_object(field) else said
+            f"{message}. --key FIELD.INNER names a field in it" if _is_object(field) else message
         )
     return written.decode()
 

@@ -16,16 +16,16 @@ from dynamo.client.paths import key_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Found
 from dynamo.commands.dump_requests import DumpClient, with_retries
-from dynamo.commands.transfer.collection_spool import SpooledCollection, spooled
-from dynamo.commands.transfer.redis_values import as_value
-from dynamo.commands.transfer.requests import Requests
+from dynamo.commands.transfer.collection_spool import SpooledCollection, spool_collection
+from dynamo.commands.transfer.redis_values import as_record_value
+from dynamo.commands.transfer.requests import TransferClient
 from dynamo.core.bulk.transfers import RedisKey, RedisValue
-from dynamo.core.chunks.heads import roots_in
+from dynamo.core.chunks.heads import roots_of_siblings
 from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
 from dynamo.core.datatypes.content import Content, ContentNode, ExpiryDot
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.versions import Version, to_value
-from dynamo.core.dumps.contents import PAGE_KEYS_MAX, DumpOrigin, PageGiven, TriePiece
+from dynamo.core.dumps.contents import PAGE_KEYS_MAX, DumpOrigin, RestorePageRequest, TriePiece
 from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.encoding.codec import decode_context, encode_siblings, encode_value
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -55,21 +55,23 @@ def is_large(found: Found) -> bool:
 class LargeKeyTransfer:
     """Transfers the large collections of one bucket. Requests are retried for up to `retry_s`."""
 
-    def __init__(self, requests: Requests, retry_s: float) -> None:
+    def __init__(self, requests: TransferClient, retry_s: float) -> None:
         self._requests = requests
         self._retry_s = retry_s
 
-    def holds(self, key: bytes, collection: SpooledCollection) -> bool:
+    def has_same_members(self, key: bytes, collection: SpooledCollection) -> bool:
         """Whether a key of Redis clients has exactly these members."""
         try:
-            held = spooled(page for page in self._redis_pages(key) if not isinstance(page, bytes))
+            held = spool_collection(
+                page for page in self._redis_pages(key) if not isinstance(page, bytes)
+            )
         except NotPresent:
             return False
         return held is not None and held.equals(collection)
 
-    def parts(self, key: bytes, *, is_redis: bool) -> Iterator[tuple[int, Value]]:
+    def read_pages(self, key: bytes, *, is_redis: bool) -> Iterator[tuple[int, Value]]:
         """Yield (number of pages, page) for a large collection; nothing if it gets deleted."""
-        pages = map(as_value, filter(None, self._redis_pages(key)))
+        pages = map(as_record_value, filter(None, self._redis_pages(key)))
         written: list[tuple[str, int]] = []
         with tempfile.TemporaryFile() as spool:
             try:
@@ -103,7 +105,7 @@ class LargeKeyTransfer:
         conflicts with an earlier write.
         """
         dot, now_ms = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1), self._requests.cluster_ms()
-        members = ChunkedMembers(collection.kind, collection.build(dot, now_ms))
+        members = ChunkedMembers(collection.kind, collection.build_tries(dot, now_ms))
         incarnation = Content(collection.kind, ContentNode((), members), now_ms)
         if ttl_s:
             incarnation.expires_at_ms = min(now_ms + round(1000 * ttl_s), NEVER_MS)
@@ -111,14 +113,16 @@ class LargeKeyTransfer:
         replaced = dict(decode_context(found.context.token)) if found.context else {}
         head = to_value(Version({**replaced, dot.actor: dot.counter}, [incarnation], 3), now_ms)
         state = EMPTY.write(dot.actor, encode_value(head), replaced, 0)
-        encoded, roots = encode_key(Key(*self._requests.bucket, key)), roots_in(state)
+        encoded, roots = encode_key(Key(*self._requests.bucket, key)), roots_of_siblings(state)
 
-        async def give(client: DumpClient, page: PageGiven, _has_failed: bool) -> list[Outcome]:
+        async def give(
+            client: DumpClient, page: RestorePageRequest, _has_failed: bool
+        ) -> list[Outcome]:
             return await client.restore(page)
 
-        async def send(pages: Iterable[PageGiven]) -> list[Outcome]:
+        async def send(pages: Iterable[RestorePageRequest]) -> list[Outcome]:
             outcomes = []
-            async with self._requests.client() as client:
+            async with self._requests.new_client() as client:
                 for page in pages:
                     outcomes += await with_retries(partial(give, client, page), self._retry_s)
             return outcomes
@@ -127,11 +131,13 @@ class LargeKeyTransfer:
             TriePiece(encoded, roots, chunks, is_first=not at)
             for at, chunks in enumerate(_pieces(collection.chunks(roots)))
         )
-        last = PageGiven(
+        last = RestorePageRequest(
             _NO_CLUSTER, [encoded], [encode_siblings(state)], undelete=True, replace=replaces
         )
         try:
-            asyncio.run(send(PageGiven(_NO_CLUSTER, [], [], pieces=[one]) for one in pieces))
+            asyncio.run(
+                send(RestorePageRequest(_NO_CLUSTER, [], [], pieces=[one]) for one in pieces)
+            )
             return is_wanted() and asyncio.run(send([last])) != ["conflict"]
         except Denied as error:
             raise BadRequest(f"a large collection needs the grants of a restore: {error}") from None
@@ -148,13 +154,13 @@ class LargeKeyTransfer:
         self, key: bytes, resource: Literal["redis", "datatypes"], parse: Callable[[bytes], _P]
     ) -> Iterator[_P]:
         """Read a collection page by page. Raises `NotPresent` if the key is gone."""
-        client = self._requests.client()
+        client = self._requests.new_client()
         path = key_path(Key(*self._requests.bucket, key), resource)
 
         async def ask(continuation: str, _has_failed: bool) -> _P:
             options = [("sloppy_quorum", False), ("continuation", continuation)]
             request = ClientRequest(method="GET", path=path, options=options)
-            if is_not_found(answer := await client.ask(request, "large collections")):
+            if is_not_found(answer := await client.send_request(request, "large collections")):
                 raise NotPresent("the key is gone")
             expect_status(answer, 200, read=True)
             try:

@@ -10,10 +10,16 @@ from msgspec.structs import replace
 
 from dynamo.client.values import Found
 from dynamo.commands.transfer.collection_spool import SpooledCollection
-from dynamo.commands.transfer.instants import instant_s, instant_text
+from dynamo.commands.transfer.instants import format_timestamp, parse_timestamp_s
 from dynamo.commands.transfer.lines import BadLine
-from dynamo.commands.transfer.redis_values import as_redis_value, is_of_redis
-from dynamo.core.bulk.bulk import ValueItem, check_metadata, fields_of, text_or_binary, value_of
+from dynamo.commands.transfer.redis_values import as_redis_value, is_redis_value
+from dynamo.core.bulk.bulk import (
+    ValueItem,
+    check_metadata,
+    encode_text_or_binary,
+    fields_of,
+    value_of,
+)
 from dynamo.core.bulk.transfers import RedisValue
 from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
 from dynamo.core.expiry.ttl import lifetime_errors
@@ -50,7 +56,7 @@ class Record(ValueItem):
     parts: Annotated[int, msgspec.Meta(ge=1)] = 1
 
 
-class Layout(NamedTuple):
+class ColumnLayout(NamedTuple):
     """The fields named by `--key` and `--value`, for a file that is not in the export format.
 
     Attributes:
@@ -153,7 +159,7 @@ def _sibling_of(record: Record) -> ImportedValue:
             raise BadRequest("give either ttl_s or expires_at")
         if wrong := lifetime_errors({"ttl_s": record.ttl_s}):
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
-    at_s = None if record.expires_at is None else instant_s(record.expires_at)
+    at_s = None if record.expires_at is None else parse_timestamp_s(record.expires_at)
     if at_s == math.inf:
         return ImportedValue(value, None, 0, record.object)
     return ImportedValue(value, at_s, record.ttl_s, record.object)
@@ -171,22 +177,24 @@ def records_of(
         says_never: the bucket may have a TTL, which a record without an expiry would get.
         is_redis: the bucket is a Redis database.
     """
-    text, binary = text_or_binary(key)
+    text, binary = encode_text_or_binary(key)
     count = len(found.siblings)
     for value, ttl_s in zip(found.siblings, found.ttls_s, strict=True):
         if value.deleted:
             yield Record(text, binary, siblings=count, deleted=True)
             continue
         record = Record(text, binary, *fields_of(value))
-        record.siblings, record.object = count, is_redis and not is_of_redis(value)
+        record.siblings, record.object = count, is_redis and not is_redis_value(value)
         if ttl_s is not None:
-            record.expires_at = instant_text(now_s + ttl_s)
+            record.expires_at = format_timestamp(now_s + ttl_s)
         elif says_never and (record.object or not is_redis):
             record.ttl_s = 0
         yield record
 
 
-def in_parts(records: Iterable[Record], parts: Iterable[tuple[int, Value]]) -> Iterator[Record]:
+def split_into_part_records(
+    records: Iterable[Record], parts: Iterable[tuple[int, Value]]
+) -> Iterator[Record]:
     """The records of a key, with the parts of a large collection in the place of its summary."""
     for record in records:
         if record.content_type != SUMMARY_TYPE:

@@ -11,8 +11,8 @@ import re
 from typing import Final, cast
 
 from dynamo.core.bulk.bulk import BINARY_TYPE
-from dynamo.core.bulk.transfers import Elements, RedisValue, is_sorted_set
-from dynamo.core.datatypes.as_objects import as_number, as_texts, to_json
+from dynamo.core.bulk.transfers import ListElements, RedisValue, is_sorted_set
+from dynamo.core.datatypes.as_objects import as_json_value, as_number, to_json
 from dynamo.core.datatypes.content import POSITION_BYTES, Shown
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.values import Value
@@ -36,7 +36,7 @@ _MEMBER_BYTES: Final = 40
 """Upper bounds on a node's storage overhead per key and per member."""
 
 
-def is_of_redis(value: Value) -> bool:
+def is_redis_value(value: Value) -> bool:
     """Whether a value looks like the HTTP form of a Redis key."""
     return value.content_type in (BINARY_TYPE, *COLLECTIONS) and not _has_metadata(value)
 
@@ -46,7 +46,7 @@ def may_be_inexact(value: Value) -> bool:
     return value.content_type in COLLECTIONS and bool(_BYTE_OR_TEXT.search(value.body))
 
 
-def as_value(held: RedisValue) -> Value:
+def as_record_value(held: RedisValue) -> Value:
     """Convert a Redis value to the value of an exported record."""
     if isinstance(held, bytes):
         return Value(body=held, content_type=BINARY_TYPE)
@@ -58,14 +58,14 @@ def as_value(held: RedisValue) -> Value:
     return Value(body=_BYTE_OR_TEXT.sub(rb"\\u005c", body), content_type=_type_of(held))
 
 
-def as_shown(held: RedisValue) -> tuple[str, bytes]:
+def as_http_body(held: RedisValue) -> tuple[str, bytes]:
     """The content type and body with which HTTP returns this Redis value."""
-    body = held if isinstance(held, bytes) else to_json(as_texts(cast("Shown", held)))
+    body = held if isinstance(held, bytes) else to_json(as_json_value(cast("Shown", held)))
     return _type_of(held), body
 
 
 def as_redis_value(value: Value) -> RedisValue:
-    """The inverse of `as_value`. A value of any other content type is a string.
+    """The inverse of `as_record_value`. A value of any other content type is a string.
 
     Raises:
         BadRequest: no key of Redis clients can hold it.
@@ -89,20 +89,20 @@ def as_redis_value(value: Value) -> RedisValue:
             case kind, list(members) if members and kind == SET_TYPE:
                 return sorted({*map(_bytes, members)})
             case kind, list(members) if members and kind == LIST_TYPE:
-                return Elements(map(_bytes, members))
+                return ListElements(map(_bytes, members))
     except (ValueError, RecursionError):
         pass
     raise BadRequest(f"{COLLECTIONS[value.content_type]}, and has 1 to {MEMBERS_MAX} of them")
 
 
-def stored_bytes(held: RedisValue) -> int:
+def stored_bytes_max(held: RedisValue) -> int:
     """An upper bound on the size that a node counts against `object_bytes_max`."""
     if isinstance(held, bytes):
         return _KEY_BYTES + len(held)
     texts = [*held, *held.values()] if isinstance(held, dict) else held
     return (
         _KEY_BYTES
-        + (_MEMBER_BYTES + POSITION_BYTES * isinstance(held, Elements)) * len(held)
+        + (_MEMBER_BYTES + POSITION_BYTES * isinstance(held, ListElements)) * len(held)
         + sum(len(one) for one in texts if isinstance(one, bytes))
     )
 
@@ -110,7 +110,7 @@ def stored_bytes(held: RedisValue) -> int:
 def _type_of(held: RedisValue) -> str:
     if isinstance(held, dict):
         return SORTED_SET_TYPE if is_sorted_set(held) else HASH_TYPE
-    if isinstance(held, Elements):
+    if isinstance(held, ListElements):
         return LIST_TYPE
     return SET_TYPE if isinstance(held, list) else BINARY_TYPE
 

@@ -15,9 +15,9 @@ from dynamo.client.bulk.pages import error_of
 from dynamo.client.errors import BadAnswer, Lost, Unreachable, Unsupported
 from dynamo.client.paths import Quorum, bucket_path, key_path
 from dynamo.client.requests import ClientRequest
-from dynamo.commands.dump_requests import DumpClient, without_older_nodes
+from dynamo.commands.dump_requests import DumpClient, explain_older_nodes
 from dynamo.core.bulk.bulk import Results
-from dynamo.core.bulk.transfers import PAGE_BYTES_MAX, Limits, RedisKey, RedisPage, RedisWrite
+from dynamo.core.bulk.transfers import PAGE_BYTES_MAX, BucketLimits, RedisKey, RedisPage, RedisWrite
 from dynamo.core.dumps.contents import decode, encode
 from dynamo.core.ids import Bucket, Key
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
@@ -32,33 +32,35 @@ _NOT_SENT: Final = "not sent, because an earlier request failed"
 _FRAMING_BYTES: Final = 16  # encoding overhead of a page, and of each key in it
 
 
-class Requests:
+class TransferClient:
     """Sends one bucket's import and export requests to the nodes whose release supports them."""
 
     def __init__(self, urls: list[str], bucket: Bucket) -> None:
         self.bucket = bucket
         self._limits_path = f"{bucket_path(bucket)}/limits"
         self._login = credentials()  # read now, since worker threads cannot see click's context
-        self._urls = asyncio.run(without_older_nodes(urls, self._limits_path))
+        self._urls = asyncio.run(explain_older_nodes(urls, self._limits_path))
 
-    def client(self) -> DumpClient:
+    def new_client(self) -> DumpClient:
         """A new client, for use in the calling thread's event loop."""
         return DumpClient(self._urls, self._login)
 
     def cluster_ms(self) -> int:
         """The cluster's time."""
-        if (limits := self.limits()) is None or not limits.time_ms:
+        if (limits := self.read_limits()) is None or not limits.time_ms:
             raise Unsupported("these nodes take no large collections", definite=True)
         return limits.time_ms
 
-    def limits(self) -> Limits | None:
+    def read_limits(self) -> BucketLimits | None:
         """The bucket's limits; None if the nodes are too old to report them."""
 
-        async def ask() -> Limits:
-            async with self.client() as client:
-                answer = await client.ask(ClientRequest(method="GET", path=self._limits_path), "")
+        async def ask() -> BucketLimits:
+            async with self.new_client() as client:
+                answer = await client.send_request(
+                    ClientRequest(method="GET", path=self._limits_path), ""
+                )
             expect_status(answer, 200, read=True)
-            return msgspec.json.decode(answer.body, type=Limits)
+            return msgspec.json.decode(answer.body, type=BucketLimits)
 
         try:
             return asyncio.run(ask())
@@ -73,7 +75,7 @@ class Requests:
         async def read(client: DumpClient, key: bytes) -> RedisKey | None:
             options = [("sloppy_quorum", False)]
             request = ClientRequest(method="GET", path=self._path_of(key), options=options)
-            answer = await client.ask(request, _FEATURE)
+            answer = await client.send_request(request, _FEATURE)
             if is_not_found(answer):
                 return None
             expect_status(answer, 200, read=True)
@@ -94,7 +96,7 @@ class Requests:
         done: list[tuple[bytes, bool | DynamoError]] = []
 
         async def run() -> None:
-            async with self.client() as client:
+            async with self.new_client() as client:
                 for page in _pages((key, encode(given(key))) for key in keys):
                     try:
                         done.extend(await self._store(client, page, w))
@@ -114,7 +116,7 @@ class Requests:
         request = ClientRequest(
             method="POST", path=path, options=options, body=encode(RedisPage(page))
         )
-        answer = await client.ask(request, _FEATURE)
+        answer = await client.send_request(request, _FEATURE)
         expect_status(answer, 200, read=False)
         try:
             results = msgspec.json.decode(answer.body, type=Results).results
@@ -147,7 +149,7 @@ class Requests:
                     done.append((key, error))
 
         async def run() -> None:
-            async with self.client() as client:
+            async with self.new_client() as client:
                 await asyncio.gather(*(work(client) for _ in range(KEYS_AT_ONCE)))
 
         asyncio.run(run())

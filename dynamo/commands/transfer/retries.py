@@ -39,7 +39,7 @@ def with_retries(
         items = again
 
 
-def each_of(
+def with_item_results(
     write: Callable[[Sequence[_Item]], object],
 ) -> Callable[[Sequence[_Item]], Iterable[tuple[_Item, Any]]]:
     """Adapt `put_many` or `delete_many` to return (item, result) pairs, as `with_retries` needs."""

@@ -43,7 +43,7 @@ class TableRow(NamedTuple):
     is_ended: bool
 
 
-def row_from(first: Line, more: Iterator[Line], dialect: Dialect) -> TableRow:
+def parse_row(first: Line, more: Iterator[Line], dialect: Dialect) -> TableRow:
     """Parse the row that starts at line `first`. A multi-line quoted cell continues in `more`.
 
     Raises:

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from dynamo.commands.printing import one_line
+from dynamo.commands.printing import as_one_line
 from dynamo.commands.transfer.importer import Done, ImportOutcome
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
@@ -33,7 +33,7 @@ class TransferSummary:
         self._errors: list[str] = []
 
     @property
-    def conflicts(self) -> int:
+    def conflict_count(self) -> int:
         """The number of entries that were skipped because their keys have other values."""
         return self._counts[ImportOutcome.KEPT]
 
@@ -90,7 +90,7 @@ class TransferSummary:
             where = self._where(ImportOutcome.EXPIRED)
             yield f"skipped {pluralize(counts[ImportOutcome.EXPIRED], 'expired key')}: {where}"
 
-    def failure(self) -> str:
+    def failure_message(self) -> str:
         """Why the import stopped."""
         stopped = (
             f"{pluralize(self.failed, 'key')} failed. Remove the cause, and run the import again."
@@ -107,4 +107,4 @@ class TransferSummary:
 
 def key_text(key: bytes) -> str:
     """A key as one short line of text, for a message."""
-    return f"{one_line(key.decode(errors='surrogateescape')):.80}" or '""'
+    return f"{as_one_line(key.decode(errors='surrogateescape')):.80}" or '""'

@@ -14,15 +14,15 @@ from msgspec.json import Decoder
 from dynamo.commands.transfer.headers import (
     SEPARATORS,
     HeaderRow,
+    column_labels,
     find_header,
     given_header,
-    labels,
-    plain,
+    normalize_column_name,
 )
 from dynamo.commands.transfer.json_lines import SHORT_CHARS_MAX, record_fields
 from dynamo.commands.transfer.lines import BadLine, Line
-from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, Layout, Record
-from dynamo.commands.transfer.rows import BadRow, TableRow, row_from
+from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, ColumnLayout, Record
+from dynamo.commands.transfer.rows import BadRow, TableRow, parse_row
 from dynamo.core.bulk.bulk import from_json, to_json
 
 COLUMNS: Final = ("key", "value", "content_type", "expires_at", "siblings", "more")
@@ -57,14 +57,15 @@ def header_row(separator: str) -> bytes:
     return f"{separator.join(COLUMNS)}\r\n".encode()
 
 
-def row_of(record: Record, separator: str) -> bytes:
+def encode_row(record: Record, separator: str) -> bytes:
     """Encode a record as one CSV row, with its line end."""
     more = msgspec.to_builtins(record)
     cells = [
-        guarded(more.pop(name)) if _fits_cell(name, more, separator) else "" for name in _TEXTS
+        escape_formula(more.pop(name)) if _fits_cell(name, more, separator) else ""
+        for name in _TEXTS
     ]
     cells += [more.pop("expires_at", ""), str(more.pop("siblings", ""))]
-    cells.append(without_formulas(to_json(more).decode()) if more else "")
+    cells.append(escape_embedded_formulas(to_json(more).decode()) if more else "")
     quoted = ['"' + c.replace('"', '""') + '"' if _TO_QUOTE.search(c) else c for c in cells]
     return f"{separator.join(quoted)}\r\n".encode()
 
@@ -73,11 +74,11 @@ def _fits_cell(name: str, fields: dict[str, str], separator: str) -> bool:
     text = fields.get(name)
     if text is None or (name == "key" and text != text.strip()):
         return False
-    return _UNSAFE_IN_CELL.search(text) is None and not hides_formula(text, separator)
+    return _UNSAFE_IN_CELL.search(text) is None and not has_embedded_formula(text, separator)
 
 
 def read_table(
-    lines: Iterator[Line], layout: Layout | None, columns: Sequence[str] | None, note: Note
+    lines: Iterator[Line], layout: ColumnLayout | None, columns: Sequence[str] | None, note: Note
 ) -> Iterator[tuple[int, Record]]:
     """The records with the numbers of their lines.
 
@@ -96,7 +97,10 @@ def read_table(
     else:
         header, lines = find_header(lines, wanted, note, "" if layout else f". {OTHER_LAYOUT}")
     names = _column_names(header, layout, wanted)
-    key, value = (names[[*map(plain, names)].index(plain(one))] for one in (wanted[0], wanted[-1]))
+    key, value = (
+        names[[*map(normalize_column_name, names)].index(normalize_column_name(one))]
+        for one in (wanted[0], wanted[-1])
+    )
     unnamed = {name for name, written in zip(names, header.names, strict=False) if not written}
     if header.dialect.is_padded:
         note("the header has blanks at its separators, so blanks outside of quotes are dropped")
@@ -119,9 +123,13 @@ def read_table(
             raise BadLine(number, error) from None
 
 
-def _column_names(header: HeaderRow, layout: Layout | None, wanted: Sequence[str]) -> list[str]:
+def _column_names(
+    header: HeaderRow, layout: ColumnLayout | None, wanted: Sequence[str]
+) -> list[str]:
     seen: set[str] = set()
-    for name, written in zip(map(plain, labels(header.names)), header.names, strict=False):
+    for name, written in zip(
+        map(normalize_column_name, column_labels(header.names)), header.names, strict=False
+    ):
         if name in seen:
             raise BadLine(header.line, f"two columns are called {name!r:.80}")
         if layout is None and written and name not in _KNOWN:
@@ -130,10 +138,14 @@ def _column_names(header: HeaderRow, layout: Layout | None, wanted: Sequence[str
                 f"the column {name!r:.80} is none of {', '.join(_KNOWN)}. {OTHER_LAYOUT}",
             )
         seen.add(name)
-    if missing := [name for name in wanted if plain(name) not in seen]:
+    if missing := [name for name in wanted if normalize_column_name(name) not in seen]:
         advice = "" if layout else f". {OTHER_LAYOUT}"
         raise BadLine(header.line, f"no column is called {missing[0]!r:.80}{advice}")
-    return labels(header.names) if layout else [*map(plain, labels(header.names))]
+    return (
+        column_labels(header.names)
+        if layout
+        else [*map(normalize_column_name, column_labels(header.names))]
+    )
 
 
 def _data_rows(
@@ -143,7 +155,7 @@ def _data_rows(
     is_first, has_rule, repeats = True, False, 0
     for line in lines:
         try:
-            row = row_from(line, lines, header.dialect)
+            row = parse_row(line, lines, header.dialect)
         except BadRow as error:
             raise BadLine(line[0], error) from None
         texts = [cell.strip() for cell in row.cells]
@@ -220,7 +232,7 @@ def _by_column(cells: list[str], names: Sequence[str], separator: str) -> dict[s
 
 
 def _record(row: dict[str, str], separator: str) -> Record:
-    """The inverse of `row_of`."""
+    """The inverse of `encode_row`."""
     # Spreadsheets use semicolons in locales where "1.000" means one thousand.
     if separator == ";" and _THOUSANDS.fullmatch(ttl := row.get("ttl_s", "").strip()):
         raise ValueError(
@@ -241,7 +253,7 @@ def _record(row: dict[str, str], separator: str) -> Record:
         if cell and name in fields:
             raise ValueError(f"{name} is in its column and also in the column more")
         if cell:
-            fields[name] = unguarded(cell) if name in _TEXTS else cell.strip()
+            fields[name] = unescape_formula(cell) if name in _TEXTS else cell.strip()
     for name in ("key", "value"):
         if f"{name}_base64" not in fields:
             fields.setdefault(name, "")
@@ -276,7 +288,7 @@ _FORMULA: Final = r"[=+\-@\uff1d\uff0b\uff0d\uff20]"
 _HIDDEN: Final = re.compile(rf'([,;|\t\n][ "]*)({_FORMULA})')
 
 
-def hides_formula(text: str, separator: str) -> bool:
+def has_embedded_formula(text: str, separator: str) -> bool:
     """Whether a spreadsheet that splits at another separator would find a formula in the text.
 
     Quoting does not prevent this, because quotes count only at the start of a cell.
@@ -284,19 +296,19 @@ def hides_formula(text: str, separator: str) -> bool:
     return any(found[1][0] != separator for found in _HIDDEN.finditer(text))
 
 
-def without_formulas(json: str) -> str:
-    """Escape, as JSON, the first character of each formula that `hides_formula` would find.
+def escape_embedded_formulas(json: str) -> str:
+    """Escape, as JSON, the first character of each formula that `has_embedded_formula` would find.
 
     The JSON must have no negative number.
     """
     return _HIDDEN.sub(lambda found: f"{found[1]}\\u{ord(found[2]):04x}", json)
 
 
-def guarded(text: str) -> str:
+def escape_formula(text: str) -> str:
     """The text, prefixed with an apostrophe if a spreadsheet would evaluate or convert it."""
     return f"'{text}" if _CONVERTED.match(text) else text
 
 
-def unguarded(cell: str) -> str:
-    """The inverse of `guarded`."""
+def unescape_formula(cell: str) -> str:
+    """The inverse of `escape_formula`."""
     return cell[1:] if cell.startswith("'") and _CONVERTED.match(cell[1:]) else cell

@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 import msgpack
 import msgspec
 
-from dynamo.core.cluster.fact_json import BODY_BYTES_MAX, from_body, to_text
+from dynamo.core.cluster.fact_json import BODY_BYTES_MAX, decode_body, to_json_text
 from dynamo.core.cluster.facts import NAME_BYTES_MAX, PROPERTIES, Fact, Revision, decode_revision
 from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, Bucket, NodeId
 from dynamo.errors import CodecError
@@ -85,12 +85,12 @@ class BucketChanges:
             CodecError: a name or a value is not JSON.
         """
         members = [name + b":" + value for name, (_, value) in self.settings.items()]
-        given = from_body(b"{%b}" % b",".join(members), JOINED_BYTES_MAX)
+        given = decode_body(b"{%b}" % b",".join(members), JOINED_BYTES_MAX)
         if len(given) != len(members):
             raise CodecError("a bucket property is not a single value")
         return given
 
-    def change(self, given: Mapping[str, object], by: NodeId) -> "BucketChanges":
+    def with_properties(self, given: Mapping[str, object], by: NodeId) -> "BucketChanges":
         """A copy with the properties in `given` set, under a new revision by the node `by`.
 
         Raises:
@@ -98,11 +98,12 @@ class BucketChanges:
         """
         revision = Revision(self.latest_revision.number + 1, by)
         changed = {
-            to_text(name): PropertyValue(revision, to_text(value)) for name, value in given.items()
+            to_json_text(name): PropertyValue(revision, to_json_text(value))
+            for name, value in given.items()
         }
         return BucketChanges(reset=self.reset, settings={**self.settings, **changed})
 
-    def cleared(self, by: NodeId) -> "BucketChanges":
+    def after_reset(self, by: NodeId) -> "BucketChanges":
         """The changes after a reset of the bucket."""
         return BucketChanges(reset=Revision(self.latest_revision.number + 1, by), settings={})
 
@@ -114,9 +115,9 @@ class BucketChanges:
         settings = dict(self.settings)
         for name, setting in other.settings.items():
             settings[name] = max(setting, settings.get(name, setting))
-        return BucketChanges(reset=self.reset, settings=settings).since(other.reset)
+        return BucketChanges(reset=self.reset, settings=settings).since_reset(other.reset)
 
-    def since(self, reset: Revision) -> "BucketChanges":
+    def since_reset(self, reset: Revision) -> "BucketChanges":
         """These changes without those older than a reset at revision `reset`."""
         latest = max(self.reset, reset)
         kept = {name: made for name, made in self.settings.items() if made.revision >= latest}
@@ -171,8 +172,8 @@ def decode_changes(fact: Fact) -> BucketChanges:
 
 def _decode_replacement(body: bytes, revision: Revision) -> BucketChanges:
     settings = {
-        to_text(name): PropertyValue(revision, to_text(value))
-        for name, value in from_body(body).items()
+        to_json_text(name): PropertyValue(revision, to_json_text(value))
+        for name, value in decode_body(body).items()
     }
     return BucketChanges(reset=revision, settings=settings)
 
@@ -203,7 +204,7 @@ def join_changes(one: Fact, other: Fact) -> Fact:
     while len(fact.body) > JOINED_BYTES_MAX:
         after_all = Revision(changes.latest_revision.number + 1, changes.latest_revision.by)
         revisions = [*changes.revisions, after_all]
-        changes = changes.since(revisions[len(revisions) // 2])
+        changes = changes.since_reset(revisions[len(revisions) // 2])
         fact = _fact(one.name, changes)
     return fact
 

@@ -9,8 +9,12 @@ changes nothing.
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
-from dynamo.core.buckets.property_rules import coerce_properties, complete_type, contradictions
-from dynamo.core.cluster.fact_json import from_body, to_body
+from dynamo.core.buckets.property_rules import (
+    coerce_properties,
+    find_contradictions,
+    with_type_defaults,
+)
+from dynamo.core.cluster.fact_json import decode_body, encode_body
 from dynamo.core.cluster.facts import TYPE, Fact, Revision, decode_revision
 from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX, DEFAULT_BUCKET_TYPE, NodeId, is_node_id
 from dynamo.errors import BadRequest, CodecError
@@ -35,11 +39,11 @@ class BucketType:
     claimant: NodeId
 
     @property
-    def everything(self) -> dict[str, object]:
+    def all_properties(self) -> dict[str, object]:
         """All properties of the type as created, with defaults and without later changes."""
-        return {**complete_type(self.given), "active": self.active, "claimant": self.claimant}
+        return {**with_type_defaults(self.given), "active": self.active, "claimant": self.claimant}
 
-    def activated(self) -> "BucketType":
+    def as_active(self) -> "BucketType":
         """The same type, active."""
         return replace(self, active=True)
 
@@ -70,8 +74,8 @@ def encode_type(made: BucketType, by: NodeId, before: Fact | None) -> Fact:
         BadRequest: the properties are too large or not JSON.
     """
     number = _revision(before.version).number if before else 0
-    said = {"props": dict(made.given), "active": made.active, "claimant": made.claimant}
-    body = to_body(said, "the properties of a bucket type")
+    document = {"props": dict(made.given), "active": made.active, "claimant": made.claimant}
+    body = encode_body(document, "the properties of a bucket type")
     version = bytes([made.active]) + Revision(number + 1, by).encode()
     return Fact(type_fact_name(made.name), version, body)
 
@@ -88,12 +92,12 @@ def decode_type(fact: Fact) -> BucketType:
         check_type_name(name)
     except BadRequest as error:
         raise CodecError(f"not a bucket type: {error}") from error
-    match from_body(fact.body):
+    match decode_body(fact.body):
         case {"props": dict(given), "active": bool(active), "claimant": str(claimant)} if (
             is_node_id(claimant) and fact.version[0] == active
         ):
             good, reasons = coerce_properties(given)
-            reasons |= contradictions(complete_type(good), typed=True)
+            reasons |= find_contradictions(with_type_defaults(good), typed=True)
             if reasons:
                 raise CodecError(f"a bucket type with invalid properties: {reasons}")
             return BucketType(name=name, given=good, active=active, claimant=NodeId(claimant))

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from typing import Final
 
 
-class Eviction(enum.StrEnum):
+class EvictionPolicy(enum.StrEnum):
     """The policies, with the names that Redis has for them."""
 
     NONE = "noeviction"
@@ -22,10 +22,12 @@ ALLOWED_EVICTION: Final = '"noeviction", "volatile-ttl" or "allkeys-random"'
 
 def eviction_errors(given: Mapping[str, object]) -> dict[str, str]:
     """The error, keyed by property name, if `eviction` is not a known policy."""
-    is_valid = given.get("eviction", Eviction.NONE) in [*Eviction]
+    is_valid = given.get("eviction", EvictionPolicy.NONE) in [*EvictionPolicy]
     return {} if is_valid else {"eviction": f"must be {ALLOWED_EVICTION}"}
 
 
-def eviction_of(properties: Mapping[str, object]) -> Eviction:
+def eviction_of(properties: Mapping[str, object]) -> EvictionPolicy:
     """The policy in stored properties. An invalid value from an earlier release evicts nothing."""
-    return next((one for one in Eviction if one == properties.get("eviction")), Eviction.NONE)
+    return next(
+        (one for one in EvictionPolicy if one == properties.get("eviction")), EvictionPolicy.NONE
+    )

@@ -11,7 +11,7 @@ from typing import TypeVar, cast
 
 import msgspec
 
-from dynamo.core.buckets.eviction import Eviction, eviction_of
+from dynamo.core.buckets.eviction import EvictionPolicy, eviction_of
 from dynamo.core.expiry.ttl import Lifetime, lifetime_of
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, majority, resolve_count
 from dynamo.errors import BadRequest, QuorumTooLarge
@@ -80,7 +80,7 @@ class Properties:
     everything: Mapping[str, object]
 
     @classmethod
-    def of(cls, everything: Mapping[str, object], *, rw_is_set: bool) -> "Properties":
+    def from_checked(cls, everything: Mapping[str, object], *, rw_is_set: bool) -> "Properties":
         """Properties from a complete, checked set; `rw_is_set` if `rw` is not the default."""
 
         def count(name: str) -> Count:
@@ -113,12 +113,12 @@ class Properties:
         return Conflicts.SIBLINGS if self.allow_mult else Conflicts.LATEST
 
     @cached_property
-    def lifetime(self) -> Lifetime:
+    def default_lifetime(self) -> Lifetime:
         """The bucket's default TTL and jitter, for writes that set none."""
         return lifetime_of(self.everything)
 
     @cached_property
-    def eviction(self) -> Eviction:
+    def eviction(self) -> EvictionPolicy:
         """Which live keys may be deleted to free space."""
         return eviction_of(self.everything)
 

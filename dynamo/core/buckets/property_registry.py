@@ -27,8 +27,8 @@ from dynamo.core.buckets.property_rules import (
 from dynamo.core.buckets.property_settings import (
     REDIS_TYPE,
     InitialProperties,
+    ineffective_property_errors,
     initial_properties,
-    misplaced_errors,
     redis_properties,
 )
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
@@ -101,7 +101,8 @@ class PropertyRegistry:
     ) -> None:
         """Start with the settings; arguments as for `initial_properties`.
 
-        `shows_built_in`: whether the built-in type is among `types` and `in_use`.
+        `shows_built_in`: whether the built-in type is among `activity_by_type` and
+        `properties_in_use`.
 
         Raises:
             ConfigError: a property has an invalid value.
@@ -119,7 +120,7 @@ class PropertyRegistry:
         for bucket_type in self._settings:
             self._compute_type(bucket_type)
 
-    def of(self, bucket: tuple[bytes, bytes]) -> Properties | None:
+    def properties_of(self, bucket: tuple[bytes, bytes]) -> Properties | None:
         """The properties of a bucket or type; None if the type does not exist or is inactive.
 
         Args:
@@ -127,11 +128,11 @@ class PropertyRegistry:
         """
         return self._buckets.get(bucket) or self._types.get(bucket[0])
 
-    def known(self, bucket: Bucket) -> Properties | None:
-        """Like `of`, but also for inactive types, which may be active on other nodes already."""
-        return self.of(bucket) or self._inactive_types.get(bucket.bucket_type)
+    def known_properties_of(self, bucket: Bucket) -> Properties | None:
+        """Like `properties_of`, but also for inactive types, which other nodes may have active."""
+        return self.properties_of(bucket) or self._inactive_types.get(bucket.bucket_type)
 
-    def in_use(self) -> dict[Bucket, Properties]:
+    def properties_in_use(self) -> dict[Bucket, Properties]:
         """The properties of the active types, and of the buckets that have some of their own."""
         types = {
             Bucket(name, b""): properties for name, properties in self._visible_types().items()
@@ -179,14 +180,14 @@ class PropertyRegistry:
 
     def ttls_s(self) -> dict[tuple[bytes, bytes], float]:
         """The TTLs of active types, and of buckets that differ from their type."""
-        types = {name: one.lifetime.ttl_s for name, one in self._types.items()}
+        types = {name: one.default_lifetime.ttl_s for name, one in self._types.items()}
         found = {(name, b""): ttl_s for name, ttl_s in types.items() if ttl_s}
         for bucket, one in self._buckets.items():
-            if one.lifetime.ttl_s not in (0, types[bucket[0]]):
-                found[bucket] = one.lifetime.ttl_s
+            if one.default_lifetime.ttl_s not in (0, types[bucket[0]]):
+                found[bucket] = one.default_lifetime.ttl_s
         return found
 
-    def types(self) -> dict[bytes, bool]:
+    def activity_by_type(self) -> dict[bytes, bool]:
         """Whether each type is active, by name; the default type comes first."""
         active = dict.fromkeys(self._visible_types(), True) | dict.fromkeys(
             self._inactive_types, False
@@ -210,7 +211,7 @@ class PropertyRegistry:
             raise BadRequest(f"{shown} is active already; it can be updated, not created anew")
         if name not in self._created_types and len(self._created_types) >= TYPES_MAX:
             raise BadRequest(f"there are {TYPES_MAX} bucket types already, the most allowed")
-        reasons = creation_errors(given) | misplaced_errors(Bucket(name, b""), given)
+        reasons = creation_errors(given) | ineffective_property_errors(Bucket(name, b""), given)
         if reasons:
             raise BadRequest(f"{shown} cannot be created: {_format_errors(reasons)}")
         good, _ = coerce_properties(given)
@@ -219,13 +220,13 @@ class PropertyRegistry:
 
     def activation_fact(self, name: bytes, by: NodeId) -> Fact:
         """The fact that activates a created type. Does not apply it."""
-        return self._type_fact(self._created_types[name].bucket_type.activated(), by)
+        return self._type_fact(self._created_types[name].bucket_type.as_active(), by)
 
     def is_created(self, name: bytes) -> bool:
         """Whether a type was created while the cluster ran, and is not in the settings."""
         return name in self._created_types and name not in self._settings
 
-    def awaits_activation(self, name: bytes) -> Fact:
+    def inactive_type_fact(self, name: bytes) -> Fact:
         """The fact about a created type that can be activated.
 
         Raises:
@@ -246,22 +247,22 @@ class PropertyRegistry:
 
     # -- changes ---------------------------------------------------------------------------------
 
-    def refused(self, bucket: Bucket, changes: Mapping[str, object]) -> dict[str, str]:
+    def validate_changes(self, bucket: Bucket, changes: Mapping[str, object]) -> dict[str, str]:
         """Validate changes to a bucket. Returns an error message for each refused property."""
-        current = self.of(bucket)
+        current = self.properties_of(bucket)
         if current is None:
             return {"": "no_type"}
         is_typed = bucket.bucket_type != DEFAULT_BUCKET_TYPE
-        misplaced = misplaced_errors(bucket, actual_changes(changes, current.everything))
+        misplaced = ineffective_property_errors(bucket, actual_changes(changes, current.everything))
         return change_errors(current.everything, changes, typed=is_typed) | misplaced
 
-    def changed(self, bucket: Bucket, changes: Mapping[str, object], by: NodeId) -> Fact:
+    def change_fact(self, bucket: Bucket, changes: Mapping[str, object], by: NodeId) -> Fact:
         """The fact to gossip that adds `changes` to a bucket's properties. Does not apply it.
 
         Raises:
             BadRequest: a change is not allowed, or there are too many.
         """
-        reasons = self.refused(bucket, changes)
+        reasons = self.validate_changes(bucket, changes)
         if reasons:
             raise BadRequest(_format_errors(reasons))
         if bucket.bucket:
@@ -269,10 +270,10 @@ class PropertyRegistry:
         good, _ = coerce_properties(
             {name: value for name, value in changes.items() if name != "name"}
         )
-        current = self.of(bucket)
+        current = self.properties_of(bucket)
         assert current is not None, "refused() has checked it"
         new = actual_changes(good, current.everything)
-        return self._fact(bucket, self._changes_of(bucket, by).change(new, by))
+        return self._fact(bucket, self._changes_of(bucket, by).with_properties(new, by))
 
     def _check_count(self, bucket: Bucket) -> None:
         if bucket not in self._buckets and len(self._buckets) >= CHANGED_BUCKETS_MAX:
@@ -286,11 +287,11 @@ class PropertyRegistry:
                 " allowed; only these can be changed"
             )
 
-    def reset(self, bucket: Bucket, by: NodeId) -> Fact | None:
+    def reset_fact(self, bucket: Bucket, by: NodeId) -> Fact | None:
         """The fact that resets a bucket to its type's properties; None if it has no changes."""
         if bucket not in self._buckets:
             return None
-        return self._fact(bucket, self._changes_of(bucket, by).cleared(by))
+        return self._fact(bucket, self._changes_of(bucket, by).after_reset(by))
 
     def _changes_of(self, bucket: Bucket, by: NodeId) -> BucketChanges:
         known = self._changes.get(bucket)
@@ -375,14 +376,14 @@ class PropertyRegistry:
             return start
         if (created := self._created_types.get(bucket_type)) is None:
             return self._built_in.get(bucket_type)
-        return InitialProperties(created.bucket_type.given, created.bucket_type.everything)
+        return InitialProperties(created.bucket_type.given, created.bucket_type.all_properties)
 
     def _compute_type(self, bucket_type: bytes) -> None:
         start = self._initial_properties_of(bucket_type)
         assert start is not None, "callers pass only known types"
         change = self._changes.get(Bucket(bucket_type, b""))
         changes = change.properties if change else {}
-        properties = Properties.of(
+        properties = Properties.from_checked(
             {**start.everything, **changes}, rw_is_set="rw" in start.given or "rw" in changes
         )
         if start.everything.get("active", True) is not True:
@@ -400,7 +401,7 @@ class PropertyRegistry:
         changes = self._changes[bucket].properties
         if changes:
             base = self._types[bucket.bucket_type]
-            self._buckets[bucket] = Properties.of(
+            self._buckets[bucket] = Properties.from_checked(
                 {**base.everything, **changes}, rw_is_set="rw" in changes or base.rw is not None
             )
         else:

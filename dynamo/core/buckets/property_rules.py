@@ -1,17 +1,22 @@
 """The names, defaults and allowed values of bucket properties.
 
-Except for those that `own_errors` checks, the properties are Riak's, and so are the conversions and
-error texts: its clients read the properties of a bucket, change one and write the whole set back.
-Properties that this store does not use (hooks, vector clock pruning, a backend's name) are stored
-and returned anyway.
+Except for those that `non_riak_property_errors` checks, the properties are Riak's, and so are the
+conversions and error texts: its clients read the properties of a bucket, change one and write the
+whole set back. Properties that this store does not use (hooks, vector clock pruning, a backend's
+name) are stored and returned anyway.
 """
 
 import difflib
 from collections.abc import Callable, Iterable, Mapping
 from typing import cast
 
-from dynamo.core.buckets.eviction import ALLOWED_EVICTION, Eviction, eviction_errors, eviction_of
-from dynamo.core.cluster.fact_json import to_text
+from dynamo.core.buckets.eviction import (
+    ALLOWED_EVICTION,
+    EvictionPolicy,
+    eviction_errors,
+    eviction_of,
+)
+from dynamo.core.cluster.fact_json import to_json_text
 from dynamo.core.expiry.ttl import ALLOWED, lifetime_errors
 from dynamo.core.quorums.quorum import N_MAX, majority, resolve_count
 
@@ -77,11 +82,11 @@ _NAMES_WITHOUT_CHECK = frozenset(
 )
 """Properties that are not validated when loaded, since earlier releases stored any value.
 
-`own_errors` validates some of them when a client sets them.
+`non_riak_property_errors` validates some of them when a client sets them.
 """
 
 
-def own_errors(given: Mapping[str, object]) -> dict[str, str]:
+def non_riak_property_errors(given: Mapping[str, object]) -> dict[str, str]:
     """Validate the properties that Riak lacks, when they are set. Returns errors by property."""
     errors = lifetime_errors(given) | eviction_errors(given)
     for name in _NON_RIAK_FLAGS:
@@ -107,7 +112,7 @@ def coerce_properties(properties: Mapping[str, object]) -> tuple[dict[str, objec
     return good, reasons
 
 
-def contradictions(properties: Mapping[str, object], *, typed: bool) -> dict[str, str]:
+def find_contradictions(properties: Mapping[str, object], *, typed: bool) -> dict[str, str]:
     """Find properties that are each valid but contradict each other. Returns errors by property.
 
     Args:
@@ -139,7 +144,7 @@ def _inconsistencies(properties: Mapping[str, object]) -> dict[str, str]:
     }
     if properties.get("datatype") is not None:
         reasons["datatype"] = "a consistent bucket holds only plain objects"
-    if eviction_of(properties) is not Eviction.NONE:
+    if eviction_of(properties) is not EvictionPolicy.NONE:
         reasons["eviction"] = "a consistent bucket loses keys only to deletes and expiry"
     n_val = cast(int, properties["n_val"])
     for name in QUORUMS:
@@ -150,7 +155,7 @@ def _inconsistencies(properties: Mapping[str, object]) -> dict[str, str]:
     return reasons
 
 
-def complete_type(given: Mapping[str, object]) -> dict[str, object]:
+def with_type_defaults(given: Mapping[str, object]) -> dict[str, object]:
     """All properties of a bucket type, given the valid ones that its creator set."""
     made = {**TYPE_DEFAULTS, **(CONSISTENT_DEFAULTS if given.get("consistent") else {}), **given}
     if made.get("datatype") == "hll":
@@ -161,7 +166,9 @@ def complete_type(given: Mapping[str, object]) -> dict[str, object]:
 def creation_errors(given: Mapping[str, object]) -> dict[str, str]:
     """Validate the properties of a new bucket type. Returns errors by property."""
     good, reasons = coerce_properties(given)
-    reasons |= contradictions(complete_type(good), typed=True) | own_errors(good)
+    reasons |= find_contradictions(with_type_defaults(good), typed=True) | non_riak_property_errors(
+        good
+    )
     if "active" in given:
         reasons["active"] = "Cannot modify active property"
     if "claimant" in given:
@@ -182,7 +189,7 @@ def actual_changes(
     return {
         name: value
         for name, value in given.items()
-        if name not in current or to_text(value) != to_text(current[name])
+        if name not in current or to_json_text(value) != to_json_text(current[name])
     }
 
 
@@ -194,11 +201,13 @@ def change_errors(
     new = actual_changes(good, current)
     # Existing contradictions, caused by changes on other nodes or to the type, do not make this
     # change invalid.
-    was = contradictions(current, typed=typed)
-    made = contradictions({**current, **new, "consistent": current.get("consistent")}, typed=typed)
+    was = find_contradictions(current, typed=typed)
+    made = find_contradictions(
+        {**current, **new, "consistent": current.get("consistent")}, typed=typed
+    )
     made = {name: why for name, why in made.items() if name in new or name not in was}
     forbidden = _forbidden_for_types if typed else _forbidden_for_all
-    return made | forbidden(current, good) | own_errors(new) | reasons
+    return made | forbidden(current, good) | non_riak_property_errors(new) | reasons
 
 
 def _forbidden_for_types(

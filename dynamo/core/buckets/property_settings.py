@@ -6,8 +6,8 @@ from typing import Final, NamedTuple
 from dynamo.core.buckets.property_rules import (
     DEFAULTS,
     coerce_properties,
-    complete_type,
-    contradictions,
+    find_contradictions,
+    with_type_defaults,
 )
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
 from dynamo.errors import ConfigError
@@ -20,7 +20,7 @@ SCRIPTS_BUCKET: Final = Bucket(REDIS_TYPE, b"scripts")
 DATABASES: Final = tuple(Bucket(REDIS_TYPE, b"%d" % number) for number in range(16))
 
 
-def misplaced_errors(bucket: Bucket, given: Mapping[str, object]) -> dict[str, str]:
+def ineffective_property_errors(bucket: Bucket, given: Mapping[str, object]) -> dict[str, str]:
     """An error for each given property that would have no effect on this bucket or type."""
     if given.get("consistent") is True and bucket.bucket_type == REDIS_TYPE:
         return {
@@ -75,21 +75,21 @@ def redis_properties(default: InitialProperties, claimant: NodeId | None) -> Ini
     """
     given = {"n_val": default.everything["n_val"], "sloppy_quorum": False}
     claimed = {} if claimant is None else {"claimant": claimant}
-    return InitialProperties(given, {**complete_type(given), **claimed})
+    return InitialProperties(given, {**with_type_defaults(given), **claimed})
 
 
 def _defaults(given: Mapping[str, object]) -> dict[str, object]:
     good, reasons = coerce_properties(given)
     made = {**DEFAULTS, **good}
-    _check("bucket_defaults", {**made, **given}, reasons or contradictions(made, typed=False))
+    _check("bucket_defaults", {**made, **given}, reasons or find_contradictions(made, typed=False))
     return made
 
 
 def _type_properties(name: str, given: Mapping[str, object]) -> dict[str, object]:
     good, reasons = coerce_properties(given)
-    made = complete_type(good)
+    made = with_type_defaults(good)
     where = f"bucket_types.{name}"
-    _check(where, {**made, **given}, reasons or contradictions(made, typed=True))
+    _check(where, {**made, **given}, reasons or find_contradictions(made, typed=True))
     return made
 
 

@@ -135,7 +135,7 @@ class Results(Struct):
     results: list[BulkResult]
 
 
-def text_or_binary(data: bytes) -> tuple[str | None, bytes | None]:
+def encode_text_or_binary(data: bytes) -> tuple[str | None, bytes | None]:
     """A key or value as (text, binary). NUL forces binary, since JSON takes six bytes for it."""
     try:
         return (None, data) if b"\0" in data else (data.decode(), None)
@@ -154,7 +154,7 @@ def sibling_of(value: Value, left_ms: int | None = None) -> BulkSibling:
 def fields_of(value: Value) -> _Fields:
     """A live value's body and metadata, in the field order of `BulkSibling` and `ValueItem`."""
     return (
-        *text_or_binary(value.body),
+        *encode_text_or_binary(value.body),
         value.content_type,
         value.content_encoding,
         dict(value.meta) if value.meta else None,

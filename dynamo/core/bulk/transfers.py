@@ -39,16 +39,16 @@ _REMOVED_FROM = {"field": Kind.HASH, "remove": Kind.SET, "member": Kind.ZSET}
 RedisValue: TypeAlias = bytes | list[bytes] | dict[bytes, bytes | float]
 """The value of a Redis key.
 
-`bytes` is a string or counter, `list` a set, and `Elements` a list. `dict` is a hash, or a sorted
-set if its values are floats.
+`bytes` is a string or counter, `list` a set, and `ListElements` a list. `dict` is a hash, or a
+sorted set if its values are floats.
 """
 
 
-class Elements(list[bytes]):
+class ListElements(list[bytes]):
     """The elements of a Redis list. They are sent as an array, like a set, with `is_list` true."""
 
 
-class Limits(Struct, frozen=True):
+class BucketLimits(Struct, frozen=True):
     """A bucket's limits at a node, so that an import can check a file before it writes.
 
     Attributes:
@@ -72,7 +72,7 @@ class Limits(Struct, frozen=True):
         return self.members_max > MEMBERS_MAX
 
     @property
-    def too_many(self) -> str:
+    def why_too_many_members(self) -> str:
         """Why a collection with more than `members_max` members is refused."""
         needs = " (more need level 4, and sloppy_quorum false)" * (self.members_max == MEMBERS_MAX)
         return f"more than {self.members_max} members{needs}"
@@ -93,8 +93,12 @@ class RedisKey(Struct, frozen=True):
 
     @property
     def typed_value(self) -> RedisValue:
-        """`value`, as `Elements` if it is a list."""
-        return Elements(self.value) if self.is_list and isinstance(self.value, list) else self.value
+        """`value`, as `ListElements` if it is a list."""
+        return (
+            ListElements(self.value)
+            if self.is_list and isinstance(self.value, list)
+            else self.value
+        )
 
 
 class RedisWrite(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -204,9 +208,9 @@ def redis_value_of(content: Content) -> RedisValue | None:
         case Kind.SET:
             return sorted(children)
         case Kind.LIST:
-            return Elements(content.root.elements)
+            return ListElements(content.root.elements)
         case Kind.ZSET:
-            return {name: score for score, name in content.root.ranking}
+            return {name: score for score, name in content.root.members_by_score}
         case Kind.HASH:
             return {name: children[name].text for name in sorted(children)}
     return None

@@ -1,8 +1,8 @@
 """Limits how much of a large collection one update may load, including all its scripts.
 
 An update's operations run without yielding to the event loop, and may keep every member that they
-load in memory. `Forest.load` charges each chunk to the budget before it reads it, so no command
-needs a limit of its own for time or memory.
+load in memory. `ChunkWorkspace.load` charges each chunk to the budget before it reads it, so no
+command needs a limit of its own for time or memory.
 """
 
 from typing import Final
@@ -25,12 +25,15 @@ class LoadBudget:
     """The limits on work steps and loaded bytes for one attempt of an update.
 
     Attributes:
-        steps_max: the value of the work counter `Forest.steps` above which no more chunks are
-            loaded.
+        steps_max: the value of the work counter `ChunkWorkspace.steps` above which no more chunks
+            are loaded.
     """
 
     def __init__(self, steps: int, member_bytes_max: int) -> None:
-        """`steps` is the current `Forest.steps`. A high `member_bytes_max` raises both limits."""
+        """`steps` is the current `ChunkWorkspace.steps`.
+
+        A high `member_bytes_max` raises both limits.
+        """
         scale = max(1.0, 2.5 * member_bytes_max / BYTES_MAX)
         self.steps_max = steps + scale * STEPS_MAX
         self._bytes_max = int(scale * BYTES_MAX)

@@ -18,7 +18,7 @@ ChunkId: TypeAlias = Annotated[bytes, Meta(min_length=CHUNK_ID_BYTES, max_length
 _Amount: TypeAlias = Annotated[int, Meta(ge=1, le=2**53)]
 
 
-class Ref(Struct, frozen=True, array_like=True, gc=False):
+class ChunkRef(Struct, frozen=True, array_like=True, gc=False):
     """A reference to a chunk, with the number and the size of all items below it."""
 
     id: ChunkId
@@ -41,9 +41,9 @@ class InnerChunk(Struct, frozen=True, array_like=True, tag=1, gc=False):
     """A branch: the common prefix of the paths below it, and a child for each next digit."""
 
     path: str
-    slots: Annotated[dict[str, Ref], Meta(min_length=2, max_length=17)]
+    slots: Annotated[dict[str, ChunkRef], Meta(min_length=2, max_length=17)]
 
-    def towards(self, path: str) -> Ref | None:
+    def child_for_path(self, path: str) -> ChunkRef | None:
         """The child under which `path` belongs; None if there is no such child."""
         at = len(self.path)
         return self.slots.get(path[at : at + 1])

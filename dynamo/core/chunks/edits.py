@@ -8,9 +8,9 @@ chunks, in whichever order they were written.
 from collections.abc import Generator, Mapping
 from typing import Final, TypeAlias, cast
 
-from dynamo.core.chunks.chunk import InnerChunk, LeafChunk, Ref, path_of
+from dynamo.core.chunks.chunk import ChunkRef, InnerChunk, LeafChunk, path_of
 from dynamo.core.chunks.trie import Trie, items_from
-from dynamo.core.chunks.workspace import Forest
+from dynamo.core.chunks.workspace import ChunkWorkspace
 
 _ITEM_BYTES: Final = 4  # encoding overhead per item
 
@@ -24,9 +24,12 @@ _Edit: TypeAlias = tuple[str, bytes, bytes | None]  # path, key, value
 _Slots: TypeAlias = dict[str, Trie]
 
 
-def edited(forest: Forest, trie: Trie, changes: Mapping[bytes, bytes | None]) -> Trie:
-    """A new trie with `changes` applied; None removes a key. Raises what `Forest.load` raises."""
-    steps = edit_steps(forest, trie, changes)
+def edit_trie(workspace: ChunkWorkspace, trie: Trie, changes: Mapping[bytes, bytes | None]) -> Trie:
+    """A new trie with `changes` applied; None removes a key.
+
+    Raises what `ChunkWorkspace.load` raises.
+    """
+    steps = edit_trie_in_steps(workspace, trie, changes)
     try:
         while True:
             next(steps)
@@ -34,36 +37,41 @@ def edited(forest: Forest, trie: Trie, changes: Mapping[bytes, bytes | None]) ->
         return cast(Trie, end.value)
 
 
-def edit_steps(
-    forest: Forest, trie: Trie, changes: Mapping[bytes, bytes | None]
+def edit_trie_in_steps(
+    workspace: ChunkWorkspace, trie: Trie, changes: Mapping[bytes, bytes | None]
 ) -> Generator[None, None, Trie]:
-    """The generator behind `edited`. It yields before each chunk, so that the caller can pause."""
+    """The generator behind `edit_trie`.
+
+    It yields before each chunk, so that the caller can pause.
+    """
     group: list[_Edit] = []
     size_bytes, only_removes = 0, all(value is None for value in changes.values())
     for count, key in enumerate(sorted(changes), 1):
         group.append((path_of(key), key, changes[key]))
         size_bytes += len(key)
         if count == len(changes) or (only_removes and size_bytes >= REMOVAL_BYTES):
-            trie = yield from _group_steps(forest, trie, group)
+            trie = yield from _group_steps(workspace, trie, group)
             group, size_bytes = [], 0
     return trie
 
 
-def _group_steps(forest: Forest, trie: Trie, group: list[_Edit]) -> Generator[None, None, Trie]:
+def _group_steps(
+    workspace: ChunkWorkspace, trie: Trie, group: list[_Edit]
+) -> Generator[None, None, Trie]:
     top: _Slots = {"": trie}
     waiting = [(top, "", group)]
     branches: list[tuple[_Slots, str, str, _Slots]] = []
     while waiting:
         yield
         parent, digit, edits = waiting.pop()
-        chunk = forest.load(ref) if (ref := parent.get(digit)) else LeafChunk({})
+        chunk = workspace.load(ref) if (ref := parent.get(digit)) else LeafChunk({})
         slots: _Slots = {}
         if isinstance(chunk, LeafChunk) and not (
-            ref and _can_reuse_leaf(forest, ref, chunk, edits)
+            ref and _can_reuse_leaf(workspace, ref, chunk, edits)
         ):
             items = _applied(chunk.items, edits)
-            if (size_bytes := _size_bytes(items)) <= forest.leaf_bytes or len(items) == 1:
-                parent[digit] = _leaf(forest, items, size_bytes)
+            if (size_bytes := _size_bytes(items)) <= workspace.leaf_bytes or len(items) == 1:
+                parent[digit] = _leaf(workspace, items, size_bytes)
                 continue
             edits = [(path_of(key), key, value) for key, value in items.items()]
             path = _common(edits[0][0], edits[-1][0])
@@ -76,7 +84,7 @@ def _group_steps(forest: Forest, trie: Trie, group: list[_Edit]) -> Generator[No
         else:
             path = _common(_common(chunk.path, edits[0][0]), edits[-1][0])
             slots = {chunk.path[len(path)]: ref}
-        forest.steps += len(edits)
+        workspace.steps += len(edits)
         branches.append((parent, digit, path, slots))
         by_digit: dict[str, list[_Edit]] = {}
         for edit in edits:
@@ -84,13 +92,15 @@ def _group_steps(forest: Forest, trie: Trie, group: list[_Edit]) -> Generator[No
         waiting += [(slots, below, some) for below, some in by_digit.items()]
     for parent, digit, path, slots in reversed(branches):  # children before their parents
         yield
-        parent[digit] = _branch(forest, path, slots)
+        parent[digit] = _branch(workspace, path, slots)
     return top[""]
 
 
-def _can_reuse_leaf(forest: Forest, ref: Ref, leaf: LeafChunk, edits: list[_Edit]) -> bool:
+def _can_reuse_leaf(
+    workspace: ChunkWorkspace, ref: ChunkRef, leaf: LeafChunk, edits: list[_Edit]
+) -> bool:
     """Whether a leaf can be reused as it is: it has one large item, which no edit changes."""
-    is_large = ref.count == 1 and ref.size_bytes > forest.leaf_bytes
+    is_large = ref.count == 1 and ref.size_bytes > workspace.leaf_bytes
     return is_large and not any(key in leaf.items for _, key, _ in edits)
 
 
@@ -122,13 +132,13 @@ def _size_bytes(items: dict[bytes, bytes]) -> int:
     return sum(map(len, items)) + sum(map(len, items.values())) + _ITEM_BYTES * len(items)
 
 
-def _leaf(forest: Forest, items: dict[bytes, bytes], size_bytes: int) -> Trie:
-    return forest.make(LeafChunk(items), len(items), size_bytes) if items else None
+def _leaf(workspace: ChunkWorkspace, items: dict[bytes, bytes], size_bytes: int) -> Trie:
+    return workspace.make_chunk(LeafChunk(items), len(items), size_bytes) if items else None
 
 
-def _branch(forest: Forest, path: str, slots: _Slots) -> Trie:
+def _branch(workspace: ChunkWorkspace, path: str, slots: _Slots) -> Trie:
     """A subtree with these children. It collapses to an only child, or to a leaf if small."""
-    left: dict[str, Ref] = {}
+    left: dict[str, ChunkRef] = {}
     count = size_bytes = 0
     for digit in sorted(slots):
         if (child := slots[digit]) is not None:
@@ -137,7 +147,7 @@ def _branch(forest: Forest, path: str, slots: _Slots) -> Trie:
             size_bytes += child.size_bytes
     if len(left) < 2:
         return next(iter(left.values()), None)
-    if size_bytes > forest.leaf_bytes:
-        return forest.make(InnerChunk(path, left), count, size_bytes)
-    items = {key: value for child in left.values() for key, value in items_from(forest, child)}
-    return _leaf(forest, items, size_bytes)
+    if size_bytes > workspace.leaf_bytes:
+        return workspace.make_chunk(InnerChunk(path, left), count, size_bytes)
+    items = {key: value for child in left.values() for key, value in items_from(workspace, child)}
+    return _leaf(workspace, items, size_bytes)

@@ -1,8 +1,8 @@
 """The head of a large collection: a value that has the roots of tries in place of its members.
 
 Such a value has the content type `CHUNKED` and the state of a data type. Its body is an array of
-two: the `Tries` or nil for each incarnation, and the usual body without the members of the chunked
-ones.
+two: the `TrieRoots` or nil for each incarnation, and the usual body without the members of the
+chunked ones.
 """
 
 import struct
@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from dynamo.core.chunks.chunk import ChunkId, Ref
+from dynamo.core.chunks.chunk import ChunkId, ChunkRef
 from dynamo.core.encoding.codec import (
     decode_siblings,
     decode_value,
@@ -33,33 +33,33 @@ _ITEM_BYTES: Final = 4  # the encoding overhead of each member
 _length_at = struct.Struct(">I").unpack_from
 
 
-class Tries(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class TrieRoots(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The trie roots of one collection: its members, and an index derived from the members.
 
     `origin` is the dot of the collection's first entry when it was chunked
     (`datatypes/merging/deletes.py`).
     """
 
-    members: Ref | None = None
-    index: Ref | None = None
+    members: ChunkRef | None = None
+    index: ChunkRef | None = None
     origin: tuple[Actor, int] | None = None
 
     @property
-    def refs(self) -> list[Ref]:
+    def refs(self) -> list[ChunkRef]:
         """The roots of those tries that are not empty."""
         return [ref for ref in (self.members, self.index) if ref]
 
 
-_decode_body = msgspec.msgpack.Decoder(tuple[list[Tries | None], msgspec.Raw]).decode
+_decode_body = msgspec.msgpack.Decoder(tuple[list[TrieRoots | None], msgspec.Raw]).decode
 
 
-def head_body(tries: Sequence[Tries | None], rest: bytes) -> bytes:
+def encode_head_body(tries: Sequence[TrieRoots | None], rest: bytes) -> bytes:
     """Encode the body of a large collection's value: its trie roots, and the MessagePack `rest`."""
     return msgspec.msgpack.encode((tries, msgspec.Raw(rest)))
 
 
-def split_head(body: bytes) -> tuple[list[Tries | None], bytes]:
-    """The inverse of `head_body`. It raises only `CodecError`."""
+def split_head(body: bytes) -> tuple[list[TrieRoots | None], bytes]:
+    """The inverse of `encode_head_body`. It raises only `CodecError`."""
     try:
         tries, rest = _decode_body(body)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -75,20 +75,20 @@ def is_head(value: Value) -> bool:
     return value.content_type == CHUNKED and bool(value.datatype_state) and not value.deleted
 
 
-def roots_of(encoded: bytes) -> list[ChunkId]:
+def roots_of_encoded(encoded: bytes) -> list[ChunkId]:
     """The trie roots in encoded siblings, which are decoded only if one is marked as chunked."""
     try:
         at, end = 4 + _length_at(encoded)[0], len(encoded)
         while at < end:
             if encoded.startswith(_TYPE_TAG, at + 8):
-                return roots_in(decode_siblings(encoded))
+                return roots_of_siblings(decode_siblings(encoded))
             at += 4 + _length_at(encoded, at)[0]
     except (struct.error, CodecError):
         pass
     return []
 
 
-def roots_in(state: Siblings) -> list[ChunkId]:
+def roots_of_siblings(state: Siblings) -> list[ChunkId]:
     """The distinct trie roots in all siblings. A malformed value has none."""
     roots: list[ChunkId] = []
     for _, live in state.entries.values():
@@ -105,9 +105,11 @@ def chunked_bytes(state: Siblings) -> int:
     return max((sum(ref.size_bytes for ref in _refs_of(head)) for head in heads), default=0)
 
 
-def whole_bytes(encoded: bytes) -> int:
+def bytes_with_chunks(encoded: bytes) -> int:
     """About the size of encoded siblings together with their chunks."""
-    return len(encoded) + (chunked_bytes(decode_siblings(encoded)) if roots_of(encoded) else 0)
+    return len(encoded) + (
+        chunked_bytes(decode_siblings(encoded)) if roots_of_encoded(encoded) else 0
+    )
 
 
 def content_bytes(state: Siblings) -> int:
@@ -126,7 +128,7 @@ def content_bytes(state: Siblings) -> int:
     return inline_bytes + head_bytes
 
 
-def _refs_of(encoded: Encoded) -> list[Ref]:
+def _refs_of(encoded: Encoded) -> list[ChunkRef]:
     try:
         tries = split_head(value.body)[0] if is_head(value := decode_value(encoded)) else []
     except CodecError:

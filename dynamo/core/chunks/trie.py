@@ -1,7 +1,7 @@
 """Reads a trie of chunks. A trie is the reference to its root, or None if it is empty.
 
 Nothing here is recursive, because keys that are prefixes of each other make a trie deep.
-All functions raise what `Forest.load` raises.
+All functions raise what `ChunkWorkspace.load` raises.
 """
 
 from bisect import bisect_left
@@ -9,43 +9,43 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import TypeAlias
 
-from dynamo.core.chunks.chunk import ChunkId, LeafChunk, Ref, path_of
-from dynamo.core.chunks.workspace import ChunkSource, Forest
+from dynamo.core.chunks.chunk import ChunkId, ChunkRef, LeafChunk, path_of
+from dynamo.core.chunks.workspace import ChunkSource, ChunkWorkspace
 
-Trie: TypeAlias = Ref | None
+Trie: TypeAlias = ChunkRef | None
 _Pair: TypeAlias = tuple[bytes, bytes]
 
 
-def count_of(trie: Trie) -> int:
+def count_items(trie: Trie) -> int:
     """The number of items."""
     return 0 if trie is None else trie.count
 
 
-def value_at(forest: Forest, trie: Trie, key: bytes) -> bytes | None:
+def value_at(workspace: ChunkWorkspace, trie: Trie, key: bytes) -> bytes | None:
     """The value of a key; None if it is missing."""
-    return _leaf_for(forest, trie, key).get(key)
+    return _leaf_for(workspace, trie, key).get(key)
 
 
 class TrieCursor:
     """Looks up keys in a trie, and caches the last leaf, so that lookups in key order are fast."""
 
-    def __init__(self, forest: Forest, trie: Trie) -> None:
-        self._forest = forest
+    def __init__(self, workspace: ChunkWorkspace, trie: Trie) -> None:
+        self._workspace = workspace
         self._trie = trie
         self._items: dict[bytes, bytes] = {}
 
     def value_at(self, key: bytes) -> bytes | None:
         """The value of a key; None if it is missing."""
         if key not in self._items:
-            self._items = _leaf_for(self._forest, self._trie, key)
+            self._items = _leaf_for(self._workspace, self._trie, key)
         return self._items.get(key)
 
 
-def count_below(forest: Forest, trie: Trie, key: bytes) -> int:
+def count_below(workspace: ChunkWorkspace, trie: Trie, key: bytes) -> int:
     """How many keys are lower than this one."""
     path, count = path_of(key), 0
     while trie is not None:
-        if isinstance(chunk := forest.load(trie), LeafChunk):
+        if isinstance(chunk := workspace.load(trie), LeafChunk):
             return count + bisect_left(list(chunk.items), key)
         if not path[:-1].startswith(chunk.path):
             return count + (trie.count if path > chunk.path else 0)
@@ -55,39 +55,41 @@ def count_below(forest: Forest, trie: Trie, key: bytes) -> int:
     return count
 
 
-def items_from(forest: Forest, trie: Trie, rank: int = 0) -> Iterator[_Pair]:
+def items_from(workspace: ChunkWorkspace, trie: Trie, rank: int = 0) -> Iterator[_Pair]:
     """Yield the trie's (key, value) pairs in order, skipping the first `rank` pairs."""
     waiting = [trie] if trie else []
     while waiting:
         if rank >= (ref := waiting.pop()).count:
             rank -= ref.count
-        elif isinstance(chunk := forest.load(ref), LeafChunk):
+        elif isinstance(chunk := workspace.load(ref), LeafChunk):
             yield from islice(chunk.items.items(), rank, None)
             rank = 0
         else:
             waiting += reversed(chunk.slots.values())
 
 
-def differing_keys(forest: Forest, one: Trie, other: Trie) -> Iterator[bytes]:
+def differing_keys(workspace: ChunkWorkspace, one: Trie, other: Trie) -> Iterator[bytes]:
     """The keys in which two tries differ, in order. Shared subtrees are skipped."""
-    ours: list[Ref | _Pair] = [one] if one else []
-    theirs: list[Ref | _Pair] = [other] if other else []
+    ours: list[ChunkRef | _Pair] = [one] if one else []
+    theirs: list[ChunkRef | _Pair] = [other] if other else []
     while ours or theirs:
         left, right = ours[-1] if ours else None, theirs[-1] if theirs else None
         if left == right:
             del ours[-1], theirs[-1]
         elif (
-            isinstance(left, Ref)
-            and isinstance(right, Ref)
-            and (rest := _rest(forest, left, right))
+            isinstance(left, ChunkRef)
+            and isinstance(right, ChunkRef)
+            and (rest := _rest(workspace, left, right))
         ):
             ours[-1:], theirs[-1:] = rest
-        elif isinstance(left, Ref) and not (isinstance(right, Ref) and right.count > left.count):
-            ours[-1:] = _parts(forest, left)
-        elif isinstance(right, Ref):
-            theirs[-1:] = _parts(forest, right)
+        elif isinstance(left, ChunkRef) and not (
+            isinstance(right, ChunkRef) and right.count > left.count
+        ):
+            ours[-1:] = _parts(workspace, left)
+        elif isinstance(right, ChunkRef):
+            theirs[-1:] = _parts(workspace, right)
         else:
-            assert not isinstance(left, Ref)
+            assert not isinstance(left, ChunkRef)
             yield (key := min(pair[0] for pair in (left, right) if pair))
             if left and left[0] == key:
                 del ours[-1]
@@ -95,38 +97,40 @@ def differing_keys(forest: Forest, one: Trie, other: Trie) -> Iterator[bytes]:
                 del theirs[-1]
 
 
-def reaches(source: ChunkSource, root: ChunkId, chunk_id: ChunkId, path: str) -> bool:
+def contains_chunk(source: ChunkSource, root: ChunkId, chunk_id: ChunkId, path: str) -> bool:
     """Whether the trie under `root` contains the chunk at `path`.
 
     Loads only the chunk's ancestors.
     """
     while root != chunk_id:
         above = source.load(root)
-        if isinstance(above, LeafChunk) or (child := above.towards(path)) is None:
+        if isinstance(above, LeafChunk) or (child := above.child_for_path(path)) is None:
             return False
         root = child.id
     return True
 
 
-def _leaf_for(forest: Forest, trie: Trie, key: bytes) -> dict[bytes, bytes]:
+def _leaf_for(workspace: ChunkWorkspace, trie: Trie, key: bytes) -> dict[bytes, bytes]:
     while trie is not None:
-        if isinstance(chunk := forest.load(trie), LeafChunk):
+        if isinstance(chunk := workspace.load(trie), LeafChunk):
             return chunk.items
-        trie = chunk.towards(path_of(key[: len(chunk.path) // 2 + 1]))  # a key may be huge
+        trie = chunk.child_for_path(path_of(key[: len(chunk.path) // 2 + 1]))  # a key may be huge
     return {}
 
 
-def _rest(forest: Forest, left: Ref, right: Ref) -> tuple[list[_Pair], list[_Pair]] | None:
+def _rest(
+    workspace: ChunkWorkspace, left: ChunkRef, right: ChunkRef
+) -> tuple[list[_Pair], list[_Pair]] | None:
     """The items unique to each of two leaves, in descending order; None unless both are leaves."""
-    one, other = forest.load(left), forest.load(right)
+    one, other = workspace.load(left), workspace.load(right)
     if not (isinstance(one, LeafChunk) and isinstance(other, LeafChunk)):
         return None
     ours, theirs = set(one.items.items()), set(other.items.items())
     return sorted(ours - theirs, reverse=True), sorted(theirs - ours, reverse=True)
 
 
-def _parts(forest: Forest, ref: Ref) -> Iterator[Ref | _Pair]:
+def _parts(workspace: ChunkWorkspace, ref: ChunkRef) -> Iterator[ChunkRef | _Pair]:
     """The items or children of a chunk, the last one first."""
-    if isinstance(chunk := forest.load(ref), LeafChunk):
+    if isinstance(chunk := workspace.load(ref), LeafChunk):
         return reversed(chunk.items.items())
     return reversed(chunk.slots.values())

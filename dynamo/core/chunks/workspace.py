@@ -1,8 +1,8 @@
 """The chunks of one key as a request sees them: the stored ones, and the request's new ones.
 
 Most requests read a few chunks. One that has to visit many members, as a join after a long split
-does, raises `Unfinished` before it has had any effect. Its caller runs the rest in slices, and
-repeats the request with the same `progress`, which has the result.
+does, raises `WorkSliceExceeded` before it has had any effect. Its caller runs the rest in slices,
+and repeats the request with the same `progress`, which has the result.
 """
 
 import math
@@ -14,14 +14,14 @@ from typing import Final, Protocol, TypeVar, cast
 from dynamo.core.chunks.budget import TOO_MUCH_WORK, LoadBudget
 from dynamo.core.chunks.chunk import (
     ChunkId,
+    ChunkRef,
     InnerChunk,
-    Ref,
     TrieChunk,
     decode_chunk,
     encode_chunk,
     id_of,
 )
-from dynamo.core.chunks.heads import Tries
+from dynamo.core.chunks.heads import TrieRoots
 from dynamo.core.ids import Actor
 from dynamo.errors import BadRequest, ChunksMissing, NotReady
 
@@ -59,19 +59,19 @@ class ChunksInMemory(dict[ChunkId, bytes]):
         return decode_chunk(self[chunk_id])
 
 
-class Unfinished(NotReady):
+class WorkSliceExceeded(NotReady):
     """Raised if a request needs more than one slice of work. The request has had no effect.
 
     Attributes:
-        forest: holds the saved progress, for the retry.
+        workspace: holds the saved progress, for the retry.
         slices: each `next` does a slice, and may raise `ChunksMissing` or `CodecError`.
     """
 
     REASON: Final = "this large collection is busy with a merge or a long command; try again"
 
-    def __init__(self, forest: "Forest", slices: Iterator[None]) -> None:
+    def __init__(self, workspace: "ChunkWorkspace", slices: Iterator[None]) -> None:
         super().__init__(self.REASON)
-        self.forest = forest
+        self.workspace = workspace
         self.slices = slices
 
 
@@ -83,19 +83,19 @@ class RewriteProgress:
         inputs: the source collections.
         result: the result so far.
         earlier: the previous attempt's inputs, if this attempt continues from its result.
-        pauses: how many attempts have raised `Unfinished`.
+        pauses: how many attempts have raised `WorkSliceExceeded`.
         notes: what the work has found besides its result.
     """
 
-    inputs: Sequence[Tries]
-    result: Tries
-    earlier: Sequence[Tries] = ()
+    inputs: Sequence[TrieRoots]
+    result: TrieRoots
+    earlier: Sequence[TrieRoots] = ()
     pauses: int = 0
     is_done: bool = False
     notes: object = None
 
 
-class Forest:
+class ChunkWorkspace:
     """Loads and creates the chunks (trie nodes) of one key's large collection.
 
     Attributes:
@@ -109,7 +109,7 @@ class Forest:
         progress: the saved state of long computations, from which the request's retry resumes.
         searched: for each text searched for, whether each visited subtree contains it; for a leaf
             whose only element is that text, the element's name instead.
-        has_paused: whether a computation has paused, by raising `Unfinished`.
+        has_paused: whether a computation has paused, by raising `WorkSliceExceeded`.
         has_resumed: whether this attempt has reused earlier progress.
         is_editing: a trie edit is under way, and needs chunks in `made` that are not yet reachable
             from a root.
@@ -137,7 +137,7 @@ class Forest:
         self.has_paused = self.has_resumed = False
         self._calls: Counter[Hashable] | None = None
 
-    def load(self, ref: Ref) -> TrieChunk:
+    def load(self, ref: ChunkRef) -> TrieChunk:
         """Load a chunk. The caller must not change it.
 
         Raises `ChunksMissing` or `CodecError`, and `BadRequest` if the `budget` is spent.
@@ -162,14 +162,14 @@ class Forest:
         if self.budget is not None:
             self.budget.charge(chunk_id, size_bytes)
 
-    def make(self, chunk: TrieChunk, count: int, size_bytes: int) -> Ref:
+    def make_chunk(self, chunk: TrieChunk, count: int, size_bytes: int) -> ChunkRef:
         """Add a chunk. `count` and `size_bytes` are the totals of the items below it."""
         chunk_id = id_of(data := encode_chunk(chunk))
         self.made[chunk_id] = data, chunk
         self.steps += _MAKE_STEPS + len(data) // _BYTES_PER_STEP
-        return Ref(chunk_id, count, size_bytes)
+        return ChunkRef(chunk_id, count, size_bytes)
 
-    def made_under(self, roots: Iterable[ChunkId]) -> dict[ChunkId, bytes]:
+    def new_chunks_under(self, roots: Iterable[ChunkId]) -> dict[ChunkId, bytes]:
         """The newly made chunks that are reachable from `roots`, encoded, parents first."""
         found: dict[ChunkId, bytes] = {}
         waiting = list(roots)
@@ -180,7 +180,7 @@ class Forest:
                     waiting += [one.id for one in chunk.slots.values() if one.id in self.made]
         return found
 
-    def take_made(self, roots: Iterable[ChunkId]) -> Iterator[bytes]:
+    def take_new_chunks(self, roots: Iterable[ChunkId]) -> Iterator[bytes]:
         """Yield the newly made chunks that are reachable from `roots`, encoded, parents first.
 
         This empties `made`, unless an edit is under way.
@@ -217,7 +217,7 @@ class Forest:
     def run(
         self, work: Iterator[None], progress: RewriteProgress, *, may_pause: bool = True
     ) -> None:
-        """Run `work` to its end, or raise `Unfinished` once it exceeds the steps of one time slice.
+        """Run `work` to its end, or raise `WorkSliceExceeded` once it has used up one slice.
 
         `work` yields wherever it can pause, and holds only a few chunks at a time. So the budget's
         limit on bytes does not apply. Its limit on steps is checked once, before `work` begins.
@@ -233,11 +233,13 @@ class Forest:
                 progress.pauses += 1
                 self.has_paused = True
                 self._drop_unused_progress()
-                raise Unfinished(self, self._slices(work))
+                raise WorkSliceExceeded(self, self._slices(work))
         self._pausable_steps, self.budget = self.steps - start, budget
 
-    def collected(self, name: Hashable, inputs: Sequence[Tries], items: Iterator[_T]) -> list[_T]:
-        """Collect `items` into a list, as work that can pause by raising `Unfinished`.
+    def collect_in_slices(
+        self, name: Hashable, inputs: Sequence[TrieRoots], items: Iterator[_T]
+    ) -> list[_T]:
+        """Collect `items` into a list, as work that can pause by raising `WorkSliceExceeded`.
 
         A retry with the same `name` and `inputs` reuses the list, so the items must depend on
         nothing else.
@@ -247,7 +249,7 @@ class Forest:
             return cast(list[_T], earlier.notes)
         found: list[_T] = []
         progress = RewriteProgress(
-            inputs, Tries(), (), earlier.pauses if earlier else 0, notes=found
+            inputs, TrieRoots(), (), earlier.pauses if earlier else 0, notes=found
         )
 
         def work() -> Iterator[None]:

@@ -2,8 +2,8 @@
 
 Between the backups of two nodes, a key may move from the later one to the earlier one, or be
 deleted and its tombstone collected. Restored together, they would lose the key or bring it back. So
-a node keeps what it has handed over, copies and tombstones, for `window_s` at least. Backups belong
-together if none contains a change made more than `window_s` after another began.
+a node keeps what it has handed over, copies and tombstones, for `backup_window_s` at least. Backups
+belong together if none contains a change made more than `backup_window_s` after another began.
 
 Each restored node gossips when the data of its backup last changed. The latest instant wins.
 """
@@ -21,7 +21,7 @@ _Instant = Annotated[int, msgspec.Meta(ge=0, le=2**62)]
 _INSTANT_BYTES: Final = 8
 
 
-def window_s(stragglers_s_max: float) -> float:
+def backup_window_s(stragglers_s_max: float) -> float:
     """The longest allowed time between the backups of a cluster's nodes.
 
     It equals one waiting period of the tombstone collector (`node/tombstones/collector.py`).
@@ -44,6 +44,6 @@ class Backup(msgspec.Struct, frozen=True, kw_only=True):
         """The time of the last change, as a fact to gossip to the other restored nodes."""
         return Fact(NAME, self.changed_at_ms.to_bytes(_INSTANT_BYTES, "big"), b"")
 
-    def behind_s(self, newest: Fact) -> float:
+    def missed_writes_s(self, newest: Fact) -> float:
         """Seconds from the start of this backup to the last write in the `newest` backup."""
         return (int.from_bytes(newest.version[:_INSTANT_BYTES], "big") - self.made_at_ms) / 1000

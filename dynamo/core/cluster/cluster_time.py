@@ -23,7 +23,7 @@ class ClockOffset(NamedTuple):
         """The smallest possible difference between two clocks; 0 if their bounds overlap."""
         return max(self.low_ms - other.high_ms, other.low_ms - self.high_ms, 0)
 
-    def narrowed(self, earlier: "ClockOffset", drift_ms: float) -> "ClockOffset":
+    def intersect_with(self, earlier: "ClockOffset", drift_ms: float) -> "ClockOffset":
         """Intersect with an earlier offset if they overlap. A slow reply gives wide bounds."""
         low_ms = max(self.low_ms, earlier.low_ms - drift_ms)
         high_ms = min(self.high_ms, earlier.high_ms + drift_ms)
@@ -46,7 +46,7 @@ class ClockAgreement(NamedTuple):
     passed_ms: float = -math.inf
 
 
-def agreement(votes: Collection[ClockOffset], machines: int) -> ClockAgreement:
+def compute_clock_agreement(votes: Collection[ClockOffset], machines: int) -> ClockAgreement:
     """Combine the clock offsets in `votes`. `machines` also counts those whose clock is unknown."""
     if not votes:
         return ClockAgreement()

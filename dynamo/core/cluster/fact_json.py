@@ -10,32 +10,32 @@ from dynamo.errors import BadRequest, CodecError
 BODY_BYTES_MAX = 64 * 1024
 
 
-def to_text(said: object) -> bytes:
+def to_json_text(json_value: object) -> bytes:
     """A value as JSON text.
 
     Raises:
         BadRequest: the value cannot be written as JSON.
     """
     try:
-        return json.dumps(said, allow_nan=False, separators=(",", ":")).encode()
+        return json.dumps(json_value, allow_nan=False, separators=(",", ":")).encode()
     except (ValueError, RecursionError) as error:
         raise BadRequest(f"not JSON: {error}") from error
 
 
-def to_body(said: Mapping[str, object], what: str) -> bytes:
+def encode_body(document: Mapping[str, object], what: str) -> bytes:
     """An object as JSON bytes. `what` names it in the error.
 
     Raises:
         BadRequest: it is too large, or cannot be written as JSON.
     """
-    body = to_text(said)
+    body = to_json_text(document)
     if len(body) > BODY_BYTES_MAX:
         raise BadRequest(f"{what} take at most {BODY_BYTES_MAX} bytes, got {len(body)}")
     return body
 
 
-def from_body(body: bytes, bytes_max: int = BODY_BYTES_MAX) -> dict[str, object]:
-    """The inverse of `to_body`.
+def decode_body(body: bytes, bytes_max: int = BODY_BYTES_MAX) -> dict[str, object]:
+    """The inverse of `encode_body`.
 
     Raises:
         CodecError: not a JSON object, or too large.
@@ -43,12 +43,12 @@ def from_body(body: bytes, bytes_max: int = BODY_BYTES_MAX) -> dict[str, object]
     if len(body) > bytes_max:
         raise CodecError(f"the body of a fact takes at most {bytes_max} bytes, got {len(body)}")
     try:
-        said = json.loads(body, parse_constant=_reject_number, parse_float=_parse_finite)
+        document = json.loads(body, parse_constant=_reject_number, parse_float=_parse_finite)
     except (ValueError, RecursionError) as error:
         raise CodecError(f"not JSON: {error}") from error
-    if not isinstance(said, dict):
+    if not isinstance(document, dict):
         raise CodecError("not a JSON object")
-    return said
+    return document
 
 
 def _parse_finite(text: str) -> float:

@@ -133,7 +133,7 @@ def _is_placement(encoded: bytes) -> bool:
     return encoded[3:4] == PLACEMENT and len(encoded) <= PLACEMENT_BYTES_MAX
 
 
-def first_piece(facts: Iterable[Fact], bytes_max: int = PIECE_BYTES_MAX) -> list[bytes]:
+def encode_first_batch(facts: Iterable[Fact], bytes_max: int = PIECE_BYTES_MAX) -> list[bytes]:
     """Encode as many of the first facts as fit into one gossip message, but at least one."""
     piece: list[bytes] = []
     room_bytes = bytes_max
@@ -146,14 +146,14 @@ def first_piece(facts: Iterable[Fact], bytes_max: int = PIECE_BYTES_MAX) -> list
     return piece
 
 
-def is_piece(encoded: list[bytes]) -> bool:
+def fits_one_batch(encoded: list[bytes]) -> bool:
     """Whether these encoded facts are within the limits of one message."""
     if len(encoded) == 1 and _is_placement(encoded[0]):
         return True
     return len(encoded) <= PIECE_FACTS_MAX and sum(map(len, encoded)) <= PIECE_BYTES_MAX
 
 
-def newer(one: Fact, other: Fact) -> Fact:
+def newer_fact(one: Fact, other: Fact) -> Fact:
     """The default join: the newer fact wins."""
     return max(one, other)
 
@@ -168,7 +168,7 @@ class FactRegistry:
     def __init__(
         self, facts: Iterable[Fact] = (), *, joins: Mapping[bytes, Join] | None = None
     ) -> None:
-        """Start with these facts. `joins` has the joins by kind; other kinds use `newer`."""
+        """Start with these facts. `joins` has the joins by kind; other kinds use `newer_fact`."""
         self._joins = joins or {}
         self._facts: dict[bytes, Fact] = {}
         self._digests: dict[bytes, bytes] = {}
@@ -187,7 +187,7 @@ class FactRegistry:
         """The fact with this name."""
         return self._facts.get(name)
 
-    def joined(self, fact: Fact) -> Fact:
+    def join_with_known(self, fact: Fact) -> Fact:
         """The join of `fact` and the known fact of its name.
 
         Raises:
@@ -196,7 +196,7 @@ class FactRegistry:
         known = self._facts.get(fact.name)
         if known is None or known == fact:
             return fact
-        return self._joins.get(fact.name[:1], newer)(known, fact)
+        return self._joins.get(fact.name[:1], newer_fact)(known, fact)
 
     def merge(self, fact: Fact) -> bool:
         """Join `fact` into the registry. Returns whether the registry changed.
@@ -204,14 +204,14 @@ class FactRegistry:
         Raises:
             CodecError: the fact cannot be joined with the known one.
         """
-        joined = self.joined(fact)
+        joined = self.join_with_known(fact)
         if joined == self._facts.get(fact.name):
             return False
         self.replace(joined)
         return True
 
     def replace(self, fact: Fact) -> None:
-        """Replace the known fact of this name by `fact`, a result of `joined`."""
+        """Replace the known fact of this name by `fact`, a result of `join_with_known`."""
         self.size_bytes += self.growth_bytes(fact)
         self._facts[fact.name] = fact
         # Digests are cached: the hash of the registry is read far more often than a fact changes.
@@ -278,14 +278,14 @@ class FactExchange:
         self._sent_count = 0
         self._asked_names: list[bytes] = []
 
-    def next_piece(self) -> tuple[list[bytes], list[bytes]]:
+    def next_batch(self) -> tuple[list[bytes], list[bytes]]:
         """The next encoded facts to send and the names to ask for; both empty at the end.
 
         Leaves out names whose facts have arrived from other nodes meanwhile.
         """
         self._asked_names = list(islice(self._missing_names(), PIECE_FACTS_MAX))
         rest = (self._registry.get(name) for name in self._offered_names[self._sent_count :])
-        piece = first_piece((fact for fact in rest if fact is not None), self._bytes_max)
+        piece = encode_first_batch((fact for fact in rest if fact is not None), self._bytes_max)
         self._sent_count += len(piece)
         return piece, self._asked_names
 

@@ -27,7 +27,7 @@ Without it, a single long pause would delay the detection of the next failure by
 DEVIATION_S_MIN = 0.1  # less would make any network delay look like a failure
 
 
-class Opinion(enum.StrEnum):
+class PeerStatus(enum.StrEnum):
     """Whether this node considers a peer reachable."""
 
     UP = "up"
@@ -76,7 +76,7 @@ def _phi(deviations: float) -> float:
     return -math.log10(0.5 * math.erfc(deviations / math.sqrt(2)))
 
 
-class Detector:
+class FailureDetector:
     """One node's opinions of its peers. Callers pass the current time.
 
     Attributes:
@@ -101,7 +101,7 @@ class Detector:
         self.down_after_s = down_after_s
         self._histories = defaultdict[NodeId, _PeerHistory](lambda: _PeerHistory(self.expected_s))
 
-    def heartbeat(self, node: NodeId, now_s: float) -> None:
+    def on_heartbeat(self, node: NodeId, now_s: float) -> None:
         """A heartbeat was answered."""
         heard = self._histories[node]
         if heard.last_heartbeat_s is not None and heard.suspected_since_s is None:
@@ -111,7 +111,7 @@ class Detector:
         heard.last_s = now_s
         heard.suspected_since_s = None
 
-    def heard(self, node: NodeId, now_s: float) -> None:
+    def on_sign_of_life(self, node: NodeId, now_s: float) -> None:
         """There was another sign of life: a reply to a call, or a finished handshake."""
         heard = self._histories[node]
         if heard.suspected_since_s is not None:
@@ -119,7 +119,7 @@ class Detector:
         heard.last_s = now_s
         heard.suspected_since_s = None
 
-    def lost(self, node: NodeId, now_s: float) -> None:
+    def on_connection_lost(self, node: NodeId, now_s: float) -> None:
         """The connection broke. The peer is suspected until its next sign of life."""
         heard = self._histories[node]
         heard.last_s = None
@@ -127,7 +127,7 @@ class Detector:
         if heard.suspected_since_s is None:
             heard.suspected_since_s = now_s
 
-    def paused(self, pause_s: float) -> None:
+    def on_local_pause(self, pause_s: float) -> None:
         """This node itself stood still for `pause_s`, so silence in that time does not count."""
         for heard in self._histories.values():
             if heard.last_s is not None:
@@ -141,13 +141,13 @@ class Detector:
             return 200.0
         return heard.phi(now_s - heard.last_s, self.pause_s)
 
-    def opinion(self, node: NodeId, now_s: float) -> Opinion:
+    def peer_status(self, node: NodeId, now_s: float) -> PeerStatus:
         """The current opinion of `node`. Remembers when a suspicion began."""
         if self.phi(node, now_s) < self.suspect_phi:
-            return Opinion.UP
+            return PeerStatus.UP
         heard = self._histories[node]
         if heard.suspected_since_s is None:
             heard.suspected_since_s = now_s
         if now_s - heard.suspected_since_s >= self.down_after_s:
-            return Opinion.DOWN
-        return Opinion.SUSPECT
+            return PeerStatus.DOWN
+        return PeerStatus.SUSPECT

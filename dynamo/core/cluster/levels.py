@@ -22,7 +22,7 @@ _NAMED_MAX: Final = 10
 _Name = TypeVar("_Name", bound=str)
 
 
-class Program(NamedTuple):
+class ReleaseInfo(NamedTuple):
     """A node's release and feature levels, as announced in the handshake.
 
     The defaults describe release 0.1.0, which announces none.
@@ -77,7 +77,7 @@ def describe_nodes(reasons: Mapping[_Name, str]) -> str:
     return ", ".join(named[:_NAMED_MAX]) + more
 
 
-def obstacles_in_words(obstacles: Mapping[_Name, str]) -> str:
+def describe_upgrade_blockers(obstacles: Mapping[_Name, str]) -> str:
     """Why the level cannot be raised, and the remedy."""
     return (
         f"{describe_nodes(obstacles)}. Start every node with version {VERSION}, or remove those"

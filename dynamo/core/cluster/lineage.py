@@ -103,7 +103,7 @@ class Lineage:
         """Whether this is the directory's first start since `dynamo detach`."""
         return bool(self.originals) and len(self.starts) == 1
 
-    def started(self, drawn: bytes) -> "Lineage":
+    def after_start(self, drawn: bytes) -> "Lineage":
         """The lineage after another start, given `START_BYTES` random bytes."""
         before, number = self, drawn[:ID_BYTES]
         if len(self.starts) >= STARTS_MAX:
@@ -114,19 +114,19 @@ class Lineage:
         """The lineage with the current start's tick count raised by one."""
         return replace(self, ticks={**self.ticks, self.starts[-1]: self.last_point.ticks + 1})
 
-    def detached(self, drawn: bytes) -> "Lineage":
+    def after_detach(self, drawn: bytes) -> "Lineage":
         """The lineage of a detached copy, given `ID_BYTES` random bytes."""
         originals = (*self.originals, self.directory)[-ORIGINALS_MAX:]
         return Lineage(directory=drawn, originals=originals, knows_originals=True)
 
-    def lacks(self, start: bytes) -> bool:
+    def lacks_start(self, start: bytes) -> bool:
         """Whether a peer remembers a start with this directory's id that did not happen here.
 
         That start must have been on a copy of the directory.
         """
         return start[:ID_BYTES] == self.directory and start[ID_BYTES:] not in self.starts
 
-    def is_other(self, point: LineagePoint) -> bool:
+    def is_other_directory(self, point: LineagePoint) -> bool:
         """Whether the point that a peer remembers for this node is from another data directory."""
         directory, number = point.start[:ID_BYTES], point.start[ID_BYTES:]
         return directory != self.directory and number not in (b"", _FORGOTTEN)
@@ -146,11 +146,11 @@ OF_FORMAT_2: Final = Lineage(directory=bytes(ID_BYTES))
 """The lineage of directories of format 2, which had none. A directory and its copies share it."""
 
 
-def forget_start(start: bytes) -> bytes:
+def without_start_number(start: bytes) -> bytes:
     """Erase the number from a peer's start and keep the directory id, for `dynamo detach`."""
     return (start or OF_FORMAT_2.directory)[:ID_BYTES] + _FORGOTTEN
 
 
-def is_of_original(start: bytes, originals: Collection[object]) -> bool:
+def is_start_of_original(start: bytes, originals: Collection[object]) -> bool:
     """Whether a start happened on one of the directories that a detached clone was copied from."""
     return start[:ID_BYTES] in originals and start[ID_BYTES:] != _FORGOTTEN

@@ -84,14 +84,14 @@ class MemberRecord:
                 self.start,
             ]
         )
-        return Fact(member_name(self.node_id), _version(self.incarnation, self.state), body)
+        return Fact(member_fact_name(self.node_id), _version(self.incarnation, self.state), body)
 
-    def removed(self) -> "MemberRecord":
+    def as_removed(self) -> "MemberRecord":
         """The record after an operator removed this node."""
         return replace(self, state=MemberState.REMOVED)
 
 
-def member_name(node_id: NodeId) -> bytes:
+def member_fact_name(node_id: NodeId) -> bytes:
     """The name of the fact that holds the record of `node_id`."""
     return MEMBER + node_id.encode()
 
@@ -165,18 +165,18 @@ class Membership:
         """The record of one node."""
         return self._records.get(node_id)
 
-    def all(self) -> list[MemberRecord]:
+    def all_members(self) -> list[MemberRecord]:
         """All records, including removed nodes, sorted by node id."""
         return [self._records[node_id] for node_id in sorted(self._records)]
 
-    def present(self) -> list[MemberRecord]:
+    def present_members(self) -> list[MemberRecord]:
         """The records of nodes that are not removed, sorted by node id."""
-        return [record for record in self.all() if record.state is not MemberState.REMOVED]
+        return [record for record in self.all_members() if record.state is not MemberState.REMOVED]
 
-    def holders(self) -> list[MemberRecord]:
+    def partition_holders(self) -> list[MemberRecord]:
         """The records of nodes that hold partitions, sorted by node id."""
         return [
             record
-            for record in self.present()
+            for record in self.present_members()
             if record.state in (MemberState.MEMBER, MemberState.LEAVING)
         ]

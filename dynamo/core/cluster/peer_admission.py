@@ -81,7 +81,7 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
     you_are_removed: bool = False
 
 
-class Relation(enum.Enum):
+class PeerRelation(enum.Enum):
     """How two nodes are related. `REMOVED` and `REMOVER` describe the first node."""
 
     PEERS = enum.auto()
@@ -91,10 +91,10 @@ class Relation(enum.Enum):
     REMOVER = enum.auto()
 
 
-def relation_of(mine: MembershipStatement, theirs: MembershipStatement) -> Relation:
+def relation_of(mine: MembershipStatement, theirs: MembershipStatement) -> PeerRelation:
     """How this node is related to its peer."""
     if _are_strangers(mine, theirs):
-        return Relation.STRANGERS
+        return PeerRelation.STRANGERS
     only_mine, only_theirs = (
         _removals_only_in_first(mine, theirs),
         _removals_only_in_first(theirs, mine),
@@ -103,10 +103,10 @@ def relation_of(mine: MembershipStatement, theirs: MembershipStatement) -> Relat
         mine.reached
     )
     if only_mine and only_theirs and is_running:
-        return Relation.RIVALS
+        return PeerRelation.RIVALS
     if mine.you_are_removed:  # checked first: a removed node cannot remove others
-        return Relation.REMOVER
-    return Relation.REMOVED if theirs.you_are_removed else Relation.PEERS
+        return PeerRelation.REMOVER
+    return PeerRelation.REMOVED if theirs.you_are_removed else PeerRelation.PEERS
 
 
 def _are_strangers(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
@@ -125,7 +125,7 @@ def is_replaced(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
     return is_later and _disks_differ(mine.disk, theirs.your_disk)
 
 
-def must_yield(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
+def must_stop_after_split(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
     """Whether this node must stop, after two sides of a split have removed each other's nodes.
 
     The smaller side stops. In a tie, the side with the lowest node id goes on.

@@ -49,7 +49,7 @@ import msgspec
 from dynamo.core.cluster.facts import PLACEMENT, Fact
 from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount
-from dynamo.core.cluster.zones import FailureDomains, sites_of
+from dynamo.core.cluster.zones import FailureDomains, failure_domains_of
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.errors import CodecError
@@ -73,7 +73,7 @@ Replicas = tuple[NodeId, ...]
 """The nodes that hold a partition; the first one owns it."""
 
 
-class SeatState(enum.IntEnum):
+class PlacementRole(enum.IntEnum):
     """A member's role in the placement. The numbers are used on the wire and on disk."""
 
     STAYS = 1
@@ -89,7 +89,7 @@ class SeatState(enum.IntEnum):
     """The member is dead or has left. Nothing waits for it."""
 
 
-class Seat(NamedTuple):
+class PlacementMember(NamedTuple):
     """A member's entry in the placement.
 
     Attributes:
@@ -103,20 +103,20 @@ class Seat(NamedTuple):
     weight: Annotated[int, msgspec.Meta(ge=0, le=WEIGHT_MAX)] = 1
     zone: str = ""
     voter: Annotated[bytes, msgspec.Meta(max_length=16)] = b""
-    state: SeatState = SeatState.STAYS
+    state: PlacementRole = PlacementRole.STAYS
     machine: Annotated[str, msgspec.Meta(max_length=64)] = ""
 
     @property
     def takes_partitions(self) -> bool:
         """Whether partitions are assigned to this member."""
-        return self.state is SeatState.STAYS and self.weight > 0
+        return self.state is PlacementRole.STAYS and self.weight > 0
 
     @property
-    def level(self) -> int:
+    def required_level(self) -> int:
         """The lowest cluster level that supports this member's machine and weight."""
         return Feature.MACHINES.level if self.machine or not self.weight else 1
 
-    def packed(self) -> tuple[object, ...]:
+    def msgpack_fields(self) -> tuple[object, ...]:
         """The fields for msgpack. An empty `machine` is omitted, as release 0.1.0 refuses it."""
         return self if self.machine else self[:-1]
 
@@ -143,7 +143,7 @@ class Placement:
     """
 
     epoch: int
-    members: Mapping[NodeId, Seat]
+    members: Mapping[NodeId, PlacementMember]
     replicas: Sequence[Replicas]
     targets: Mapping[int, Replicas]
     queued: frozenset[int] = frozenset()
@@ -155,7 +155,7 @@ class Placement:
     has_grown: bool = True
 
     @cached_property
-    def joint(self) -> Mapping[int, Replicas]:
+    def joint_replicas(self) -> Mapping[int, Replicas]:
         """The new replicas of each partition that is being copied now, and is not just queued."""
         return {p: nodes for p, nodes in self.targets.items() if p not in self.queued}
 
@@ -165,43 +165,46 @@ class Placement:
         return frozenset().union(*self.replicas)
 
     @cached_property
-    def nodes(self) -> frozenset[NodeId]:
+    def replica_nodes(self) -> frozenset[NodeId]:
         """The members that serve a partition, or are to copy one."""
         return self.voters.union(*self.targets.values())
 
     @cached_property
-    def joiners(self) -> frozenset[NodeId]:
+    def joining_members(self) -> frozenset[NodeId]:
         """The members that are to copy partitions, and serve none yet."""
-        return (self.nodes - self.voters) & self.staying
+        return (self.replica_nodes - self.voters) & self.staying_members
 
     @cached_property
-    def staying(self) -> frozenset[NodeId]:
+    def staying_members(self) -> frozenset[NodeId]:
         """The members among which the partitions are shared."""
         return frozenset(n for n, seat in self.members.items() if seat.takes_partitions)
 
     @cached_property
-    def sites(self) -> Mapping[NodeId, FailureDomains]:
+    def failure_domains(self) -> Mapping[NodeId, FailureDomains]:
         """The zone and the machine of each member.
 
         A machine's zone is taken from those of its nodes that are assigned partitions.
         """
-        dealt = sites_of({node: self.members[node] for node in self.staying})
+        dealt = failure_domains_of({node: self.members[node] for node in self.staying_members})
         by_machine = {site.machine: site for site in dealt.values()}
-        return {n: by_machine.get(site.machine, site) for n, site in sites_of(self.members).items()}
+        return {
+            n: by_machine.get(site.machine, site)
+            for n, site in failure_domains_of(self.members).items()
+        }
 
     @cached_property
     def machines(self) -> Mapping[NodeId, str]:
         """The machine of each member; empty if no two members share one."""
-        machines = {node: site.machine for node, site in self.sites.items()}
+        machines = {node: site.machine for node, site in self.failure_domains.items()}
         return machines if len({*machines.values()}) < len(machines) else {}
 
     @cached_property
-    def gone(self) -> frozenset[NodeId]:
+    def departed_members(self) -> frozenset[NodeId]:
         """The members that are dead or have left."""
-        return frozenset(n for n, seat in self.members.items() if seat.state is SeatState.GONE)
+        return frozenset(n for n, seat in self.members.items() if seat.state is PlacementRole.GONE)
 
     @cached_property
-    def wanted(self) -> Sequence[Replicas]:
+    def target_replicas(self) -> Sequence[Replicas]:
         """The replicas of each partition once all current moves have finished."""
         return [self.targets.get(partition, nodes) for partition, nodes in enumerate(self.replicas)]
 
@@ -222,11 +225,11 @@ class Placement:
         return self.n_vals_in_use[0]
 
     @property
-    def is_of_tokens(self) -> bool:
+    def is_from_token_ring(self) -> bool:
         """Whether this placement was computed from a legacy token ring, and not decided by vote."""
         return not self.born_ms and self.epoch == 1
 
-    def newcomers(self, partition: int) -> list[NodeId]:
+    def incoming_replicas(self, partition: int) -> list[NodeId]:
         """The nodes that get a copy of a moving partition."""
         return [node for node in self.targets[partition] if node not in self.replicas[partition]]
 
@@ -263,12 +266,12 @@ class Placement:
         version = _VERSION.pack(self.has_grown, _BORN_MS_MAX - self.born_ms, self.epoch)
         # Omit an empty `queued`: format 5 lacks that field, and facts are compared by their bytes.
         fields = msgspec.structs.astuple(body)[1 : None if self.queued else -1]
-        seats = [(node, seat.packed()) for node, seat in body.members]
+        seats = [(node, seat.msgpack_fields()) for node, seat in body.members]
         return Fact(NAME, version, msgspec.msgpack.encode((seats, *fields)))
 
 
 def first_placement(
-    members: Mapping[NodeId, Seat], replicas: Sequence[Replicas], *, born_ms: int = 1
+    members: Mapping[NodeId, PlacementMember], replicas: Sequence[Replicas], *, born_ms: int = 1
 ) -> Placement:
     """The first placement of a cluster."""
     return Placement(
@@ -290,7 +293,7 @@ _Nodes = Annotated[list[_Number], msgspec.Meta(min_length=1, max_length=N_MAX)]
 class _PackedPlacement(msgspec.Struct, array_like=True, kw_only=True):
     """A placement in msgpack. Nodes are numbered by their index in `members`."""
 
-    members: Annotated[list[tuple[NodeId, Seat]], COUNTED]
+    members: Annotated[list[tuple[NodeId, PlacementMember]], COUNTED]
     replicas: Annotated[list[_Nodes], COUNTED, msgspec.Meta(min_length=1)]
     targets: Annotated[dict[_Number, _Nodes], COUNTED]
     changed: Annotated[list[_Number], COUNTED]
@@ -340,6 +343,9 @@ def _is_consistent(placement: Placement) -> bool:
         and all(map(is_node_id, placement.members))
         and all(partition < partitions for partition in placement.targets)
         and placement.queued <= placement.targets.keys()
-        and placement.resizing <= placement.joint.keys()
-        and all(len(set(nodes)) == len(nodes) for nodes in (*placement.replicas, *placement.wanted))
+        and placement.resizing <= placement.joint_replicas.keys()
+        and all(
+            len(set(nodes)) == len(nodes)
+            for nodes in (*placement.replicas, *placement.target_replicas)
+        )
     )

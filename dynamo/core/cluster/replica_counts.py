@@ -42,7 +42,7 @@ class NVals(NamedTuple):
     initial: Mapping[bytes, int]
 
 
-def entry_of(table: Mapping[bytes, _T], key: bytes) -> _T | None:
+def bucket_entry_of(table: Mapping[bytes, _T], key: bytes) -> _T | None:
     """Look up an encoded key or prefix: its bucket's entry, or else its bucket type's entry."""
     bucket, bucket_type = prefixes_of(key)
     return table.get(bucket) or table.get(bucket_type)
@@ -57,9 +57,9 @@ def counts_during_resize(counts: Counts, n_vals: NVals) -> Counts:
     """The new and former replica counts for a move that brings each bucket to its `n_val`."""
     known = {**settled_counts(n_vals.initial), **counts}
     after = {
-        prefix: ReplicaCount(entry_of(n_vals.now, prefix) or count.n, count.n)
+        prefix: ReplicaCount(bucket_entry_of(n_vals.now, prefix) or count.n, count.n)
         for prefix in sorted({*known, *n_vals.now})
-        if (count := entry_of(known, prefix))
+        if (count := bucket_entry_of(known, prefix))
     }
     return {
         prefix: count
@@ -80,16 +80,16 @@ class ReplicaCountOverrides:
         known = {**settled_counts(n_vals.initial), **counts}
         table: dict[bytes, tuple[ReplicaCount, bool]] = {}
         for prefix in {*known, *n_vals.now}:
-            if count := entry_of(known, prefix):
-                is_behind = count.n != (entry_of(n_vals.now, prefix) or count.n)
+            if count := bucket_entry_of(known, prefix):
+                is_behind = count.n != (bucket_entry_of(n_vals.now, prefix) or count.n)
                 table[prefix] = count, is_behind or (is_moving and count.n != count.former)
         self.is_changing = any(is_changing for _, is_changing in table.values())
         has_changed = any(count.n != count.former for count in counts.values())
         self._table = table if self.is_changing or has_changed else {}
 
-    def of(self, key: bytes, n: int) -> ReplicaCount | None:
+    def override_for(self, key: bytes, n: int) -> ReplicaCount | None:
         """The replica count to use instead of `n` for an encoded key; None if `n` applies."""
-        if not self._table or (entry := entry_of(self._table, key)) is None:
+        if not self._table or (entry := bucket_entry_of(self._table, key)) is None:
             return None
         count, is_changing = entry
         # A request that began before `n_val` changed still asks for the former N.

@@ -15,8 +15,8 @@ from msgspec import Struct
 
 from dynamo.core.cluster.placement import Placement, Replicas
 from dynamo.core.cluster.replica_counts import ReplicaCount
-from dynamo.core.cluster.zones import spread
-from dynamo.core.ids import TAG_BYTE, NodeId, untagged
+from dynamo.core.cluster.zones import spread_over_domains
+from dynamo.core.ids import TAG_BYTE, NodeId, without_generation_tag
 from dynamo.errors import ConfigError
 
 PARTITIONS_MAX = 2**16
@@ -48,7 +48,7 @@ class PreferenceList:
         newcomers: the primaries that are still copying it. They coordinate no writes.
         sets: while the partition moves, its old and new replicas (`core/quorums/requirements.py`).
         stand_ins: the other nodes, best first.
-        slots: the result of `slots_among` if all primaries are reachable.
+        slots: the result of `sloppy_slots_among` if all primaries are reachable.
         machines: the machine of each node; empty if no two nodes share one.
     """
 
@@ -64,7 +64,7 @@ class PreferenceList:
         """The old and new replica sets of a moving partition; otherwise just the primaries."""
         return self.sets or (frozenset(self.primaries),)
 
-    def slots_among(self, reachable: Container[NodeId]) -> tuple[Slot, ...]:
+    def sloppy_slots_among(self, reachable: Container[NodeId]) -> tuple[Slot, ...]:
         """The slots for a sloppy quorum, in the order of the primaries (Dynamo 4.6).
 
         The best reachable stand-in replaces each unreachable primary. If none is left, the primary
@@ -145,22 +145,22 @@ class Ring:
         self.nodes: tuple[NodeId, ...] = ()
         if placement is not None:
             assert len(placement.replicas) == partitions, "the placement is of another ring"
-            self.nodes = tuple(sorted(placement.nodes))
-            self._staying_nodes = sorted(placement.staying)
+            self.nodes = tuple(sorted(placement.replica_nodes))
+            self._staying_nodes = sorted(placement.staying_members)
 
     def partition_of(self, encoded_key: bytes) -> int:
         """The partition of a key: the top bits of the first half of its 128-bit mmh3 (x64)."""
         if TAG_BYTE in encoded_key:
-            encoded_key = untagged(encoded_key)
+            encoded_key = without_generation_tag(encoded_key)
         return hash_halves(encoded_key)[0] >> self._hash_shift
 
-    def changed(self, partition: int) -> int:
+    def last_change_epoch(self, partition: int) -> int:
         """The epoch in which the replica sets of a partition changed last; 0 without any."""
         return 0 if self.placement is None else self.placement.changed[partition]
 
     def is_moving(self, partition: int) -> bool:
         """Whether new replicas are copying a partition."""
-        return self.placement is not None and partition in self.placement.joint
+        return self.placement is not None and partition in self.placement.joint_replicas
 
     def preference_list(
         self, partition: int, n: int, count: ReplicaCount | None = None
@@ -178,15 +178,17 @@ class Ring:
             )
             return made
 
-    def slots(self, partition: int, n: int, reachable: Container[NodeId]) -> tuple[Slot, ...]:
-        """The slots of a partition for a sloppy quorum (`PreferenceList.slots_among`)."""
-        return self.preference_list(partition, n).slots_among(reachable)
+    def sloppy_slots(
+        self, partition: int, n: int, reachable: Container[NodeId]
+    ) -> tuple[Slot, ...]:
+        """The slots of a partition for a sloppy quorum (`PreferenceList.sloppy_slots_among`)."""
+        return self.preference_list(partition, n).sloppy_slots_among(reachable)
 
     def owners(self) -> tuple[NodeId, ...]:
         """The owner of each partition, the first in its preference list; () without nodes."""
         return () if self.placement is None else tuple(one[0] for one in self.placement.replicas)
 
-    def loads(self, n: int) -> dict[NodeId, int]:
+    def partition_counts(self, n: int) -> dict[NodeId, int]:
         """The number of partitions that each node serves as a primary."""
         loads = dict.fromkeys(self.nodes, 0)
         for nodes in self.placement.replicas if self.placement else ():
@@ -194,7 +196,7 @@ class Ring:
                 loads[node] += 1
         return loads
 
-    def served(self, node: NodeId, n: int) -> frozenset[int]:
+    def partitions_of(self, node: NodeId, n: int) -> frozenset[int]:
         """The partitions of which a node is a primary, or is becoming one."""
         if (node, n) not in self._served_partitions:
             self._served_partitions[node, n] = frozenset(
@@ -210,7 +212,7 @@ class Ring:
             return replicas[:n]
         return self.preference_list(partition, n).primaries
 
-    def shared(self, node: NodeId, n: int) -> Mapping[NodeId, Sequence[int]]:
+    def common_partitions(self, node: NodeId, n: int) -> Mapping[NodeId, Sequence[int]]:
         """For each other node, the sorted partitions that both it and `node` replicate."""
         if (node, n) not in self._shared_partitions:
             shared = self._shared_partitions[node, n] = {}
@@ -232,7 +234,7 @@ class Ring:
         old = placement.replicas[partition][
             : former_n if partition in placement.resizing else new_n
         ]
-        listed = placement.joint.get(partition, placement.replicas[partition])
+        listed = placement.joint_replicas.get(partition, placement.replicas[partition])
         new = listed[:new_n]
         nodes = tuple(dict.fromkeys((*old, *new, *self._walk(placement, partition, listed))))
         # After `n_val` is raised, and until the placement catches up, the next nodes in the list
@@ -259,7 +261,7 @@ class Ring:
             start = (partition * _HASH_MULTIPLIER >> 7) % max(len(staying), 1)
             others = staying[start:] + staying[:start]
         walk = [*dict.fromkeys((*listed, *others))]
-        return [*listed, *spread(walk, placement.sites.__getitem__)]
+        return [*listed, *spread_over_domains(walk, placement.failure_domains.__getitem__)]
 
 
 @lru_cache(maxsize=2)  # lets the nodes of a simulation share one ring

@@ -9,8 +9,8 @@ them, so that no key moves.
 from collections.abc import Iterable
 
 from dynamo.core.cluster.membership import MemberRecord
-from dynamo.core.cluster.placement import Placement, Replicas, Seat, first_placement
-from dynamo.core.cluster.zones import sites_of, spread
+from dynamo.core.cluster.placement import Placement, PlacementMember, Replicas, first_placement
+from dynamo.core.cluster.zones import failure_domains_of, spread_over_domains
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import N_MAX
 
@@ -27,13 +27,13 @@ def placement_of_tokens(records: Iterable[MemberRecord], partitions: int) -> Pla
             owners.setdefault(token, member.node_id)  # the lower id wins a contested token
     if not owners:
         return None
-    seats = {member.node_id: Seat(member.weight, member.zone) for member in members}
-    sites = sites_of(seats)
+    seats = {member.node_id: PlacementMember(member.weight, member.zone) for member in members}
+    sites = failure_domains_of(seats)
     tokens = sorted(owners)
     replicas: list[Replicas] = []
     for index, token in enumerate(tokens):
         walk = dict.fromkeys(owners[other] for other in tokens[index:] + tokens[:index])
-        preferred = tuple(spread(list(walk), sites.__getitem__)[:N_MAX])
+        preferred = tuple(spread_over_domains(list(walk), sites.__getitem__)[:N_MAX])
         replicas += [preferred] * (token + 1 - len(replicas))
     replicas += [replicas[0]] * (partitions - len(replicas))
     return first_placement(seats, replicas, born_ms=0)

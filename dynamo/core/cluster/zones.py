@@ -31,7 +31,7 @@ class LocatedMember(Protocol):
     def machine(self) -> str: ...
 
 
-def sites_of(members: Mapping[NodeId, LocatedMember]) -> dict[NodeId, FailureDomains]:
+def failure_domains_of(members: Mapping[NodeId, LocatedMember]) -> dict[NodeId, FailureDomains]:
     """The zone and machine of each member, in the order of their ids.
 
     A node that names no machine is on the one with its own name. A machine is in the zone of its
@@ -45,7 +45,9 @@ def sites_of(members: Mapping[NodeId, LocatedMember]) -> dict[NodeId, FailureDom
     return sites
 
 
-def spread(walk: Sequence[_Node], site_of: Callable[[_Node], FailureDomains]) -> list[_Node]:
+def spread_over_domains(
+    walk: Sequence[_Node], site_of: Callable[[_Node], FailureDomains]
+) -> list[_Node]:
     """Reorder nodes so that the first ones are on as many machines and zones as possible.
 
     Equally good nodes keep their order in `walk`.
@@ -73,7 +75,7 @@ class DomainCopies(NamedTuple):
     last: int
 
     @classmethod
-    def of(cls, sizes: Sequence[int], copies: int) -> "DomainCopies":
+    def distribute(cls, sizes: Sequence[int], copies: int) -> "DomainCopies":
         """Distribute `copies` over domains whose capacities are `sizes`."""
         assert 0 < copies <= sum(sizes), f"{copies} copies in {sum(sizes)} places"
         most = 1
@@ -82,7 +84,7 @@ class DomainCopies(NamedTuple):
             most += 1
         return cls(most, copies)
 
-    def bounds(self, size: int) -> tuple[int, int]:
+    def copy_bounds(self, size: int) -> tuple[int, int]:
         """The fewest and the most copies in a domain of this capacity."""
         return min(size, self.most - 1), min(size, self.most)
 
@@ -90,10 +92,10 @@ class DomainCopies(NamedTuple):
         """Whether `domain` may get another replica. `taken` has the domain of each existing one."""
         if self.most == 1:
             return len(taken) < self.last and domain not in taken
-        capacity = self.most if len(self.full(taken)) < self.last else self.most - 1
+        capacity = self.most if len(self.full_domains(taken)) < self.last else self.most - 1
         return taken.count(domain) < capacity
 
-    def full(self, taken: Sequence[_Node]) -> list[_Node]:
+    def full_domains(self, taken: Sequence[_Node]) -> list[_Node]:
         """The domains in `taken` that already hold the maximum number of replicas, `most`."""
         return [domain for domain in set(taken) if taken.count(domain) == self.most]
 
@@ -109,15 +111,15 @@ class SpreadRule:
     def __init__(self, sites: Iterable[FailureDomains], copies: int) -> None:
         """The rule for `copies` replicas. `sites` has the zone and machine of each node."""
         sizes = Counter(sites)
-        self.machines = DomainCopies.of([*sizes.values()], copies)
+        self.machines = DomainCopies.distribute([*sizes.values()], copies)
         self._in_last_round = Counter(
             site.zone for site, size in sizes.items() if size >= self.machines.most
         )
-        self.zones = DomainCopies.of([*self._in_last_round.values()], self.machines.last)
+        self.zones = DomainCopies.distribute([*self._in_last_round.values()], self.machines.last)
 
     def last_round_of(self, zone: str) -> tuple[int, int]:
         """The fewest and the most machines in a zone that may hold `machines.most` replicas."""
-        return self.zones.bounds(self._in_last_round[zone])
+        return self.zones.copy_bounds(self._in_last_round[zone])
 
     def has_capacity(self, site: FailureDomains, taken: Sequence[FailureDomains]) -> bool:
         """Whether the machine `site` may get a replica, given the existing replicas at `taken`."""
@@ -127,5 +129,5 @@ class SpreadRule:
         if machines.most > 1:
             if taken.count(site) < machines.most - 1:
                 return True
-            taken = machines.full(taken)
+            taken = machines.full_domains(taken)
         return self.zones.has_capacity(site.zone, [other.zone for other in taken])

@@ -4,10 +4,10 @@ from collections.abc import Callable, Collection
 from typing import Final, NamedTuple, Protocol
 
 from dynamo.core.commands.command import Words
-from dynamo.core.commands.patterns import Pattern
-from dynamo.core.commands.replies import Failure, Reply, quoted, unsupported
+from dynamo.core.commands.patterns import GlobPattern
+from dynamo.core.commands.replies import Failure, Reply, quote_argument, unsupported_error
 from dynamo.core.datatypes.operations import Script
-from dynamo.core.support.work_units import Steps
+from dynamo.core.support.work_units import WorkCounter
 from dynamo.core.users.channels import ChannelGrants
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import LevelTooLow
@@ -38,54 +38,58 @@ class Topic(NamedTuple):
     is_pattern: bool
 
 
-class Audience(Protocol):
+class ClusterSubscriptions(Protocol):
     """The subscriptions of all nodes that can be reached."""
 
-    def receivers(self, channel: bytes) -> int:
+    def count_receivers(self, channel: bytes) -> int:
         """How many subscriptions a message on this channel would reach."""
 
-    def subscribers(self, topic: Topic) -> int:
+    def count_subscribers(self, topic: Topic) -> int:
         """How many subscriptions there are to exactly this channel or pattern."""
 
-    def names(self, *, of_patterns: bool, prefix: bytes = b"") -> Collection[bytes]:
+    def subscribed_names(self, *, of_patterns: bool, prefix: bytes = b"") -> Collection[bytes]:
         """The channels or patterns that have a subscriber."""
 
 
-def require_short(name: bytes) -> None:
+def require_short_name(name: bytes) -> None:
     """Raise a `Failure` if the name of a channel or pattern is too long."""
     if len(name) > CHANNEL_BYTES_MAX:
-        raise unsupported(f"a channel or pattern has at most {CHANNEL_BYTES_MAX} bytes")
+        raise unsupported_error(f"a channel or pattern has at most {CHANNEL_BYTES_MAX} bytes")
 
 
 def require_publishable(channel: bytes, message: bytes) -> None:
     """Raise a `Failure` if no user may publish this."""
-    require_short(channel)
+    require_short_name(channel)
     if len(message) > MESSAGE_BYTES_MAX:
-        raise unsupported(
+        raise unsupported_error(
             f"a message has at most {MESSAGE_BYTES_MAX} bytes; store it, and publish its key"
         )
     if channel in SENTINEL_CHANNELS:
-        raise unsupported(f"'{quoted(channel)}' is a channel of Sentinel; choose another name")
+        raise unsupported_error(
+            f"'{quote_argument(channel)}' is a channel of Sentinel; choose another name"
+        )
 
 
-def introspect(audience: Audience, grants: ChannelGrants, words: Words, work: Steps) -> Reply:
+def answer_pubsub_command(
+    subscriptions: ClusterSubscriptions, grants: ChannelGrants, words: Words, work: WorkCounter
+) -> Reply:
     """PUBSUB CHANNELS [pattern], NUMSUB [channel ...] or NUMPAT. May raise a `Failure`."""
     match [words[1].lower(), *words[2:]]:
         case [b"channels", *given] if len(given) <= 1:
-            pattern = Pattern(given[0] if given else b"*", work)
-            names = audience.names(of_patterns=False, prefix=pattern.prefix)
-            return [*filter(grants.show, pattern.select(names) if given else names)]
+            pattern = GlobPattern(given[0] if given else b"*", work)
+            names = subscriptions.subscribed_names(of_patterns=False, prefix=pattern.prefix)
+            return [*filter(grants.may_see_subscribers, pattern.select(names) if given else names)]
         case [b"numsub", *channels]:
             counts: list[Reply] = []
             for channel in channels:
-                if not grants.show(channel):
+                if not grants.may_see_subscribers(channel):
                     raise _denied(Permission.SUBSCRIBE, channel)
-                counts += channel, audience.subscribers(Topic(channel, False))
+                counts += channel, subscriptions.count_subscribers(Topic(channel, False))
             return counts
         case [b"numpat"]:
-            return len(audience.names(of_patterns=True))
+            return len(subscriptions.subscribed_names(of_patterns=True))
     return Failure(
-        f"ERR unknown subcommand or wrong number of arguments for '{quoted(words[1])}'."
+        f"ERR unknown subcommand or wrong number of arguments for '{quote_argument(words[1])}'."
         " Try PUBSUB HELP."
     )
 
@@ -93,7 +97,7 @@ def introspect(audience: Audience, grants: ChannelGrants, words: Words, work: St
 def _denied(permission: Permission, channel: bytes) -> Failure:
     return Failure(
         f"NOPERM Permission denied: the user does not have '{permission}' on the channel"
-        f" '{quoted(channel)}'"
+        f" '{quote_argument(channel)}'"
     )
 
 
@@ -106,29 +110,34 @@ class ScriptChannels:
 
     COMMANDS: Final = (b"publish", b"pubsub")
 
-    def __init__(self, script: Script, audience: Callable[[], Audience], work: Steps) -> None:
-        """`audience` raises `LevelTooLow` if the cluster has no channels yet."""
+    def __init__(
+        self, script: Script, subscriptions: Callable[[], ClusterSubscriptions], work: WorkCounter
+    ) -> None:
+        """`subscriptions` raises `LevelTooLow` if the cluster has no channels yet."""
         self.messages: list[tuple[bytes, bytes]] = []
         self._script = script
-        self._audience = audience
+        self._cluster_subscriptions = subscriptions
         self._work = work
         self._size_bytes = 0
 
     def call(self, words: Words) -> Reply:
         """`redis.call` for one of `COMMANDS`."""
         try:
-            audience, grants = self._audience(), ChannelGrants(self._script.granted)
+            subscriptions, grants = (
+                self._cluster_subscriptions(),
+                ChannelGrants(self._script.granted),
+            )
         except LevelTooLow as error:
-            raise unsupported(str(error)) from None
+            raise unsupported_error(str(error)) from None
         match [words[0].lower(), *words[1:]]:
             case [b"pubsub", _, *_]:
                 # These steps are not counted, since scripts have a time limit.
-                return introspect(audience, grants, words, Steps())
+                return answer_pubsub_command(subscriptions, grants, words, WorkCounter())
             case [b"publish", channel, message]:
-                if not grants.allow(Permission.PUBLISH, channel):
+                if not grants.allows_channel(Permission.PUBLISH, channel):
                     raise _denied(Permission.PUBLISH, channel)
                 self._collect(channel, message)
-                return audience.receivers(channel)
+                return subscriptions.count_receivers(channel)
         return Failure("ERR Wrong number of args calling Redis command from script")
 
     def _collect(self, channel: bytes, message: bytes) -> None:
@@ -138,7 +147,7 @@ class ScriptChannels:
         self._size_bytes += (size_bytes := len(channel) + len(message))
         self._work.steps += size_bytes // _BYTES_PER_STEP
         if len(self.messages) >= SCRIPT_MESSAGES_MAX or self._size_bytes > SCRIPT_BYTES_MAX:
-            raise unsupported(
+            raise unsupported_error(
                 f"a script publishes at most {SCRIPT_MESSAGES_MAX} messages and"
                 f" {SCRIPT_BYTES_MAX} bytes"
             )

@@ -5,13 +5,13 @@ from typing import Final, Generic, Protocol, TypeAlias, TypeVar
 
 from msgspec import Struct
 
-from dynamo.core.commands.replies import Failure, Reply, unsupported
+from dynamo.core.commands.replies import Failure, Reply, unsupported_error
 from dynamo.core.datatypes.content import ContentNode, Kind, parse_number
 from dynamo.core.datatypes.members.queries import TOO_MANY, MemberQuery, MemberQueryResult
-from dynamo.core.datatypes.members.selector import select
-from dynamo.core.datatypes.operations import LOOK, Look, Operation, Outcome, Refusal, Result
+from dynamo.core.datatypes.members.selector import select_members
+from dynamo.core.datatypes.operations import READ_KEY, Operation, Outcome, ReadKey, Refusal, Result
 from dynamo.core.ids import Key
-from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP, Steps
+from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP, WorkCounter
 from dynamo.core.users.permissions import Permission
 
 SYNTAX: Final = "ERR syntax error"
@@ -31,7 +31,7 @@ class Caller(Protocol):
     """Who sends a command: a client or a script."""
 
     @property
-    def pace(self) -> Steps:
+    def work_counter(self) -> WorkCounter:
         """The counter to which a command adds its steps of work."""
 
     def key(self, name: bytes) -> Key:
@@ -43,7 +43,7 @@ class Caller(Protocol):
     def now_us(self) -> int:
         """The cluster's time in microseconds, for TIME. It lies within the millisecond `now_ms`."""
 
-    def seed(self) -> int:
+    def new_seed(self) -> int:
         """A new seed of at most 63 bits, for commands that pick random members."""
 
 
@@ -93,9 +93,9 @@ class CommandSpec(Struct, Generic[_Caller], frozen=True):
     def require_arity(self, words: Words) -> None:
         """Raise a `Failure` if the number of arguments is wrong."""
         if len(words) != self.arity and not 0 < -self.arity <= len(words):
-            raise wrong_count(self.name)
+            raise wrong_arity_error(self.name)
 
-    def needs_for(self, words: Words) -> Sequence[Permission]:
+    def required_permissions(self, words: Words) -> Sequence[Permission]:
         """The permissions for these arguments."""
         needs = self.needs or ()
         if self.reads_with is None:
@@ -105,12 +105,12 @@ class CommandSpec(Struct, Generic[_Caller], frozen=True):
         return needs if is_blind else (*needs, Permission.GET)
 
 
-def ready(reply: Reply) -> CommandPlan:
+def constant_plan(reply: Reply) -> CommandPlan:
     """The plan of a command that needs no key."""
     return CommandPlan((), lambda _: reply)
 
 
-def on_key(
+def plan_on_key(
     caller: Caller, name: bytes, operation: Operation, render: Callable[[Outcome], Reply]
 ) -> CommandPlan:
     """The plan of one operation. If that is refused, the reply is Redis's error."""
@@ -125,15 +125,15 @@ def on_key(
 
 def _count_decoding(caller: Caller, outcome: Outcome) -> None:
     if isinstance(outcome, Result):
-        caller.pace.steps += len(outcome.packed) // DECODED_BYTES_PER_STEP
+        caller.work_counter.steps += len(outcome.packed) // DECODED_BYTES_PER_STEP
 
 
-def number_of(outcome: Outcome) -> Reply:
+def integer_reply(outcome: Outcome) -> Reply:
     """Reply with the operation's integer result, as most write commands do."""
     return outcome.number
 
 
-def reading(kind: Kind, render: Callable[[ContentNode, Words], Reply]) -> Planner:
+def whole_key_read_command(kind: Kind, render: Callable[[ContentNode, Words], Reply]) -> Planner:
     """A read command that renders a whole key of this kind. A missing key reads as empty."""
 
     def plan(caller: Caller, words: Words) -> CommandPlan:
@@ -144,58 +144,58 @@ def reading(kind: Kind, render: Callable[[ContentNode, Words], Reply]) -> Planne
                 return Failure(_WRONG_TYPE)
             return render(ContentNode() if found is None else found.root, words)
 
-        return CommandPlan([(caller.key(words[1]), LOOK)], rendered)
+        return CommandPlan([(caller.key(words[1]), READ_KEY)], rendered)
 
     return plan
 
 
-def selecting(
+def member_query_plan(
     caller: Caller, name: bytes, query: MemberQuery, render: Callable[[MemberQueryResult], Reply]
 ) -> CommandPlan:
     """The plan of a command that reads the members matching `query`. A missing key is empty."""
 
     def rendered(outcomes: Sequence[Outcome]) -> Reply:
-        selected = selected_in(caller, outcomes[0], query)
+        selected = selected_members(caller, outcomes[0], query)
         return selected if isinstance(selected, Failure) else render(selected)
 
-    return CommandPlan([(caller.key(name), Look(query))], rendered)
+    return CommandPlan([(caller.key(name), ReadKey(query))], rendered)
 
 
-def selected_in(
+def selected_members(
     caller: Caller, outcome: Outcome, query: MemberQuery
 ) -> MemberQueryResult | Failure:
     """The members that `query` selects from a read's outcome, or the error to reply with."""
     _count_decoding(caller, outcome)
-    if (selected := outcome.answer_to(query)) is None:
+    if (selected := outcome.selected_members(query)) is None:
         if (found := outcome.found) is None:
-            return select(ContentNode(), Kind.SET, query)
+            return select_members(ContentNode(), Kind.SET, query)
         if found.kind is not query.kind:
             return Failure(_WRONG_TYPE)
-        selected = select(found.root, found.kind, query)
-        caller.pace.steps += _MEMBER_STEPS * selected.size
+        selected = select_members(found.root, found.kind, query)
+        caller.work_counter.steps += _MEMBER_STEPS * selected.size
     else:
-        caller.pace.steps += _MEMBER_STEPS * len(selected.members)
-    return too_many() if selected.is_too_large else selected
+        caller.work_counter.steps += _MEMBER_STEPS * len(selected.members)
+    return too_many_members_error() if selected.is_too_large else selected
 
 
-def too_many() -> Failure:
+def too_many_members_error() -> Failure:
     """The error for a command that asks for more members than one reply may hold."""
-    return unsupported(f"{TOO_MANY}; ask for a range, or use HSCAN, SSCAN or ZSCAN")
+    return unsupported_error(f"{TOO_MANY}; ask for a range, or use HSCAN, SSCAN or ZSCAN")
 
 
-def if_present(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:
+def fail_if_key_exists(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:
     """Fails with `failure` only if the key exists, as Redis does for some bad arguments."""
-    return reading(kind, lambda node, _: failure if node.exists else otherwise)
+    return whole_key_read_command(kind, lambda node, _: failure if node.exists else otherwise)
 
 
-def integer(word: bytes, otherwise: str = NOT_AN_INTEGER) -> int:
+def parse_integer(word: bytes, otherwise: str = NOT_AN_INTEGER) -> int:
     """An argument as a number of 64 bits."""
     if (number := parse_number(word)) is None:
         raise Failure(otherwise)
     return number
 
 
-def count_to_pop(words: Words) -> int:
+def parse_pop_count(words: Words) -> int:
     """The optional count after the key of SPOP or ZPOPMIN."""
     if len(words) > 3:
         raise Failure(SYNTAX)
@@ -204,13 +204,13 @@ def count_to_pop(words: Words) -> int:
     return count
 
 
-def pairs(words: Words, start: int) -> dict[bytes, bytes]:
+def parse_pairs(words: Words, start: int) -> dict[bytes, bytes]:
     """Parse the arguments from `start` on as name-value pairs. A name's last value wins."""
     if (len(words) - start) % 2:
-        raise wrong_count(words[0].lower().decode())
+        raise wrong_arity_error(words[0].lower().decode())
     return dict(zip(words[start::2], words[start + 1 :: 2], strict=True))
 
 
-def wrong_count(name: str) -> Failure:
+def wrong_arity_error(name: str) -> Failure:
     """The error for a command with too few or too many arguments."""
     return Failure(f"ERR wrong number of arguments for '{name}' command")

@@ -7,14 +7,14 @@ from dynamo.core.commands.command import (
     CommandPlan,
     Planner,
     Words,
-    integer,
-    number_of,
-    on_key,
-    ready,
+    constant_plan,
+    integer_reply,
+    parse_integer,
+    plan_on_key,
 )
-from dynamo.core.commands.replies import Failure, Reply, quoted
+from dynamo.core.commands.replies import Failure, Reply, quote_argument
 from dynamo.core.datatypes.content import NUMBERS
-from dynamo.core.datatypes.operations import LOOK, Outcome, Touch
+from dynamo.core.datatypes.operations import READ_KEY, Outcome, Touch
 
 _CONDITIONS: Final[dict[bytes, Literal["lasting", "expiring", "later", "sooner"]]] = {
     b"NX": "lasting",
@@ -31,15 +31,15 @@ class Expiry(NamedTuple):
     ttl_ms: int | None = None
 
 
-class Scale(NamedTuple):
+class TimeScale(NamedTuple):
     """How a command counts time: in which unit, and from now or from 1970."""
 
     unit_ms: int
     is_from_now: bool
 
-    def expiry(self, caller: Caller, words: Words, time: bytes, *, least: int = 1) -> Expiry:
+    def parse_expiry(self, caller: Caller, words: Words, time: bytes, *, least: int = 1) -> Expiry:
         """Parse a command's `time` argument."""
-        count = integer(time)
+        count = parse_integer(time)
         time_ms = count * self.unit_ms
         at_ms = time_ms + caller.now_ms() if self.is_from_now else time_ms
         if count < least or time_ms not in NUMBERS or at_ms not in NUMBERS:
@@ -47,37 +47,37 @@ class Scale(NamedTuple):
         return Expiry(max(at_ms, 0), time_ms if self.is_from_now else None)
 
 
-EX: Final = Scale(1000, is_from_now=True)
-PX: Final = Scale(1, is_from_now=True)
-EXAT: Final = Scale(1000, is_from_now=False)
-PXAT: Final = Scale(1, is_from_now=False)
+EX: Final = TimeScale(1000, is_from_now=True)
+PX: Final = TimeScale(1, is_from_now=True)
+EXAT: Final = TimeScale(1000, is_from_now=False)
+PXAT: Final = TimeScale(1, is_from_now=False)
 
 
-def expire(scale: Scale) -> Planner:
+def expire(scale: TimeScale) -> Planner:
     """EXPIRE key time [NX | XX | GT | LT], and its relatives."""
 
     def plan(caller: Caller, words: Words) -> CommandPlan:
         for word in words[3:]:
             if word.upper() not in _CONDITIONS:
-                raise Failure(f"ERR Unsupported option {quoted(word)}")
+                raise Failure(f"ERR Unsupported option {quote_argument(word)}")
         given = {word.upper() for word in words[3:]}
         if b"NX" in given and len(given) > 1:
             raise Failure("ERR NX and XX, GT or LT options at the same time are not compatible")
         if {b"GT", b"LT"} <= given:
             raise Failure("ERR GT and LT options at the same time are not compatible")
-        at_ms, ttl_ms = scale.expiry(caller, words, words[2], least=NUMBERS.start)
+        at_ms, ttl_ms = scale.parse_expiry(caller, words, words[2], least=NUMBERS.start)
         only_if = tuple(_CONDITIONS[word] for word in sorted(given))
-        return on_key(caller, words[1], Touch(at_ms, only_if, ttl_ms=ttl_ms), number_of)
+        return plan_on_key(caller, words[1], Touch(at_ms, only_if, ttl_ms=ttl_ms), integer_reply)
 
     return plan
 
 
 def persist(caller: Caller, words: Words) -> CommandPlan:
     """PERSIST key."""
-    return on_key(caller, words[1], Touch(None, ("expiring",)), number_of)
+    return plan_on_key(caller, words[1], Touch(None, ("expiring",)), integer_reply)
 
 
-def ttl(scale: Scale) -> Planner:
+def ttl(scale: TimeScale) -> Planner:
     """TTL key, and its relatives: -2 if it is missing, -1 if it never expires."""
 
     def plan(caller: Caller, words: Words) -> CommandPlan:
@@ -90,7 +90,7 @@ def ttl(scale: Scale) -> Planner:
             left_ms = max(found.expires_at_ms - zero_ms, 0)
             return (left_ms + scale.unit_ms // 2) // scale.unit_ms
 
-        return on_key(caller, words[1], LOOK, render)
+        return plan_on_key(caller, words[1], READ_KEY, render)
 
     return plan
 
@@ -98,4 +98,4 @@ def ttl(scale: Scale) -> Planner:
 def time(caller: Caller, _: Words) -> CommandPlan:
     """TIME: the cluster's time, by which keys expire."""
     seconds, microseconds = divmod(caller.now_us(), 10**6)
-    return ready([b"%d" % seconds, b"%d" % microseconds])
+    return constant_plan([b"%d" % seconds, b"%d" % microseconds])

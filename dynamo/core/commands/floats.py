@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from dynamo.core.commands.command import Caller, CommandPlan, Words, on_key
+from dynamo.core.commands.command import Caller, CommandPlan, Words, plan_on_key
 from dynamo.core.commands.replies import Failure, Reply
 from dynamo.core.datatypes import float_texts
 from dynamo.core.datatypes.content import Kind
@@ -21,7 +21,7 @@ _FLOAT: Final = re.compile(
 )
 
 
-def score(word: bytes) -> float:
+def parse_score(word: bytes) -> float:
     """An argument as a float. One that is too large or too small for 64 bits is refused."""
     if found := _FLOAT.fullmatch(word):
         number, digits = _float(found), found["digits"] or found["hex"]
@@ -30,7 +30,7 @@ def score(word: bytes) -> float:
     raise Failure(_INVALID)
 
 
-def scores(low: bytes, high: bytes) -> Scores:
+def parse_score_range(low: bytes, high: bytes) -> Scores:
     """Parse two arguments as the bounds of a score range. A leading `(` makes one exclusive."""
     ends = [_FLOAT.fullmatch((end.removeprefix(b"(") or b"0").lstrip()) for end in (low, high)]
     if ends[0] is None or ends[1] is None:
@@ -63,7 +63,7 @@ def hincrbyfloat(caller: Caller, words: Words) -> CommandPlan:
 def _plan_float_increment(
     caller: Caller, name: bytes, adding: AddFloat, no_float: str
 ) -> CommandPlan:
-    plan = on_key(caller, name, adding, attrgetter("packed"))
+    plan = plan_on_key(caller, name, adding, attrgetter("packed"))
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
         match outcomes[0].refusal:

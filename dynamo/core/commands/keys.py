@@ -3,12 +3,25 @@
 import re
 from typing import NamedTuple
 
-from dynamo.core.commands.command import SYNTAX, Caller, CommandPlan, Words, integer, on_key
-from dynamo.core.commands.patterns import Pattern
-from dynamo.core.commands.replies import Failure, Reply, StatusReply, quoted, unsupported
+from dynamo.core.commands.command import (
+    SYNTAX,
+    Caller,
+    CommandPlan,
+    Words,
+    parse_integer,
+    plan_on_key,
+)
+from dynamo.core.commands.patterns import GlobPattern
+from dynamo.core.commands.replies import (
+    Failure,
+    Reply,
+    StatusReply,
+    quote_argument,
+    unsupported_error,
+)
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
-from dynamo.core.datatypes.operations import LOOK, Delete, Outcome
+from dynamo.core.datatypes.operations import READ_KEY, Delete, Outcome
 from dynamo.core.datatypes.versions import pack_content
 
 
@@ -16,7 +29,7 @@ class ScanOptions(NamedTuple):
     """The options of SCAN, HSCAN and SSCAN; `kind` is None for any."""
 
     count_min: int
-    pattern: Pattern
+    pattern: GlobPattern
     kind: str | None
 
 
@@ -28,7 +41,7 @@ def delete(caller: Caller, words: Words) -> CommandPlan:
 
 def exists(caller: Caller, words: Words) -> CommandPlan:
     """EXISTS key [key ...]."""
-    steps = [(caller.key(name), LOOK) for name in words[1:]]
+    steps = [(caller.key(name), READ_KEY) for name in words[1:]]
     return CommandPlan(steps, lambda outcomes: sum(one.found is not None for one in outcomes))
 
 
@@ -39,12 +52,14 @@ def type_(caller: Caller, words: Words) -> CommandPlan:
         found = outcome.found
         return StatusReply(b"none" if found is None else found.kind.encode())
 
-    return on_key(caller, words[1], LOOK, render)
+    return plan_on_key(caller, words[1], READ_KEY, render)
 
 
 def memory_usage(caller: Caller, words: Words) -> CommandPlan:
     """MEMORY USAGE key [SAMPLES count]: the bytes of its name and content, at one replica."""
-    has_samples = len(words) == 5 and words[3].upper() == b"SAMPLES" and integer(words[4]) >= 0
+    has_samples = (
+        len(words) == 5 and words[3].upper() == b"SAMPLES" and parse_integer(words[4]) >= 0
+    )
     if len(words) > 3 and not has_samples:
         raise Failure(SYNTAX)
 
@@ -52,32 +67,32 @@ def memory_usage(caller: Caller, words: Words) -> CommandPlan:
         if (found := outcome.found) is None:
             return None
         if found.kind is Kind.OBJECT:
-            return unsupported("the key holds a plain object, whose size HTTP shows")
+            return unsupported_error("the key holds a plain object, whose size HTTP shows")
         children = found.root.children
-        refs = children.tries.refs if type(children) is ChunkedMembers else []
+        refs = children.trie_roots.refs if type(children) is ChunkedMembers else []
         return len(words[2]) + len(pack_content(found)) + sum(ref.size_bytes for ref in refs)
 
-    return on_key(caller, words[2], LOOK, render)
+    return plan_on_key(caller, words[2], READ_KEY, render)
 
 
-def cursor_of(word: bytes) -> int:
+def parse_cursor(word: bytes) -> int:
     """Parse a cursor as Redis does, with the rules of C's `strtoul`."""
     if not re.fullmatch(rb"([+-]?[0-9]{1,20})?", word) or abs(int(word or 0)) >= 2**64:
         raise Failure("ERR invalid cursor")
     return int(word or 0) % 2**64
 
 
-def scan_options(caller: Caller, words: Words, *, takes_type: bool) -> ScanOptions:
+def parse_scan_options(caller: Caller, words: Words, *, takes_type: bool) -> ScanOptions:
     """Parse the options after a cursor."""
     count, pattern, kind = 10, b"*", None
     for at in range(0, len(words), 2):
         match words[at].upper(), *words[at + 1 : at + 2]:
-            case b"COUNT", value if (count := integer(value)) > 0:
+            case b"COUNT", value if (count := parse_integer(value)) > 0:
                 pass
             case b"MATCH", value:
                 pattern = value
             case b"TYPE", value if takes_type:
-                kind = quoted(value.lower())
+                kind = quote_argument(value.lower())
             case _:
                 raise Failure(SYNTAX)
-    return ScanOptions(count, Pattern(pattern, caller.pace), kind)
+    return ScanOptions(count, GlobPattern(pattern, caller.work_counter), kind)

@@ -9,16 +9,16 @@ from dynamo.core.commands.command import (
     CommandPlan,
     Planner,
     Words,
-    count_to_pop,
-    if_present,
-    integer,
-    number_of,
-    on_key,
-    reading,
-    selecting,
-    wrong_count,
+    fail_if_key_exists,
+    integer_reply,
+    member_query_plan,
+    parse_integer,
+    parse_pop_count,
+    plan_on_key,
+    whole_key_read_command,
+    wrong_arity_error,
 )
-from dynamo.core.commands.pops import taken
+from dynamo.core.commands.pops import popped_items
 from dynamo.core.commands.replies import NO_ARRAY, OK, Failure, Reply
 from dynamo.core.datatypes.content import Kind, parse_number
 from dynamo.core.datatypes.members.queries import EqualTo, InRange, MemberQueryResult, Ranks
@@ -38,7 +38,7 @@ _RANK_ZERO: Final = (
     " negative to start from the end of the list"
 )
 
-_pop_none = reading(Kind.LIST, lambda root, _: [] if root.exists else NO_ARRAY)
+_pop_none = whole_key_read_command(Kind.LIST, lambda root, _: [] if root.exists else NO_ARRAY)
 
 
 def push(*, at_end: bool, only_if_present: bool = False) -> Planner:
@@ -46,7 +46,7 @@ def push(*, at_end: bool, only_if_present: bool = False) -> Planner:
 
     def plan(caller: Caller, words: Words) -> CommandPlan:
         pushing = PushElements(tuple(words[2:]), at_end, "present" if only_if_present else None)
-        return on_key(caller, words[1], pushing, number_of)
+        return plan_on_key(caller, words[1], pushing, integer_reply)
 
     return plan
 
@@ -56,31 +56,33 @@ def pop(*, from_end: bool) -> Planner:
 
     def plan(caller: Caller, words: Words) -> CommandPlan:
         if len(words) > 3:
-            raise wrong_count(words[0].lower().decode())
-        if not (count := count_to_pop(words)):
+            raise wrong_arity_error(words[0].lower().decode())
+        if not (count := parse_pop_count(words)):
             return _pop_none(caller, words)
 
         def render(outcome: Outcome) -> Reply:
-            texts = [text for (text,) in taken(outcome, from_end=from_end)]
+            texts = [text for (text,) in popped_items(outcome, from_end=from_end)]
             return next(iter(texts), None) if len(words) == 2 else texts or NO_ARRAY
 
-        return on_key(caller, words[1], Pop(Kind.LIST, count, from_end), render)
+        return plan_on_key(caller, words[1], Pop(Kind.LIST, count, from_end), render)
 
     return plan
 
 
 def lrange(caller: Caller, words: Words) -> CommandPlan:
     """LRANGE key start stop."""
-    query = InRange(Kind.LIST, Ranks(integer(words[2]), integer(words[3])))
-    return selecting(caller, words[1], query, _texts)
+    query = InRange(Kind.LIST, Ranks(parse_integer(words[2]), parse_integer(words[3])))
+    return member_query_plan(caller, words[1], query, _texts)
 
 
 def lindex(caller: Caller, words: Words) -> CommandPlan:
     """LINDEX key index."""
     if (index := parse_number(words[2])) is None:
-        return if_present(Kind.LIST, Failure(NOT_AN_INTEGER), None)(caller, words)
+        return fail_if_key_exists(Kind.LIST, Failure(NOT_AN_INTEGER), None)(caller, words)
     query = InRange(Kind.LIST, Ranks(index, index))
-    return selecting(caller, words[1], query, lambda selected: next(iter(_texts(selected)), None))
+    return member_query_plan(
+        caller, words[1], query, lambda selected: next(iter(_texts(selected)), None)
+    )
 
 
 def _texts(selected: MemberQueryResult) -> list[bytes]:
@@ -89,61 +91,67 @@ def _texts(selected: MemberQueryResult) -> list[bytes]:
 
 def lpos(caller: Caller, words: Words) -> CommandPlan:
     """LPOS key element [RANK rank] [COUNT count] [MAXLEN length]."""
-    said = _lpos_options(words[3:])
-    rank, count = said.get(b"RANK", 1), said.get(b"COUNT", 1)
-    skipped, within = abs(rank) - 1, said.get(b"MAXLEN") or None
+    options = _lpos_options(words[3:])
+    rank, count = options.get(b"RANK", 1), options.get(b"COUNT", 1)
+    skipped, within = abs(rank) - 1, options.get(b"MAXLEN") or None
     query = EqualTo(Kind.LIST, words[2], rank < 0, skipped + count if count else None, within)
 
     def render(selected: MemberQueryResult) -> Reply:
         ranks = [*selected.ranks[skipped:]]
-        return ranks if b"COUNT" in said else next(iter(ranks), None)
+        return ranks if b"COUNT" in options else next(iter(ranks), None)
 
-    return selecting(caller, words[1], query, render)
+    return member_query_plan(caller, words[1], query, render)
 
 
 def _lpos_options(words: Words) -> dict[bytes, int]:
-    said: dict[bytes, int] = {}
+    options: dict[bytes, int] = {}
     for at in range(0, len(words), 2):
         match [words[at].upper(), *words[at + 1 : at + 2]]:
             case [b"RANK" as option, word]:
-                if not (number := integer(word)):
+                if not (number := parse_integer(word)):
                     raise Failure(_RANK_ZERO)
             case [b"COUNT" | b"MAXLEN" as option, word]:
                 wrong = f"ERR {option.decode()} can't be negative"
-                if (number := integer(word, wrong)) < 0:
+                if (number := parse_integer(word, wrong)) < 0:
                     raise Failure(wrong)
             case _:
                 raise Failure(SYNTAX)
-        said[option] = number
-    return said
+        options[option] = number
+    return options
 
 
 def lset(caller: Caller, words: Words) -> CommandPlan:
     """LSET key index element."""
     if (index := parse_number(words[2])) is None:
-        return if_present(Kind.LIST, Failure(NOT_AN_INTEGER), Failure(_NO_KEY))(caller, words)
+        return fail_if_key_exists(Kind.LIST, Failure(NOT_AN_INTEGER), Failure(_NO_KEY))(
+            caller, words
+        )
 
     def render(outcome: Outcome) -> Reply:
         if outcome.number > 0:
             return OK
         return Failure("ERR index out of range" if outcome.number else _NO_KEY)
 
-    return on_key(caller, words[1], SetElement(index, words[3]), render)
+    return plan_on_key(caller, words[1], SetElement(index, words[3]), render)
 
 
 def linsert(caller: Caller, words: Words) -> CommandPlan:
     """LINSERT key BEFORE | AFTER pivot element."""
     if (side := words[2].upper()) not in (b"BEFORE", b"AFTER"):
         raise Failure(SYNTAX)
-    return on_key(caller, words[1], InsertElement(words[4], words[3], side == b"AFTER"), number_of)
+    return plan_on_key(
+        caller, words[1], InsertElement(words[4], words[3], side == b"AFTER"), integer_reply
+    )
 
 
 def lrem(caller: Caller, words: Words) -> CommandPlan:
     """LREM key count element."""
-    return on_key(caller, words[1], RemoveElements(words[3], integer(words[2])), number_of)
+    return plan_on_key(
+        caller, words[1], RemoveElements(words[3], parse_integer(words[2])), integer_reply
+    )
 
 
 def ltrim(caller: Caller, words: Words) -> CommandPlan:
     """LTRIM key start stop."""
-    keeping = KeepElements(Ranks(integer(words[2]), integer(words[3])))
-    return on_key(caller, words[1], keeping, lambda _: OK)
+    keeping = KeepElements(Ranks(parse_integer(words[2]), parse_integer(words[3])))
+    return plan_on_key(caller, words[1], keeping, lambda _: OK)

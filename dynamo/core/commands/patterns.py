@@ -11,8 +11,8 @@ from functools import cached_property
 from itertools import takewhile
 from typing import Final
 
-from dynamo.core.commands.replies import unsupported
-from dynamo.core.support.work_units import Steps
+from dynamo.core.commands.replies import unsupported_error
+from dynamo.core.support.work_units import WorkCounter
 
 PATTERN_BYTES_MAX: Final = 1024
 
@@ -43,15 +43,15 @@ class _Part:
         return re.compile(b"".join(map(_regex, self._tokens)), re.DOTALL)
 
 
-class Pattern:
+class GlobPattern:
     """A glob pattern, which filters names and counts the steps of work that matching takes."""
 
-    def __init__(self, text: bytes, pace: Steps) -> None:
+    def __init__(self, text: bytes, work_counter: WorkCounter) -> None:
         """Raises `Failure` if the text is too long. It is not parsed before it is needed."""
         if len(text) > PATTERN_BYTES_MAX:
-            raise unsupported(f"a pattern has at most {PATTERN_BYTES_MAX} bytes")
+            raise unsupported_error(f"a pattern has at most {PATTERN_BYTES_MAX} bytes")
         self._text = text
-        self._pace = pace
+        self._work_counter = work_counter
 
     @property
     def prefix(self) -> bytes:
@@ -64,24 +64,24 @@ class Pattern:
         Raises:
             Failure: that would take too long.
         """
-        steps = sum(map(self.steps_for, names))
-        self._pace.steps += len(names)
+        steps = sum(map(self.match_steps_max, names))
+        self._work_counter.steps += len(names)
         if steps > AT_ONCE_STEPS_MAX:
-            raise unsupported(
+            raise unsupported_error(
                 "this pattern takes too long on names of this size;"
                 " use fewer stars, and no ? or [ between two stars"
             )
-        self._pace.steps += steps
+        self._work_counter.steps += steps
         return list(filter(self._matches, names))
 
     def matches_key(self, name: bytes) -> bool:
         """Whether a key matches. Keys are short enough to need no work limit."""
-        self._pace.steps += self.steps_for(name)
+        self._work_counter.steps += self.match_steps_max(name)
         return self._matches(name)
 
     @cached_property
     def _parts(self) -> list[_Part]:
-        self._pace.steps += _COMPILE_STEPS * len(self._text)
+        self._work_counter.steps += _COMPILE_STEPS * len(self._text)
         parts: list[list[re.Match[bytes]]] = [[]]
         for token in _TOKEN.finditer(self._text):
             if token[0] != b"*":
@@ -98,7 +98,7 @@ class Pattern:
     def _comparisons(self) -> int:
         return max((part.comparisons for part in self._parts[1:-1]), default=0)
 
-    def steps_for(self, name: bytes) -> int:
+    def match_steps_max(self, name: bytes) -> int:
         """An upper bound on the steps of work needed to match this name."""
         if len(name) < self._length_min:
             return 1

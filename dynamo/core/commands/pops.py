@@ -12,10 +12,10 @@ from dynamo.core.commands.command import (
     CommandPlan,
     CommandSpec,
     Words,
-    integer,
-    on_key,
+    parse_integer,
+    plan_on_key,
 )
-from dynamo.core.commands.replies import NO_ARRAY, Failure, Reply, unsupported
+from dynamo.core.commands.replies import NO_ARRAY, Failure, Reply, unsupported_error
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Operation, Outcome, Pop, Rotate
 from dynamo.core.ids import Key
@@ -49,19 +49,19 @@ class PopRequest(NamedTuple):
         def render(outcome: Outcome) -> Reply:
             return self.render(key.key, outcome) if outcome.number else self.missing
 
-        return on_key(caller, key.key, self.operation, render)
+        return plan_on_key(caller, key.key, self.operation, render)
 
 
 PopParser: TypeAlias = Callable[[Caller, Words], PopRequest]
 
 
-def taken(outcome: Outcome, *, from_end: bool = False) -> list[list[Reply]]:
+def popped_items(outcome: Outcome, *, from_end: bool = False) -> list[list[Reply]]:
     """The popped items in pop order: [element] for a list, [member, score] for a sorted set."""
     if (found := outcome.found) is None:
         return []
     step = -1 if from_end else 1
     if found.kind is Kind.ZSET:
-        return [[name, score] for score, name in found.root.ranking[::step]]
+        return [[name, score] for score, name in found.root.members_by_score[::step]]
     return [[text] for text in found.root.elements[::step]]
 
 
@@ -69,7 +69,7 @@ def _one(kind: Kind, *, from_end: bool) -> PopParser:
     """BLPOP key [key ...] timeout, and BRPOP, BZPOPMIN and BZPOPMAX."""
 
     def render(name: bytes, outcome: Outcome) -> Reply:
-        return [name, *taken(outcome)[0]]
+        return [name, *popped_items(outcome)[0]]
 
     def parse(caller: Caller, words: Words) -> PopRequest:
         wait_s = _wait_s(words[-1])
@@ -95,7 +95,7 @@ def _many(kind: Kind, *, blocks: bool) -> PopParser:
             raise Failure(SYNTAX)
 
         def render(name: bytes, outcome: Outcome) -> Reply:
-            found = taken(outcome, from_end=from_end)
+            found = popped_items(outcome, from_end=from_end)
             return [name, found if kind is Kind.ZSET else [text for (text,) in found]]
 
         pop, wait_s = Pop(kind, count, from_end), _wait_s(words[1]) if blocks else 0.0
@@ -115,19 +115,21 @@ def _move(*, has_ends: bool, blocks: bool) -> PopParser:
         rotate = Rotate(*[_is_end(Kind.LIST, end) for end in ends])
         wait_s = _wait_s(words[-1]) if blocks else 0.0
         if words[1] != words[2]:
-            raise unsupported(
+            raise unsupported_error(
                 f"{words[0].upper().decode()} cannot move an element to another list, since keys"
                 " are on different nodes and no write covers two; pop it, and then push it"
             )
         keys = [caller.key(words[1])]
-        return PopRequest(keys, Kind.LIST, rotate, lambda _, one: taken(one)[0][0], wait_s, None)
+        return PopRequest(
+            keys, Kind.LIST, rotate, lambda _, one: popped_items(one)[0][0], wait_s, None
+        )
 
     return parse
 
 
 def _keys(caller: Caller, names: Words) -> list[Key]:
     if len(names) > KEYS_MAX:
-        raise unsupported(f"a pop names at most {KEYS_MAX} keys")
+        raise unsupported_error(f"a pop names at most {KEYS_MAX} keys")
     return [*map(caller.key, dict.fromkeys(names))]
 
 
@@ -139,14 +141,14 @@ def _is_end(kind: Kind, word: bytes) -> bool:
 
 def _positive(word: bytes, name: str) -> int:
     wrong = f"ERR {name} should be greater than 0"
-    if (number := integer(word, wrong)) <= 0:
+    if (number := parse_integer(word, wrong)) <= 0:
         raise Failure(wrong)
     return number
 
 
 def _wait_s(word: bytes) -> float:
     try:
-        wait_s = floats.score(word)
+        wait_s = floats.parse_score(word)
     except Failure:
         raise Failure("ERR timeout is not a float or out of range") from None
     if not 0 <= 1000 * wait_s < 2**63:
@@ -158,7 +160,7 @@ def _at_once(parse: PopParser, caller: Caller, words: Words) -> CommandPlan:
     """Plan a pop that never blocks, as Redis runs it inside a MULTI or a script."""
     request = parse(caller, words)
     if len(request.keys) > 1:
-        raise unsupported(
+        raise unsupported_error(
             "inside MULTI, a pop can name only one key, since keys are on different nodes; send"
             " it alone"
         )

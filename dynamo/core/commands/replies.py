@@ -28,7 +28,7 @@ class StatusReply:
 
 
 @dataclass(frozen=True, slots=True)
-class Prose:
+class VerbatimString:
     """Human-readable text: a verbatim string in RESP3, and a bulk string in RESP2."""
 
     text: bytes
@@ -49,7 +49,7 @@ class PairsReply:
 
 
 @dataclass(frozen=True, slots=True)
-class Lazy:
+class LazyArray:
     """An array whose elements are rendered one at a time, while it is encoded."""
 
     count: int
@@ -64,34 +64,35 @@ class Push:
 
 
 @dataclass(frozen=True, slots=True)
-class Several:
+class ReplySequence:
     """Any number of replies, one after the other."""
 
     replies: Sequence["Reply"]
 
 
 @dataclass(frozen=True, slots=True)
-class NoArray:
+class NullArray:
     """A null array, which RESP2 encodes differently from a null string."""
 
 
 @dataclass(frozen=True, slots=True)
-class Encoded:
+class EncodedReply:
     """A reply that a script has already encoded in RESP."""
 
     data: bytes
 
 
 Reply: TypeAlias = (
-    "bytes | int | StatusReply | Failure | Prose | SetReply | Lazy | Push | Several"
-    " | Sequence[Reply] | float | PairsReply | Mapping[bytes, Reply] | Encoded | NoArray | None"
+    "bytes | int | StatusReply | Failure | VerbatimString | SetReply | LazyArray | Push"
+    " | ReplySequence | Sequence[Reply] | float | PairsReply | Mapping[bytes, Reply]"
+    " | EncodedReply | NullArray | None"
 )
 
 OK: Final = StatusReply(b"OK")
-NO_ARRAY: Final = NoArray()
+NO_ARRAY: Final = NullArray()
 
 
-def unsupported(why: str) -> Failure:
+def unsupported_error(why: str) -> Failure:
     """The error for a request that Redis accepts and this store does not support."""
     return Failure(f"UNSUPPORTED {why}")
 
@@ -101,7 +102,7 @@ def float_text(number: float) -> bytes:
     return b"%.17g" % number
 
 
-def quoted(word: bytes) -> str:
+def quote_argument(word: bytes) -> str:
     """A client's argument, cut to 128 bytes, as text for a `Failure`. It keeps invalid UTF-8."""
     return word[:128].decode("utf-8", "surrogateescape")
 
@@ -109,7 +110,7 @@ def quoted(word: bytes) -> str:
 def encode(reply: Reply, protocol: int) -> Iterator[list[bytes]]:
     """The bytes of a reply in version 2 or 3 of the protocol, a few pieces at a time."""
     pieces: list[bytes] = []
-    is_lazy = type(reply) is Lazy
+    is_lazy = type(reply) is LazyArray
     for element in _begin(reply, protocol, pieces):
         if type(element) is bytes and len(pieces) < _PIECES_MAX and not is_lazy:
             _begin(element, protocol, pieces)
@@ -122,7 +123,7 @@ def encode(reply: Reply, protocol: int) -> Iterator[list[bytes]]:
         yield pieces
 
 
-def short(reply: Reply, protocol: int) -> bytes | None:
+def encode_short_reply(reply: Reply, protocol: int) -> bytes | None:
     """Encode a small reply without elements in one piece; None for any other reply."""
     pieces: list[bytes] = []
     if type(reply) is bytes and len(reply) > _SHORT_BYTES_MAX:
@@ -147,16 +148,16 @@ def _begin(reply: Reply, protocol: int, pieces: list[bytes]) -> Iterable[Reply]:
             pieces.append(b":%d\r\n" % reply)
         case None:
             pieces.append(b"_\r\n" if protocol == 3 else b"$-1\r\n")
-        case Encoded(data):
+        case EncodedReply(data):
             pieces.append(data)
-        case NoArray():
+        case NullArray():
             pieces.append(b"_\r\n" if protocol == 3 else b"*-1\r\n")
         case Failure():
             text = str(reply).encode("utf-8", "surrogateescape")
             pieces.append(b"-%b\r\n" % text.translate(_ONE_LINE))
-        case Prose(text) if protocol == 3:
+        case VerbatimString(text) if protocol == 3:
             pieces.append(b"=%d\r\ntxt:%b\r\n" % (len(text) + 4, text))
-        case Prose(text):
+        case VerbatimString(text):
             return (text,)
         case SetReply(members):
             pieces.append((b"~%d\r\n" if protocol == 3 else b"*%d\r\n") % len(members))
@@ -168,13 +169,13 @@ def _begin(reply: Reply, protocol: int, pieces: list[bytes]) -> Iterable[Reply]:
         case PairsReply(pairs):
             pieces.append(b"*%d\r\n" % (len(pairs) if protocol == 3 else 2 * len(pairs)))
             return pairs if protocol == 3 else chain.from_iterable(pairs)
-        case Lazy(count, elements):
+        case LazyArray(count, elements):
             pieces.append(b"*%d\r\n" % count)
             return elements
         case Push(pushed):
             pieces.append((b">%d\r\n" if protocol == 3 else b"*%d\r\n") % len(pushed))
             return pushed
-        case Several(replies):
+        case ReplySequence(replies):
             return replies
         case Mapping():
             count = len(reply)

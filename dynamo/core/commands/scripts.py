@@ -24,29 +24,29 @@ import zlib
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol, TypeAlias
 
-from dynamo.core.commands.channels import Audience, ScriptChannels
+from dynamo.core.commands.channels import ClusterSubscriptions, ScriptChannels
 from dynamo.core.commands.command import Caller, CommandSpec, Words
-from dynamo.core.commands.replies import Failure, Reply, encode, quoted, unsupported
+from dynamo.core.commands.replies import Failure, Reply, encode, quote_argument, unsupported_error
 from dynamo.core.commands.table import ON_KEYS
 from dynamo.core.datatypes.draft import Draft
-from dynamo.core.datatypes.members.chunked import maybe_claimed
+from dynamo.core.datatypes.members.chunked import children_with_possible_claims
 from dynamo.core.datatypes.operations import (
     AddInteger,
     AddScores,
-    Look,
     Operation,
     Outcome,
+    ReadKey,
     ReadResult,
     Refusal,
     Result,
     Script,
     Touch,
-    announces,
     has_one_winner,
+    is_list_push,
 )
 from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS
 from dynamo.core.ids import Key
-from dynamo.core.support.work_units import Steps
+from dynamo.core.support.work_units import WorkCounter
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import BadRequest
 
@@ -77,7 +77,7 @@ Call: TypeAlias = Callable[[Words], Reply]
 class Interpreter(Protocol):
     """Runs Lua."""
 
-    def run(self, script: Script, call: Call, seed: int, work: Steps) -> bytes:
+    def run(self, script: Script, call: Call, seed: int, work: WorkCounter) -> bytes:
         """The encoded reply of a script. `seed` is for `math.random`.
 
         Raises:
@@ -90,7 +90,7 @@ def sha_of(source: bytes) -> bytes:
     return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
 
 
-def require_few_scripts(operations: Iterable[Operation]) -> None:
+def require_script_count_within_limit(operations: Iterable[Operation]) -> None:
     """Raise `BadRequest` if an update's scripts are too large. EVALSHA counts the whole source."""
     if sum(len(one.source) for one in operations if type(one) is Script) > _SOURCES_BYTES_MAX:
         raise BadRequest(f"a MULTI's scripts for one key have at most {_SOURCES_BYTES_MAX} bytes")
@@ -100,15 +100,15 @@ def run_script(
     interpreter: Interpreter,
     script: Script,
     draft: Draft,
-    work: Steps,
-    audience: Callable[[], Audience] | None = None,
+    work: WorkCounter,
+    subscriptions: Callable[[], ClusterSubscriptions] | None = None,
     offset_us: int = 0,
 ) -> Result:
     """Run a script on a key's working copy. If it fails, it changes and publishes nothing.
 
     In the script, TIME returns the update's time in whole milliseconds plus `offset_us`.
     """
-    channels = ScriptChannels(script, audience, work) if audience else None
+    channels = ScriptChannels(script, subscriptions, work) if subscriptions else None
     seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))
     caller = _Caller(script, draft, seed, offset_us, channels)
     # Restored below: a script has a time limit instead of the limit on sorted members.
@@ -138,7 +138,7 @@ class _Caller:
         offset_us: int,
         channels: ScriptChannels | None,
     ) -> None:
-        self.pace = Steps()  # never read: scripts have a time limit instead
+        self.work_counter = WorkCounter()  # never read: scripts have a time limit instead
         self.has_decided = self.has_announced = False
         self.undo: Callable[[], None] | None = None
         self._script = script
@@ -153,17 +153,17 @@ class _Caller:
         if name not in self._script.keys[:1]:
             raise _Fatal(
                 f"UNSUPPORTED a script can use only the one key that it is given in KEYS, and not"
-                f" '{quoted(name)}', since keys are on different nodes"
+                f" '{quote_argument(name)}', since keys are on different nodes"
             )
         return Key(b"", b"", name)
 
     def now_ms(self) -> int:
-        return self._draft.moment.now_ms
+        return self._draft.update_context.now_ms
 
     def now_us(self) -> int:
         return 1000 * self.now_ms() + self._offset_us
 
-    def seed(self) -> int:
+    def new_seed(self) -> int:
         self._seed += 1
         return self._seed
 
@@ -171,9 +171,9 @@ class _Caller:
         if (row := _ROWS.get(words[0].lower())) is None:
             if self._channels and words[0].lower() in ScriptChannels.COMMANDS:
                 return self._channels.call(words)
-            raise unsupported(
-                f"a script cannot call '{quoted(words[0])}', but only TIME, PUBLISH, PUBSUB and"
-                " this store's commands on one key"
+            raise unsupported_error(
+                f"a script cannot call '{quote_argument(words[0])}', but only TIME, PUBLISH,"
+                " PUBSUB and this store's commands on one key"
             )
         assert row.plan is not None
         try:
@@ -190,7 +190,7 @@ class _Caller:
         return plan.render([self._apply(operation, row.name) for _, operation in plan.steps])
 
     def _require_grants(self, row: CommandSpec[Caller], words: Words) -> None:
-        for permission in row.needs_for(words):
+        for permission in row.required_permissions(words):
             if self._script.is_read_only and permission is not Permission.GET:
                 raise Failure("ERR Write commands are not allowed from read-only scripts.")
             if permission not in self._script.granted:
@@ -207,14 +207,14 @@ class _Caller:
             self._may_read and command in _COUNTER_READS
         )
         may_decide = draft.claims_texts and not self._only_commutes
-        outcome: Outcome = ReadResult(draft.content, draft.moment.now_ms)
-        if type(operation) is not Look:
-            if may_decide and not (self.has_decided or draft.moment.is_ordered):
+        outcome: Outcome = ReadResult(draft.content, draft.update_context.now_ms)
+        if type(operation) is not ReadKey:
+            if may_decide and not (self.has_decided or draft.update_context.is_ordered):
                 self._require_no_rivals()
-            self.undo = self.undo or draft.saved()
+            self.undo = self.undo or draft.take_snapshot()
             was_changed, draft.is_changed = draft.is_changed, False
             outcome = draft.apply(operation)
-            self.has_announced |= announces(operation)
+            self.has_announced |= is_list_push(operation)
             self.has_decided |= draft.is_changed and (may_decide or has_one_winner(operation))
             draft.is_changed |= was_changed
         draft.claims_texts = True
@@ -223,9 +223,12 @@ class _Caller:
     def _require_no_rivals(self) -> None:
         """Raise TRYAGAIN while concurrent conditional writes of the key are undecided."""
         draft = self._draft
-        lost_ms = draft.moment.read_at_ms - CLAIMED_MS - SETTLED_MS
+        lost_ms = draft.update_context.read_at_ms - CLAIMED_MS - SETTLED_MS
         for incarnation in filter(None, (draft.content, *draft.expired)):
-            for node in (incarnation.root, *maybe_claimed(incarnation.root).values()):
+            for node in (
+                incarnation.root,
+                *children_with_possible_claims(incarnation.root).values(),
+            ):
                 if len(node.entries) > 1:
                     own = [one for one in node.entries if draft.is_own_claim(one)]
                     is_open = len(own) > 1 and not any(one.is_confirmed for one in own)

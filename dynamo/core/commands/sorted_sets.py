@@ -10,11 +10,11 @@ from dynamo.core.commands.command import (
     CommandPlan,
     Planner,
     Words,
-    count_to_pop,
-    integer,
-    number_of,
-    on_key,
-    selecting,
+    integer_reply,
+    member_query_plan,
+    parse_integer,
+    parse_pop_count,
+    plan_on_key,
 )
 from dynamo.core.commands.replies import Failure, PairsReply, Reply
 from dynamo.core.datatypes.content import ContentNode, Kind
@@ -37,9 +37,9 @@ def _score(member: ContentNode | None) -> float | None:
     return None if member is None else member.score
 
 
-zcard = collections.size(Kind.ZSET)
-zscore = collections.of_named(Kind.ZSET, _score)
-zmscore = collections.of_named(Kind.ZSET, _score, many=True)
+zcard = collections.count_members(Kind.ZSET)
+zscore = collections.named_members_command(Kind.ZSET, _score)
+zmscore = collections.named_members_command(Kind.ZSET, _score, many=True)
 
 
 def zadd(caller: Caller, words: Words) -> CommandPlan:
@@ -49,36 +49,43 @@ def zadd(caller: Caller, words: Words) -> CommandPlan:
     )
     if start is None or (len(words) - start) % 2:
         raise Failure(SYNTAX)
-    said = {word.upper() for word in words[2:start]}
-    increments = b"INCR" in said or words[0].upper() == b"ZINCRBY"
-    if said >= {b"NX", b"XX"}:
+    options = {word.upper() for word in words[2:start]}
+    increments = b"INCR" in options or words[0].upper() == b"ZINCRBY"
+    if options >= {b"NX", b"XX"}:
         raise Failure("ERR XX and NX options at the same time are not compatible")
-    if len(said & {b"NX", b"GT", b"LT"}) > 1:
+    if len(options & {b"NX", b"GT", b"LT"}) > 1:
         raise Failure("ERR GT, LT, and/or NX options at the same time are not compatible")
     if increments and len(words) - start > 2:
         raise Failure("ERR INCR option supports a single increment-element pair")
     adding = AddScores(
-        tuple(zip(words[start + 1 :: 2], map(floats.score, words[start::2]), strict=True)),
-        only_if="missing" if b"NX" in said else "present" if b"XX" in said else None,
-        only_to="higher" if b"GT" in said else "lower" if b"LT" in said else None,
+        tuple(zip(words[start + 1 :: 2], map(floats.parse_score, words[start::2]), strict=True)),
+        only_if="missing" if b"NX" in options else "present" if b"XX" in options else None,
+        only_to="higher" if b"GT" in options else "lower" if b"LT" in options else None,
         increments=increments,
-        counts_changed=b"CH" in said,
+        counts_changed=b"CH" in options,
     )
 
     def new_score(outcome: Outcome) -> Reply:
         return None if (found := outcome.found) is None else found.root.children[words[-1]].score
 
-    return on_key(caller, words[1], adding, new_score if increments else number_of)
+    return plan_on_key(caller, words[1], adding, new_score if increments else integer_reply)
 
 
 def zremrangebyrank(caller: Caller, words: Words) -> CommandPlan:
     """ZREMRANGEBYRANK key start stop."""
-    return on_key(caller, words[1], Trim(Ranks(integer(words[2]), integer(words[3]))), number_of)
+    return plan_on_key(
+        caller,
+        words[1],
+        Trim(Ranks(parse_integer(words[2]), parse_integer(words[3]))),
+        integer_reply,
+    )
 
 
 def zremrangebyscore(caller: Caller, words: Words) -> CommandPlan:
     """ZREMRANGEBYSCORE key min max."""
-    return on_key(caller, words[1], Trim(floats.scores(words[2], words[3])), number_of)
+    return plan_on_key(
+        caller, words[1], Trim(floats.parse_score_range(words[2], words[3])), integer_reply
+    )
 
 
 def zpop(*, takes_highest: bool) -> Planner:
@@ -86,12 +93,14 @@ def zpop(*, takes_highest: bool) -> Planner:
 
     def plan(caller: Caller, words: Words) -> CommandPlan:
         def render(outcome: Outcome) -> Reply:
-            ranking = [] if (found := outcome.found) is None else found.root.ranking
+            ranking = [] if (found := outcome.found) is None else found.root.members_by_score
             if len(words) == 2:  # without a count, the reply is flat even in RESP3
                 return [word for score, name in ranking for word in (name, score)]
             return _scored(ranking[::-1] if takes_highest else ranking)
 
-        return on_key(caller, words[1], Pop(Kind.ZSET, count_to_pop(words), takes_highest), render)
+        return plan_on_key(
+            caller, words[1], Pop(Kind.ZSET, parse_pop_count(words), takes_highest), render
+        )
 
     return plan
 
@@ -104,7 +113,9 @@ def zrank(*, is_reversed: bool) -> Planner:
             return None
         return selected.size - 1 - rank if is_reversed else rank
 
-    return lambda caller, words: selecting(caller, words[1], RankOf(Kind.ZSET, words[2]), render)
+    return lambda caller, words: member_query_plan(
+        caller, words[1], RankOf(Kind.ZSET, words[2]), render
+    )
 
 
 def zcount(by: _By) -> Planner:
@@ -112,7 +123,7 @@ def zcount(by: _By) -> Planner:
 
     def plan(caller: Caller, words: Words) -> CommandPlan:
         query = InRange(Kind.ZSET, _span(by, words[2], words[3]), count=0)
-        return selecting(caller, words[1], query, lambda selected: selected.number)
+        return member_query_plan(caller, words[1], query, lambda selected: selected.number)
 
     return plan
 
@@ -131,7 +142,7 @@ def zrange(by: _By | None = None, *, is_reversed: bool | None = None) -> Planner
                 case b"WITHSCORES":
                     shows_scores = True
                 case b"LIMIT" if len(rest) >= 2:
-                    offset, count = integer(rest.pop()), integer(rest.pop())
+                    offset, count = parse_integer(rest.pop()), parse_integer(rest.pop())
                 case b"REV" if reverses is None:
                     reverses = True
                 case option if option in _BY and its_by is None:
@@ -155,16 +166,16 @@ def zrange(by: _By | None = None, *, is_reversed: bool | None = None) -> Planner
                 return selected.names
             return PairsReply([(name, member.score) for name, member in selected.members])
 
-        return selecting(caller, words[1], query, render)
+        return member_query_plan(caller, words[1], query, render)
 
     return plan
 
 
 def _span(by: _By, low: bytes, high: bytes) -> MemberSpan:
     if by == "rank":
-        return Ranks(integer(low), integer(high))
+        return Ranks(parse_integer(low), parse_integer(high))
     if by == "score":
-        return floats.scores(low, high)
+        return floats.parse_score_range(low, high)
     return NameSpan(_next_name(low, skips=b"("), _next_name(high, skips=b"["))
 
 

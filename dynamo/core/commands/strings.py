@@ -9,24 +9,24 @@ from dynamo.core.commands.command import (
     CommandPlan,
     Planner,
     Words,
-    if_present,
-    integer,
-    number_of,
-    on_key,
-    pairs,
-    reading,
+    fail_if_key_exists,
+    integer_reply,
+    parse_integer,
+    parse_pairs,
+    plan_on_key,
+    whole_key_read_command,
 )
-from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT, Expiry, Scale
-from dynamo.core.commands.replies import OK, Failure, Reply, unsupported
+from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT, Expiry, TimeScale
+from dynamo.core.commands.replies import OK, Failure, Reply, unsupported_error
 from dynamo.core.datatypes.content import NUMBERS, ContentNode, Kind
 from dynamo.core.datatypes.operations import (
-    LOOK,
+    READ_KEY,
     AddInteger,
     Append,
+    GetAndDelete,
     Outcome,
     SetIfEqual,
     SetText,
-    Take,
     Touch,
 )
 
@@ -42,8 +42,8 @@ _CONDITIONS: Final = dict.fromkeys((b"NX", b"XX", b"IFEQ"), "if")
 _SET_OPTIONS: Final = _TIMES | _CONDITIONS | {b"KEEPTTL": "expiry", b"GET": "get"}
 _GETEX_OPTIONS: Final = _TIMES | {b"PERSIST": "expiry"}
 
-get = reading(Kind.STRING, lambda string, _: string.text if string.exists else None)
-strlen = reading(Kind.STRING, lambda string, _: len(string.text))
+get = whole_key_read_command(Kind.STRING, lambda string, _: string.text if string.exists else None)
+strlen = whole_key_read_command(Kind.STRING, lambda string, _: len(string.text))
 
 
 def set_(caller: Caller, words: Words) -> CommandPlan:
@@ -59,33 +59,33 @@ def set_(caller: Caller, words: Words) -> CommandPlan:
         ttl_ms=ttl_ms,
     )
     operation = SetIfEqual(given["if"], setting) if "if" in given else setting
-    return on_key(caller, words[1], operation, _text_of if setting.returns_old else _ok_if_set)
+    return plan_on_key(caller, words[1], operation, _text_of if setting.returns_old else _ok_if_set)
 
 
-def setex(scale: Scale) -> Planner:
+def setex(scale: TimeScale) -> Planner:
     """SETEX key time value, and PSETEX."""
 
     def plan(caller: Caller, words: Words) -> CommandPlan:
-        at_ms, ttl_ms = scale.expiry(caller, words, words[2])
+        at_ms, ttl_ms = scale.parse_expiry(caller, words, words[2])
         setting = SetText(words[3], expires_at_ms=at_ms, ttl_ms=ttl_ms)
-        return on_key(caller, words[1], setting, _ok_if_set)
+        return plan_on_key(caller, words[1], setting, _ok_if_set)
 
     return plan
 
 
 def setnx(caller: Caller, words: Words) -> CommandPlan:
     """SETNX key value."""
-    return on_key(caller, words[1], SetText(words[2], only_if="missing"), number_of)
+    return plan_on_key(caller, words[1], SetText(words[2], only_if="missing"), integer_reply)
 
 
 def getset(caller: Caller, words: Words) -> CommandPlan:
     """GETSET key value."""
-    return on_key(caller, words[1], SetText(words[2], returns_old=True), _text_of)
+    return plan_on_key(caller, words[1], SetText(words[2], returns_old=True), _text_of)
 
 
 def getdel(caller: Caller, words: Words) -> CommandPlan:
     """GETDEL key."""
-    return on_key(caller, words[1], Take(), _text_of)
+    return plan_on_key(caller, words[1], GetAndDelete(), _text_of)
 
 
 def getex(caller: Caller, words: Words) -> CommandPlan:
@@ -96,56 +96,58 @@ def getex(caller: Caller, words: Words) -> CommandPlan:
     try:
         at_ms, ttl_ms = _expiry(caller, words, chosen, given.get("expiry"))
     except Failure as failure:
-        return if_present(Kind.STRING, failure, None)(caller, words)
+        return fail_if_key_exists(Kind.STRING, failure, None)(caller, words)
     touch = Touch(at_ms, ("expiring",) if at_ms is None else (), returns_old=True, ttl_ms=ttl_ms)
-    return on_key(caller, words[1], touch, _text_of)
+    return plan_on_key(caller, words[1], touch, _text_of)
 
 
 def append(caller: Caller, words: Words) -> CommandPlan:
     """APPEND key value."""
-    return on_key(caller, words[1], Append(words[2]), number_of)
+    return plan_on_key(caller, words[1], Append(words[2]), integer_reply)
 
 
 def mget(caller: Caller, words: Words) -> CommandPlan:
     """MGET key [key ...]. A key of another kind counts as missing."""
-    steps = [(caller.key(name), LOOK) for name in words[1:]]
+    steps = [(caller.key(name), READ_KEY) for name in words[1:]]
     return CommandPlan(steps, lambda outcomes: list(map(_text_of, outcomes)))
 
 
 def mset(caller: Caller, words: Words) -> CommandPlan:
     """MSET key value [key value ...]."""
-    steps = [(caller.key(name), SetText(text)) for name, text in pairs(words, 1).items()]
+    steps = [(caller.key(name), SetText(text)) for name, text in parse_pairs(words, 1).items()]
     return CommandPlan(steps, lambda _: OK)
 
 
 def msetnx(caller: Caller, words: Words) -> CommandPlan:
     """MSETNX key value."""
-    (name, text), *others = pairs(words, 1).items()
+    (name, text), *others = parse_pairs(words, 1).items()
     if others:
-        raise unsupported("MSETNX takes one key here: this store has no transactions across keys")
-    return on_key(caller, name, SetText(text, only_if="missing"), number_of)
+        raise unsupported_error(
+            "MSETNX takes one key here: this store has no transactions across keys"
+        )
+    return plan_on_key(caller, name, SetText(text, only_if="missing"), integer_reply)
 
 
 def getrange(caller: Caller, words: Words) -> CommandPlan:
     """GETRANGE key start end."""
-    start, end = integer(words[2]), integer(words[3])
+    start, end = parse_integer(words[2]), parse_integer(words[3])
 
     def render(string: ContentNode, _: Words) -> Reply:
         text = string.text
         first, last = (max(at + len(text), 0) if at < 0 else at for at in (start, end))
         return b"" if end < start < 0 else text[first : last + 1]
 
-    return reading(Kind.STRING, render)(caller, words)
+    return whole_key_read_command(Kind.STRING, render)(caller, words)
 
 
 def increment(sign: int) -> Planner:
     """INCR key, and INCRBY key amount; with the sign -1, DECR and DECRBY."""
 
     def plan(caller: Caller, words: Words) -> CommandPlan:
-        by = sign * (integer(words[2]) if len(words) > 2 else 1)
+        by = sign * (parse_integer(words[2]) if len(words) > 2 else 1)
         if by not in NUMBERS:
             raise Failure("ERR decrement would overflow")
-        return on_key(caller, words[1], AddInteger(Kind.STRING, by), number_of)
+        return plan_on_key(caller, words[1], AddInteger(Kind.STRING, by), integer_reply)
 
     return plan
 
@@ -171,7 +173,7 @@ def _options(
 def _expiry(
     caller: Caller, words: Words, chosen: Mapping[str, bytes], time: bytes | None
 ) -> Expiry:
-    return Expiry() if time is None else _SCALES[chosen["expiry"]].expiry(caller, words, time)
+    return Expiry() if time is None else _SCALES[chosen["expiry"]].parse_expiry(caller, words, time)
 
 
 def _ok_if_set(outcome: Outcome) -> Reply:

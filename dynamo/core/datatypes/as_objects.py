@@ -27,19 +27,19 @@ def joined_values(
     """A key's siblings with all data type siblings joined into one, and the joined content.
 
     The joined value is the newest of those siblings, with the expiry of the join; its body means
-    nothing until it is `rendered`. If nothing is left of the data type, it is expired or a
+    nothing until it is `render_value`. If nothing is left of the data type, it is expired or a
     tombstone. For a large collection, `seen` supplies the content, already joined.
 
     Raises:
         CodecError: a value is malformed.
     """
-    values = expiry_times.values_of(state)
+    values = expiry_times.values_with_expiry(state)
     typed = [entry for entry in values if entry[1].datatype_state]
     if all(value.deleted for _, value in typed):
         return values, None
     if seen is None:
         content = join([to_version(value) for _, value in typed], now_ms)
-    elif (content := seen.found) and (content.kind is Kind.OBJECT or content.end_ms <= now_ms):
+    elif (content := seen.found) and (content.kind is Kind.OBJECT or content.expiry_ms <= now_ms):
         content = None
     if len(typed) == 1 and (content is None or content.expires_at_ms == typed[0][1].expires_at_ms):
         return values, content
@@ -54,7 +54,7 @@ def joined_values(
     return [*plain, (Dot(name, len(typed)), value)], content
 
 
-def rendered(value: Value, content: Content) -> Value:
+def render_value(value: Value, content: Content) -> Value:
     """Give a data type's value a body for clients: raw bytes for a string, JSON for other kinds.
 
     For a large collection whose members were not read, the body has the kind and member count.
@@ -64,7 +64,7 @@ def rendered(value: Value, content: Content) -> Value:
         return replace(value, body=body, content_type=SUMMARY_TYPE)
     if content.kind is Kind.STRING:
         return replace(value, body=content.root.text, content_type="application/octet-stream")
-    body = to_json(as_texts(content.value))
+    body = to_json(as_json_value(content.value))
     return replace(value, body=body, content_type=f"application/riak_{content.kind}")
 
 
@@ -73,7 +73,7 @@ def to_json(document: object) -> bytes:
     return _encode(document).encode()
 
 
-def as_texts(value: Shown) -> object:
+def as_json_value(value: Shown) -> object:
     """Convert a data type's value for JSON. Bytes that are not UTF-8 become backslash escapes."""
     if isinstance(value, bytes):
         return value.decode("utf-8", "backslashreplace")
@@ -82,7 +82,7 @@ def as_texts(value: Shown) -> object:
     if isinstance(value, list):
         return [member.decode("utf-8", "backslashreplace") for member in value]
     if isinstance(value, dict):
-        return {as_texts(name): as_texts(field) for name, field in value.items()}
+        return {as_json_value(name): as_json_value(field) for name, field in value.items()}
     return value
 
 

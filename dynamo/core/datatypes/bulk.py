@@ -15,11 +15,16 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from dynamo.core.chunks.chunk import id_of
-from dynamo.core.chunks.workspace import Forest
+from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes import operations as op
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.draft import Draft
-from dynamo.core.datatypes.members.chunked import ChunkedMembers, can_name, in_chunks, is_chunked
+from dynamo.core.datatypes.members.chunked import (
+    ChunkedMembers,
+    are_valid_member_names,
+    as_chunked,
+    is_chunked,
+)
 from dynamo.core.datatypes.members.forms import CHUNKED_KINDS
 from dynamo.core.datatypes.members.rewrite import Rewrite, run_rewrite
 from dynamo.core.datatypes.operations import Operation, Result
@@ -43,12 +48,12 @@ _SPLIT_STEPS: Final = 4
 _APPLY_STEPS: Final = 10
 
 
-def in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
+def apply_in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
     """Apply the operations that qualify in bulk, and yield one result per operation.
 
     None means that the caller must apply that operation itself before it takes the next result.
 
-    Raises `Unfinished`, and what `Draft.apply` raises.
+    Raises `WorkSliceExceeded`, and what `Draft.apply` raises.
     """
     for (kind, removes), group in groupby(update.operations, lambda one: _group_of(one, update)):
         operations = [*group]
@@ -59,8 +64,11 @@ def in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
 
 
 def may_be_bulk(draft: Draft, update: op.Update) -> bool:
-    """A quick test that spares most updates the cost of `in_bulk`."""
-    return draft.moment.forest is not None and sum(map(_count, update.operations)) > AT_ONCE_MAX
+    """A quick test that spares most updates the cost of `apply_in_bulk`."""
+    return (
+        draft.update_context.workspace is not None
+        and sum(map(_count, update.operations)) > AT_ONCE_MAX
+    )
 
 
 def extra_time_s(operations: Sequence[Operation]) -> float:
@@ -88,7 +96,7 @@ def _group_of(operation: Operation, update: op.Update) -> tuple[Kind | None, boo
     match operation:
         case op.Add() | op.Assign(only_if_missing=False):
             return operation.kind, False
-        case op.AddInteger() | op.Keep() if operation.path:
+        case op.AddInteger() | op.KeepEmpty() if operation.path:
             return operation.kind, False
         case op.AddScores() if len(operation.scores) == 1 or not operation.increments:
             return Kind.ZSET, False
@@ -133,31 +141,39 @@ def _split(operation: Operation) -> Iterator[tuple[bytes, Operation]]:
 
 
 def _is_bulk(draft: Draft, kind: Kind, operations: Sequence[Operation], *, removes: bool) -> bool:
-    content, forest, counts = draft.content, draft.moment.forest, [*map(_count, operations)]
-    if forest is None or kind not in CHUNKED_KINDS or not draft.has_one_incarnation:
+    content, workspace, counts = (
+        draft.content,
+        draft.update_context.workspace,
+        [*map(_count, operations)],
+    )
+    if workspace is None or kind not in CHUNKED_KINDS or not draft.has_one_incarnation:
         return False
     if content is not None and content.kind is not kind:
         return False
-    if not can_name(sum(counts), len(content.root.children) if content else 0):
+    if not are_valid_member_names(sum(counts), len(content.root.children) if content else 0):
         return False
     if kind is Kind.LIST:  # pushed elements are adjacent, so they touch few chunks
-        return draft.moment.is_ordered and not forest.refusal and sum(counts) > PLAIN_AT_ONCE_MAX
+        return (
+            draft.update_context.is_ordered
+            and not workspace.refusal
+            and sum(counts) > PLAIN_AT_ONCE_MAX
+        )
     if content is not None and is_chunked(content.root):
         return sum(counts) > AT_ONCE_MAX
-    return not (removes or forest.refusal) and max(counts) > PLAIN_AT_ONCE_MAX
+    return not (removes or workspace.refusal) and max(counts) > PLAIN_AT_ONCE_MAX
 
 
 def _applied(
     draft: Draft, kind: Kind, operations: Sequence[Operation], update: op.Update
 ) -> list[Result]:
-    forest = draft.moment.forest
-    assert forest is not None
+    workspace = draft.update_context.workspace
+    assert workspace is not None
     if kind is not Kind.LIST:
-        return _rewrite(draft, kind, operations, update, forest)
+        return _rewrite(draft, kind, operations, update, workspace)
     pushes = cast(Sequence[op.PushElements], operations)
     texts = [text for push in pushes for text in push.texts]
-    length, named = draft.positioned(texts, at_end=pushes[0].at_end)
-    _rewrite(draft, kind, [op.Assign(kind, named)], update, forest)
+    length, named = draft.map_positions(texts, at_end=pushes[0].at_end)
+    _rewrite(draft, kind, [op.Assign(kind, named)], update, workspace)
     return [Result(length + count) for count in accumulate(map(_count, pushes))]
 
 
@@ -165,30 +181,34 @@ def _restored(draft: Draft, operation: Operation, update: op.Update) -> Result |
     """Apply a `Restore` of many members: first the empty key, then these. None for all else."""
     if type(operation) is not op.Restore or _count(operation) <= PLAIN_AT_ONCE_MAX:
         return None
-    content, forest = operation.content, draft.moment.forest
-    if forest is None or forest.refusal or content.kind not in CHUNKED_KINDS:
+    content, workspace = operation.content, draft.update_context.workspace
+    if workspace is None or workspace.refusal or content.kind not in CHUNKED_KINDS:
         return None
     result = draft.apply(op.Restore(replace(content, root=ContentNode(content.root.entries))))
     if draft.content is not None:  # its expiry may have passed
-        _rewrite(draft, content.kind, [operation], update, forest)
+        _rewrite(draft, content.kind, [operation], update, workspace)
     return result
 
 
 def _rewrite(
-    draft: Draft, kind: Kind, operations: Sequence[Operation], update: op.Update, forest: Forest
+    draft: Draft,
+    kind: Kind,
+    operations: Sequence[Operation],
+    update: op.Update,
+    workspace: ChunkWorkspace,
 ) -> list[Result]:
     children = draft.content.root.children if draft.content else {}
-    base = in_chunks(children, kind, forest)
+    base = as_chunked(children, kind, workspace)
     if not base:
-        base = ChunkedMembers(kind, replace(base.tries, origin=draft.dot), forest)
-    work = operations, update.context, draft.dot, base.tries.origin
-    key = forest.progress_key(id_of(pack(work)))
-    earlier, parts = forest.progress.get(key), _MemberParts()
+        base = ChunkedMembers(kind, replace(base.trie_roots, origin=draft.dot), workspace)
+    work = operations, update.context, draft.dot, base.trie_roots.origin
+    key = workspace.progress_key(id_of(pack(work)))
+    earlier, parts = workspace.progress.get(key), _MemberParts()
     if earlier and earlier.is_done and isinstance(done := earlier.notes, _MemberParts):
         parts = replace(done, results=done.results.copy(), changed=done.changed.copy())
     keys, rule = parts.split(operations, base), partial(parts.apply, copy(draft), base)
     rewrite = Rewrite(key, rule, [base], base, keys, None)
-    members = run_rewrite(rewrite, key, notes=parts, may_pause=forest.pauses_commands)
+    members = run_rewrite(rewrite, key, notes=parts, may_pause=workspace.pauses_commands)
     if parts.changed:
         members.grown = max(parts.grown, getattr(children, "grown", b""), key=len)
         draft.replace_members(kind, members)
@@ -221,10 +241,10 @@ class _MemberParts(Struct):
         for at, operation in enumerate(operations):
             for name, part in _split(operation):
                 if name not in self.by_name:
-                    key = base.key_of(name)
+                    key = base.trie_key_of(name)
                     by_first_byte.setdefault(key[:1], []).append(key)
                 self.by_name.setdefault(name, []).append((at, part))
-                base.forest.steps += _SPLIT_STEPS
+                base.workspace.steps += _SPLIT_STEPS
                 yield None
         for _, keys in sorted(by_first_byte.items()):
             yield from sorted(keys)
@@ -243,7 +263,7 @@ class _MemberParts(Struct):
         node = draft.content.root.children.get(name) if draft.content else None
         if len(new := pack(node)) > max(old_bytes, len(self.grown)):
             self.grown = new
-        base.forest.steps += _APPLY_STEPS * len(parts)
+        base.workspace.steps += _APPLY_STEPS * len(parts)
         return node
 
     def totals(self, count: int) -> list[Result]:

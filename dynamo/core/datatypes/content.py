@@ -1,12 +1,12 @@
 """What a key of a data type holds: a tree whose nodes have entries, each named by a dot.
 
     kind                 its node has
-    string, register     a `Text`; a string also has the `Run`s of its increments
-    counter              a `Run` for each actor that incremented it
+    string, register     a `Text`; a string also has the `ActorTotal`s of its increments
+    counter              a `ActorTotal` for each actor that incremented it
     set, gset            a child for each member, with a `Presence` for each add
     flag                 one such member while it is enabled
     hash                 a child for each field, which is a string
-    zset                 a child for each member, with `Score`s and the `FloatRun`s of increments
+    zset                 a child for each member, with `Score`s and `ActorScoreTotal`s of increments
     list                 a child for each element, with a `Text`; its name is its position
     map                  a child for each field, whose name ends in its kind: `visits_counter`
     hll                  a `Sketch`
@@ -92,7 +92,7 @@ class Claim(Text, frozen=True, tag=4):
     is_confirmed: bool = False
 
 
-class Run(_Entry, frozen=True, tag=2):
+class ActorTotal(_Entry, frozen=True, tag=2):
     """The running total of one actor's increments to a counter. No other actor changes it.
 
     It keeps the dot of its first increment. If each increment had a new dot, it would bring back
@@ -124,7 +124,7 @@ class Score(_Entry, frozen=True, tag=5):
             raise ValueError("a score is a number")
 
 
-class FloatRun(_Entry, frozen=True, tag=6):
+class ActorScoreTotal(_Entry, frozen=True, tag=6):
     """One actor's increments to a sorted set score. Their total is the exact sum of `parts`."""
 
     changes: int
@@ -132,7 +132,7 @@ class FloatRun(_Entry, frozen=True, tag=6):
     parts: Annotated[tuple[_Finite, ...], Meta(max_length=64)]
 
 
-Entry: TypeAlias = Presence | Text | Claim | Run | Sketch | Score | FloatRun
+Entry: TypeAlias = Presence | Text | Claim | ActorTotal | Sketch | Score | ActorScoreTotal
 
 Dots: TypeAlias = Container[tuple[Actor, int]]
 
@@ -162,9 +162,9 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
     @property
     def text(self) -> bytes:
         """The value of a string or register, plus its increments if the text is a number."""
-        if len(self.entries) == 1 and type(only := self.entries[0]) is not Run:
+        if len(self.entries) == 1 and type(only := self.entries[0]) is not ActorTotal:
             return only.text if isinstance(only, Text) else b""
-        number = self.number if any(type(entry) is Run for entry in self.entries) else None
+        number = self.number if any(type(entry) is ActorTotal for entry in self.entries) else None
         return self._assigned(b"") if number is None else b"%d" % number
 
     @property
@@ -173,7 +173,7 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
         number = parse_number(self._assigned(b"0"))
         if number is None:
             return None
-        return number + sum(entry.total for entry in self.entries if type(entry) is Run)
+        return number + sum(entry.total for entry in self.entries if type(entry) is ActorTotal)
 
     @property
     def score(self) -> float:
@@ -190,11 +190,11 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
         """The terms that add up to a member's score: the winning assignment and all increments."""
         scores = [entry for entry in self.entries if type(entry) is Score]
         best = min if all(one.prefers_lower for one in scores) else max
-        parts = (part for one in self.entries if type(one) is FloatRun for part in one.parts)
+        parts = (part for one in self.entries if type(one) is ActorScoreTotal for part in one.parts)
         return [best([one.score for one in scores], default=0.0), *parts]
 
     @property
-    def ranking(self) -> list[tuple[float, bytes]]:
+    def members_by_score(self) -> list[tuple[float, bytes]]:
         """The scores and members of a sorted set, in order."""
         return sorted([(member.score, name) for name, member in self.children.items()])
 
@@ -210,16 +210,18 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
     @property
     def dots(self) -> set[tuple[Actor, int]]:
         """The dots of all entries, at any depth."""
-        return {(one.actor, one.counter) for node in (self, *self.below()) for one in node.entries}
+        return {
+            (one.actor, one.counter) for node in (self, *self.descendants()) for one in node.entries
+        }
 
-    def below(self) -> Iterator["ContentNode"]:
+    def descendants(self) -> Iterator["ContentNode"]:
         """All members and fields, at any depth."""
         for child in self.children.values():
             yield child
             if child.children:
-                yield from child.below()
+                yield from child.descendants()
 
-    def shown(self, kind: Kind) -> Shown:
+    def visible_value(self, kind: Kind) -> Shown:
         """The value that clients see.
 
         Sorted sets and lists are in rank order; other members and fields are sorted by name.
@@ -230,17 +232,19 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
             case Kind.SET | Kind.GSET:
                 return sorted(self.children)
             case Kind.ZSET:
-                return {name: score for score, name in self.ranking}
+                return {name: score for score, name in self.members_by_score}
             case Kind.LIST:
                 return self.elements
             case Kind.FLAG:
                 return ENABLED in self.children
             case Kind.HLL:
                 sketches = [entry.registers for entry in self.entries if type(entry) is Sketch]
-                return hyperloglog.estimate(hyperloglog.union(sketches)) if sketches else 0
+                return (
+                    hyperloglog.estimate_cardinality(hyperloglog.union(sketches)) if sketches else 0
+                )
             case Kind.HASH | Kind.MAP:
                 return {
-                    name: self.children[name].shown(field_kind(name, kind) or Kind.STRING)
+                    name: self.children[name].visible_value(field_kind(name, kind) or Kind.STRING)
                     for name in sorted(self.children)
                 }
         return self.text
@@ -271,19 +275,19 @@ class Content(Struct, array_like=True, gc=False):
     named_by: ExpiryDot | None = None
 
     @property
-    def end_ms(self) -> float:
+    def expiry_ms(self) -> float:
         """The expiry time, or infinity if the content never expires."""
         return math.inf if self.expires_at_ms is None else self.expires_at_ms
 
     @property
-    def began_ms(self) -> float:
+    def created_ms(self) -> float:
         """The creation time, capped to before the expiry in case the creator's clock was ahead."""
-        return min(self.created_at_ms, self.end_ms - 1)
+        return min(self.created_at_ms, self.expiry_ms - 1)
 
     @property
     def value(self) -> Shown:
         """The value that clients see."""
-        return self.root.shown(self.kind)
+        return self.root.visible_value(self.kind)
 
 
 def field_kind(name: bytes, parent: Kind = Kind.MAP) -> Kind | None:
@@ -292,7 +296,7 @@ def field_kind(name: bytes, parent: Kind = Kind.MAP) -> Kind | None:
     return FIELD_KINDS.get(suffix) if stem and parent is Kind.MAP else None
 
 
-def exact_parts(terms: list[float]) -> tuple[float, ...] | None:
+def exact_sum_parts(terms: list[float]) -> tuple[float, ...] | None:
     """The exact sum as several floats: the rounded sum, the rounded remainder, and so on.
 
     None if a term or the sum is not finite.

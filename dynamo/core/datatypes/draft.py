@@ -8,12 +8,12 @@ from msgspec.structs import asdict, replace
 
 from dynamo.core.datatypes import float_texts, hyperloglog
 from dynamo.core.datatypes.content import (
+    ActorScoreTotal,
     Claim,
     Content,
     ContentNode,
     Entry,
     ExpiryDot,
-    FloatRun,
     Kind,
     Presence,
     Score,
@@ -21,10 +21,10 @@ from dynamo.core.datatypes.content import (
 )
 from dynamo.core.datatypes.editor import PLAIN_OBJECT, OperationRefused
 from dynamo.core.datatypes.lists import ListEditor
-from dynamo.core.datatypes.members.chunked import is_chunked, maybe_claimed
+from dynamo.core.datatypes.members.chunked import children_with_possible_claims, is_chunked
 from dynamo.core.datatypes.members.queries import MemberQuery
-from dynamo.core.datatypes.members.selector import select
-from dynamo.core.datatypes.merging.trees import is_pending
+from dynamo.core.datatypes.members.selector import select_members
+from dynamo.core.datatypes.merging.trees import is_unconfirmed_claim
 from dynamo.core.datatypes.operations import (
     NEEDS_ORDER,
     Add,
@@ -36,14 +36,15 @@ from dynamo.core.datatypes.operations import (
     CheckVersion,
     Confirm,
     Delete,
-    Keep,
+    GetAndDelete,
+    HllAdd,
+    KeepEmpty,
     ListOperation,
-    Look,
     MergeDumped,
     ObjectOperation,
-    Observe,
     Operation,
     Pop,
+    ReadKey,
     Refusal,
     Remove,
     Restore,
@@ -51,13 +52,12 @@ from dynamo.core.datatypes.operations import (
     Script,
     SetIfEqual,
     SetText,
-    Take,
     Touch,
     Trim,
-    ordered_feature,
-    pack_selected,
+    feature_needing_order,
+    pack_selected_members,
 )
-from dynamo.core.datatypes.versions import copy_of, pack, pack_content, unpack_content
+from dynamo.core.datatypes.versions import deep_copy_of, pack, pack_content, unpack_content
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.errors import BadRequest
 
@@ -71,14 +71,14 @@ class Draft(ListEditor):
 
     version: Callable[["Draft"], int] = staticmethod(lambda _draft: 0)
 
-    def saved(self) -> Callable[[], None]:
+    def take_snapshot(self) -> Callable[[], None]:
         """Take a snapshot of the draft, and return a function that rolls back to it."""
         before = self.content, list(self.expired)
         flags = self.is_changed, self.has_deleted, self.has_claims
         incarnations = [
             (
                 incarnation,
-                copy_of(incarnation) if is_chunked(incarnation.root) else pack(incarnation),
+                deep_copy_of(incarnation) if is_chunked(incarnation.root) else pack(incarnation),
             )
             for incarnation in (self.content, *self.expired)
             if incarnation
@@ -97,7 +97,7 @@ class Draft(ListEditor):
 
     def apply(self, operation: Operation) -> Result:
         """Apply one operation. Raises `BadRequest` if it is valid only in an ordered update."""
-        if not self.moment.is_ordered and (feature := ordered_feature(operation)):
+        if not self.update_context.is_ordered and (feature := feature_needing_order(operation)):
             raise BadRequest(
                 f"{feature} {NEEDS_ORDER}, since replicas cannot merge it; use another database"
             )
@@ -110,15 +110,15 @@ class Draft(ListEditor):
         match operation:
             case AddInteger(kind, by, path):
                 return Result(self._increment(kind, by, path))
-            case Look(query):
-                return Result(self.moment.now_ms, self._packed(query))
+            case ReadKey(query):
+                return Result(self.update_context.now_ms, self._packed(query))
             case SetText():
                 return self._set_text(operation)
             case Touch():
                 return self._touch(operation)
             case Delete():
                 return Result(self._delete())
-            case Take():
+            case GetAndDelete():
                 old = self._packed_string()
                 return Result(self._delete(), old) if old else Result()
             case Add(kind, members, path):
@@ -152,9 +152,9 @@ class Draft(ListEditor):
                 if expected not in (None, version := self.version(self)):
                     raise OperationRefused(Refusal.CHANGED, "the key has changed")
                 return Result(version)
-            case Keep(kind, path):
+            case KeepEmpty(kind, path):
                 self._make(kind, path).entries = (Presence(*self.dot),)
-            case Observe(members, precision):
+            case HllAdd(members, precision):
                 self._observe(members, precision)
             case Restore(content):
                 self._restore(content)
@@ -175,7 +175,7 @@ class Draft(ListEditor):
         if (content := self.content) is None:
             return b""
         if query is not None and is_chunked(content.root) and query.kind in (None, content.kind):
-            return pack_selected(content, select(content.root, content.kind, query))
+            return pack_selected_members(content, select_members(content.root, content.kind, query))
         return pack_content(content)
 
     def _packed_string(self) -> bytes:
@@ -187,7 +187,7 @@ class Draft(ListEditor):
         if self._context is not None and self.content and self.content.kind is Kind.OBJECT:
             # A context selects entries, and a plain object has none.
             raise OperationRefused(Refusal.WRONG_KIND, PLAIN_OBJECT)
-        self.is_changed |= existed or bool(self.expired) or self.moment.deletes_win
+        self.is_changed |= existed or bool(self.expired) or self.update_context.deletes_win
         self.expired = [
             incarnation for incarnation in self.expired if self._spares(incarnation.root)
         ]
@@ -200,8 +200,8 @@ class Draft(ListEditor):
         old, at_ms = self.content, self._instant_ms(setting)
         if setting.only_if == ("present" if old is None else "missing"):
             return Result(0, packed)
-        is_claim = setting.only_if == "missing" and not self.moment.is_ordered
-        if is_claim and at_ms is not None and at_ms <= self.moment.now_ms:
+        is_claim = setting.only_if == "missing" and not self.update_context.is_ordered
+        if is_claim and at_ms is not None and at_ms <= self.update_context.now_ms:
             return Result(0, packed)  # it would store nothing, so any number of clients would win
         root = ContentNode(
             (self._text(setting.text, old.root if old else ContentNode(), is_claim=is_claim),)
@@ -226,7 +226,7 @@ class Draft(ListEditor):
         old = node.text if node.exists else b"0"
         if not (float_texts.is_float(old) and float_texts.is_float(adding.by)):
             raise OperationRefused(Refusal.NOT_A_NUMBER, "the value is not a float")
-        if (total := float_texts.added(old, adding.by)) is None:
+        if (total := float_texts.add_float_texts(old, adding.by)) is None:
             raise OperationRefused(Refusal.OVERFLOW, "the sum is not finite")
         self._make(adding.kind, adding.path).entries = (self._text(total, node),)
         return total
@@ -242,7 +242,7 @@ class Draft(ListEditor):
         entries: tuple[Entry, ...] = ()
         if sketches := [entry.registers for entry in node.entries if type(entry) is Sketch]:
             entries = (Sketch(*self.dot, hyperloglog.union(sketches)),)
-        elif any(isinstance(entry, Score | FloatRun) for entry in node.entries):
+        elif any(isinstance(entry, Score | ActorScoreTotal) for entry in node.entries):
             entries = (Score(*self.dot, node.score),)
         elif any(type(entry) is not Presence for entry in node.entries):
             entries = (self._text(node.text, ContentNode()),)
@@ -266,7 +266,7 @@ class Draft(ListEditor):
         if self.content.kind is Kind.OBJECT:
             raise OperationRefused(Refusal.WRONG_KIND, PLAIN_OBJECT)
         at_ms = self._instant_ms(touch)
-        old, new = self.content.end_ms, math.inf if at_ms is None else at_ms
+        old, new = self.content.expiry_ms, math.inf if at_ms is None else at_ms
         holds = {
             "lasting": old == math.inf,
             "expiring": old < math.inf,
@@ -279,15 +279,21 @@ class Draft(ListEditor):
         return Result(1, packed)
 
     def _instant_ms(self, naming: SetText | Touch) -> int | None:
-        return naming.expires_at_ms if naming.ttl_ms is None else self.moment.now_ms + naming.ttl_ms
+        return (
+            naming.expires_at_ms
+            if naming.ttl_ms is None
+            else self.update_context.now_ms + naming.ttl_ms
+        )
 
     def _expire(self, content: Content, at_ms: int | None) -> None:
         self.is_changed = True
         content.expires_at_ms = None if at_ms is None else min(at_ms, NEVER_MS)
         content.named_by = (
-            ExpiryDot(*self.dot, self.moment.now_ms) if self.moment.encoding >= 3 else None
+            ExpiryDot(*self.dot, self.update_context.now_ms)
+            if self.update_context.encoding >= 3
+            else None
         )
-        if at_ms is not None and at_ms <= self.moment.now_ms:
+        if at_ms is not None and at_ms <= self.update_context.now_ms:
             self._delete()
 
     def _confirm(self, won: Confirm) -> None:
@@ -300,9 +306,13 @@ class Draft(ListEditor):
         for incarnation in incarnations:
             for name, node in [
                 (None, incarnation.root),
-                *maybe_claimed(incarnation.root, dot).items(),
+                *children_with_possible_claims(incarnation.root, dot).items(),
             ]:
-                claims = {(one.actor, one.counter): one for one in node.entries if is_pending(one)}
+                claims = {
+                    (one.actor, one.counter): one
+                    for one in node.entries
+                    if is_unconfirmed_claim(one)
+                }
                 if (claim := claims.get(dot)) is None:
                     continue
                 others = (entry for entry in node.entries if entry is not claim)
@@ -314,7 +324,7 @@ class Draft(ListEditor):
                     if (naming.actor, naming.counter) != dot:
                         incarnation.named_by = ExpiryDot(*self.dot, incarnation.created_at_ms)
                 for other in (
-                    other for other in incarnations if other.began_ms < incarnation.end_ms
+                    other for other in incarnations if other.created_ms < incarnation.expiry_ms
                 ):
                     self._drop_rivals(other, name, incarnation)
         self.expired = [incarnation for incarnation in self.expired if incarnation.root.exists]
@@ -329,11 +339,13 @@ class Draft(ListEditor):
         node = (
             incarnation.root if name is None else incarnation.root.children.get(name, ContentNode())
         )
-        rivals = [one for one in node.entries if is_pending(one) and self.is_own_claim(one)]
+        rivals = [
+            one for one in node.entries if is_unconfirmed_claim(one) and self.is_own_claim(one)
+        ]
         node.entries = tuple(one for one in node.entries if one not in rivals)
-        if incarnation.end_ms <= winner.began_ms:
+        if incarnation.expiry_ms <= winner.created_ms:
             node.entries, node.children = (), {}
-        elif rivals and name is None and winner.end_ms < incarnation.end_ms:
+        elif rivals and name is None and winner.expiry_ms < incarnation.expiry_ms:
             # Increments on top of the losing claims expire with the winner.
             incarnation.expires_at_ms = winner.expires_at_ms
         if name is not None and not node.exists:
@@ -341,4 +353,4 @@ class Draft(ListEditor):
 
     def is_own_claim(self, entry: Entry) -> TypeGuard[Claim]:
         """Whether an entry is a conditional write that was made in this region."""
-        return type(entry) is Claim and not self.moment.is_remote(entry.actor)
+        return type(entry) is Claim and not self.update_context.is_remote(entry.actor)

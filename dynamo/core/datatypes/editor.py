@@ -8,13 +8,13 @@ from msgspec.structs import replace
 from dynamo.core.datatypes import hyperloglog, sorted_sets
 from dynamo.core.datatypes.content import (
     NUMBERS,
+    ActorTotal,
     Claim,
     Content,
     ContentNode,
     Ending,
     Entry,
     Kind,
-    Run,
     Sketch,
     Text,
 )
@@ -22,9 +22,9 @@ from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_chunked
 from dynamo.core.datatypes.members.order import ChunkedOrder, MemberOrder, order_of
 from dynamo.core.datatypes.members.queries import TOO_MANY, AtRandom, InRange
 from dynamo.core.datatypes.members.rewrite import BATCH_MEMBERS, without_names
-from dynamo.core.datatypes.members.selector import select
+from dynamo.core.datatypes.members.selector import select_members
 from dynamo.core.datatypes.merging import large
-from dynamo.core.datatypes.merging.trees import has_removed, without
+from dynamo.core.datatypes.merging.trees import has_removed, subtract_entries
 from dynamo.core.datatypes.operations import (
     AddScores,
     Assign,
@@ -36,7 +36,7 @@ from dynamo.core.datatypes.operations import (
     Scores,
     Trim,
 )
-from dynamo.core.datatypes.update_context import Moment
+from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.ids import Dot
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import BadRequest
@@ -48,7 +48,7 @@ class OperationRefused(Exception):
     """An operation cannot be applied. The arguments are the `Refusal` and the reason."""
 
 
-class Editor:
+class ContentEditor:
     """A key's content while one update changes it.
 
     Attributes:
@@ -56,7 +56,7 @@ class Editor:
         expired: the key's expired incarnations (lifetimes), which are still stored. Only a
             client's explicit removals change them.
         dot: the update's dot, which every new entry gets.
-        moment: the update's time, and its other inputs besides the key's state.
+        update_context: the update's time, and its other inputs besides the key's state.
         is_changed: whether there is anything to store.
         has_deleted: whether the update has deleted the key.
         has_claims: whether the update has made a conditional write (`Claim`).
@@ -70,7 +70,7 @@ class Editor:
         content: Content | None,
         expired: list[Content],
         dot: Dot,
-        moment: Moment,
+        update_context: UpdateContext,
         context: Context | None = None,
         ending: Ending | None = None,
     ) -> None:
@@ -81,7 +81,7 @@ class Editor:
         self.content = content
         self.expired = expired
         self.dot = dot
-        self.moment = moment
+        self.update_context = update_context
         self.is_changed = self.has_deleted = self.has_claims = self.claims_texts = False
         self.ranked = self._random_pop_count = 0
         self._context = context
@@ -110,14 +110,14 @@ class Editor:
             raise OperationRefused(
                 Refusal.NOT_A_NUMBER, "the value is not a whole number of 64 bits"
             )
-        # One actor's total can overflow 64 bits while the counter does not. A new `Run` then takes
-        # the increment.
+        # One actor's total can overflow 64 bits while the counter does not. A new `ActorTotal` then
+        # takes the increment.
         lasting = self._lasting(node, path)
-        runs = [one for one in lasting if type(one) is Run and one.actor == self.dot.actor]
+        runs = [one for one in lasting if type(one) is ActorTotal and one.actor == self.dot.actor]
         if all(one.counter != self.dot.counter for one in runs):
-            runs.append(Run(*self.dot, 0, 0))
+            runs.append(ActorTotal(*self.dot, 0, 0))
         run = next((one for one in runs if one.total + by in NUMBERS), None)
-        if number + by not in NUMBERS or (run is None and not self.moment.is_ordered):
+        if number + by not in NUMBERS or (run is None and not self.update_context.is_ordered):
             raise OperationRefused(
                 Refusal.OVERFLOW, f"{number} + {by} does not fit a counter of 64 bits"
             )
@@ -125,7 +125,7 @@ class Editor:
             self._make(kind, path).entries = (self._text(b"%d" % (number + by), node),)
             return number + by
         others = [entry for entry in node.entries if entry is not run]
-        longer = Run(run.actor, run.counter, run.changes + 1, run.total + by)
+        longer = ActorTotal(run.actor, run.counter, run.changes + 1, run.total + by)
         self._make(kind, path).entries = (*others, longer)
         return number + by
 
@@ -146,12 +146,12 @@ class Editor:
     def _text(self, text: bytes, old: ContentNode, *, is_claim: bool = False) -> Text:
         """A new `Text` entry, dated after the texts in `old` so that it wins wherever they won."""
         times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
-        is_claim = (is_claim or self.claims_texts) and not self.moment.is_ordered
-        made = Claim if is_claim and self.moment.encoding >= 3 else Text
+        is_claim = (is_claim or self.claims_texts) and not self.update_context.is_ordered
+        made = Claim if is_claim and self.update_context.encoding >= 3 else Text
         self.has_claims |= made is Claim
         # A conditional write (`Claim`, such as SET NX) is dated by its read. Otherwise one that
         # lost its race, but was applied late, could outrank a newer one.
-        at_ms = self.moment.read_at_ms if made is Claim else self.moment.now_ms
+        at_ms = self.update_context.read_at_ms if made is Claim else self.update_context.now_ms
         return made(*self.dot, max([at_ms, *times_ms]), text)
 
     def _put(self, kind: Kind, path: Path, new: dict[bytes, ContentNode]) -> int:
@@ -167,7 +167,7 @@ class Editor:
         node = self._make(Kind.HLL)
         sketches = (entry for entry in self._lasting(node) if type(entry) is Sketch)
         first = next(sketches, None) or Sketch(*self.dot, b"")
-        registers = hyperloglog.added(first.registers, members, precision)
+        registers = hyperloglog.add_members(first.registers, members, precision)
         others = (entry for entry in node.entries if entry is not first)
         node.entries = (replace(first, registers=registers), *others)
 
@@ -222,7 +222,7 @@ class Editor:
 
     def _add_scores(self, adding: AddScores) -> Result:
         members = self._find(Kind.ZSET).children
-        new, result = sorted_sets.with_scores(members, adding, self.dot, self._ending)
+        new, result = sorted_sets.compute_zadd(members, adding, self.dot, self._ending)
         # Remove expired scores too: a late TTL extension would revive them as concurrent writes.
         if not adding.increments:
             self._remove_expired(Kind.ZSET, (), new)
@@ -234,9 +234,9 @@ class Editor:
         for incarnation in self.expired if isinstance(trim.span, Scores) else ():
             if incarnation.kind is Kind.ZSET:
                 its = self._order(incarnation.root, Kind.ZSET)
-                if not self._cut(incarnation.root, its, ranks := its.ranks(trim.span)):
+                if not self._cut(incarnation.root, its, ranks := its.ranks_in_span(trim.span)):
                     self._remove_from(incarnation.root, (), its.names(ranks.start, ranks.stop))
-        return self._remove_ranks(Kind.ZSET, order, order.ranks(trim.span))
+        return self._remove_ranks(Kind.ZSET, order, order.ranks_in_span(trim.span))
 
     def _pop(self, pop: Pop) -> Result:
         order = self._order(root := self._find(pop.kind), pop.kind)
@@ -249,7 +249,7 @@ class Editor:
         else:
             members = _members_to_pop(root, pop.kind, InRange(None, offset=first, count=count))
         removed = self._remove_ranks(pop.kind, order, range(first, first + count))
-        return Result(removed, sorted_sets.packed(pop.kind, members))
+        return Result(removed, sorted_sets.pack_members(pop.kind, members))
 
     def _pop_at_random(self, root: ContentNode, count: int) -> Result:
         # The seed comes from the update's dot, which a paused update keeps. So its retry picks the
@@ -263,7 +263,7 @@ class Editor:
             self._remove_expired(Kind.SET, (), names)
         else:
             self._remove(Remove(Kind.SET, names))
-        return Result(count, sorted_sets.packed(Kind.SET, members))
+        return Result(count, sorted_sets.pack_members(Kind.SET, members))
 
     def _order(self, root: ContentNode, kind: Kind) -> MemberOrder:
         self.ranked += 0 if is_chunked(root) else len(root.children)
@@ -276,8 +276,8 @@ class Editor:
             return self._remove(Remove(kind, tuple(order.names(ranks.start, ranks.stop))))
         for incarnation in self.expired:
             if incarnation.kind is kind:
-                removed = without(before, root)
-                incarnation.root.children = large.reduced_children(
+                removed = subtract_entries(before, root)
+                incarnation.root.children = large.reduce_children(
                     incarnation.root, removed, _nothing_left
                 )
         self._remove(Remove(kind, ()))  # drops the incarnations that are empty now
@@ -294,7 +294,7 @@ class Editor:
             or self._context is not None
         ):
             return False
-        root.children, self.is_changed = order.without(ranks), True
+        root.children, self.is_changed = order.without_ranks(ranks), True
         return True
 
     # -- nodes -----------------------------------------------------------------------------------
@@ -319,7 +319,7 @@ class Editor:
         after_ms = [incarnation.expires_at_ms or 0 for incarnation in self.expired]
         if self.content is not None:
             after_ms.append(self.content.created_at_ms + 1)
-        self.content = Content(kind, root, max([self.moment.now_ms, *after_ms]))
+        self.content = Content(kind, root, max([self.update_context.now_ms, *after_ms]))
         return self.content
 
     def _make(self, kind: Kind, path: Path = ()) -> ContentNode:
@@ -336,7 +336,7 @@ class Editor:
 def _members_to_pop(
     root: ContentNode, kind: Kind, query: InRange | AtRandom
 ) -> dict[bytes, ContentNode]:
-    if (selected := select(root, kind, query)).is_too_large:
+    if (selected := select_members(root, kind, query)).is_too_large:
         raise BadRequest(f"{TOO_MANY}; pop fewer")
     return dict(selected.members)
 
@@ -345,7 +345,7 @@ def _remove_covered(node: ContentNode, context: Context) -> bool:
     """Remove from a node all that a context covers. Returns whether anything is left."""
     node.entries = tuple(entry for entry in node.entries if not has_removed(context, entry))
     if type(children := node.children) is ChunkedMembers:
-        node.children = large.mapped_children(
+        node.children = large.map_children(
             frozenset(context.items()),
             children,
             lambda one: one if _remove_covered(one, context) else None,

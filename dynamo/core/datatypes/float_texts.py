@@ -28,7 +28,7 @@ def is_infinite(text: bytes) -> bool:
     return _INFINITE.fullmatch(text) is not None
 
 
-def added(one: bytes, other: bytes) -> bytes | None:
+def add_float_texts(one: bytes, other: bytes) -> bytes | None:
     """The sum of two texts that are floats; None if it is not finite."""
     if not math.isfinite(float(one) + float(other)):
         return None

@@ -19,7 +19,7 @@ PRECISION_MAX = 16
 _RANK_BITS = 64 - PRECISION_MAX
 
 
-def added(registers: bytes, members: Iterable[bytes], precision: int) -> bytes:
+def add_members(registers: bytes, members: Iterable[bytes], precision: int) -> bytes:
     """Add members to a sketch (b"" for a new one), first reducing it to at most `precision`."""
     size = 2**precision
     raised = bytearray(_folded(registers, size) or size)
@@ -37,7 +37,7 @@ def union(sketches: Sequence[bytes]) -> bytes:
     return distinct.pop() if len(distinct) == 1 else bytes(map(max, *distinct))
 
 
-def estimate(registers: bytes) -> int:
+def estimate_cardinality(registers: bytes) -> int:
     """The number of distinct members."""
     size, empty = len(registers), registers.count(0)
     if empty == size:

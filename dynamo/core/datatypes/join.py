@@ -26,18 +26,18 @@ current time, so the join hides expired data without dropping it. An update that
 expired begins a new incarnation, and keeps the old one (`updates.py`), whose TTL another replica
 may have extended.
 
-The join of a large collection reads chunks from a `Forest`, and may raise `Unfinished` or
-`ChunksMissing`. Without a forest, the result is an outline with no readable members
-(`merging/large.py`).
+The join of a large collection reads chunks from a `ChunkWorkspace`, and may raise
+`WorkSliceExceeded` or `ChunksMissing`. Without a workspace, the result is an outline with no
+readable members (`merging/large.py`).
 """
 
 from collections.abc import Callable, Iterable, Sequence
 
-from dynamo.core.chunks.workspace import Forest
+from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
-from dynamo.core.datatypes.merging.deletes import without_ended
-from dynamo.core.datatypes.merging.incarnations import Incarnations
-from dynamo.core.datatypes.merging.overlay import as_one, shown_of
+from dynamo.core.datatypes.merging.deletes import without_cancelled_versions
+from dynamo.core.datatypes.merging.incarnations import IncarnationJoiner
+from dynamo.core.datatypes.merging.overlay import combine_incarnations, visible_incarnations
 from dynamo.core.datatypes.versions import Version, first_expiry_ms, to_version
 from dynamo.core.encoding.codec import decode_value
 from dynamo.core.expiry import expiry_times
@@ -55,7 +55,7 @@ def values_of(state: Siblings) -> list[Value]:
         [(_, live)] = state.entries.values()
         if len(live) == 1 and not (value := decode_value(live[0])).deleted:
             return [value]
-    return [value for _, value in expiry_times.values_of(state)]
+    return [value for _, value in expiry_times.values_with_expiry(state)]
 
 
 def holds_datatype(state: Siblings) -> bool:
@@ -67,17 +67,17 @@ def holds_datatype(state: Siblings) -> bool:
     return any(value.datatype_state and not value.deleted for value in values_of(state))
 
 
-def versions_of(values: Sequence[Value], forest: Forest | None = None) -> list[Version]:
+def versions_of(values: Sequence[Value], workspace: ChunkWorkspace | None = None) -> list[Version]:
     """Decode the siblings that belong to a data type, and skip plain objects.
 
     Raises:
         CodecError: a sibling is malformed.
     """
-    return [to_version(value, forest) for value in values if value.datatype_state]
+    return [to_version(value, workspace) for value in values if value.datatype_state]
 
 
 def content_of(
-    values: Sequence[Value], now_ms: int, forest: Forest | None = None
+    values: Sequence[Value], now_ms: int, workspace: ChunkWorkspace | None = None
 ) -> Content | None:
     """Join a key's siblings into content that the caller may modify; None if the key is missing.
 
@@ -86,26 +86,26 @@ def content_of(
     Raises:
         CodecError: a value is malformed.
     """
-    return join(versions_of(values, forest), now_ms) or object_in(values, now_ms)
+    return join(versions_of(values, workspace), now_ms) or plain_object_placeholder(values, now_ms)
 
 
 def content_now(
-    values: Sequence[Value], cluster_ms: Callable[[], int], forest: Forest | None = None
+    values: Sequence[Value], cluster_ms: Callable[[], int], workspace: ChunkWorkspace | None = None
 ) -> Content | None:
     """`content_of` at the current time, with a fast path for one value with one incarnation."""
     if len(values) == 1 and values[0].datatype_state:
-        incarnations, at_ms = to_version(values[0], forest).incarnations, values[0].expires_at_ms
+        incarnations, at_ms = to_version(values[0], workspace).incarnations, values[0].expires_at_ms
         if len(incarnations) == 1 and (at_ms is None or cluster_ms() < at_ms):
             return incarnations[0]
-    return content_of(values, time_for(values, cluster_ms), forest)
+    return content_of(values, expiry_check_time_ms(values, cluster_ms), workspace)
 
 
-def time_for(values: Iterable[Value], cluster_ms: Callable[[], int]) -> int:
+def expiry_check_time_ms(values: Iterable[Value], cluster_ms: Callable[[], int]) -> int:
     """The cluster's time if a sibling has an expiry; otherwise 0, without reading the clock."""
     return cluster_ms() if any(first_expiry_ms(one) is not None for one in values) else 0
 
 
-def object_in(values: Sequence[Value], now_ms: int) -> Content | None:
+def plain_object_placeholder(values: Sequence[Value], now_ms: int) -> Content | None:
     """A placeholder content for the plain objects among the siblings; None if none is alive."""
     ends = [one.expires_at_ms for one in values if not one.datatype_state and one.is_alive(now_ms)]
     if not ends:
@@ -115,7 +115,9 @@ def object_in(values: Sequence[Value], now_ms: int) -> Content | None:
 
 def join(versions: Sequence[Version], now_ms: int) -> Content | None:
     """Merge concurrent versions into the content visible at `now_ms`; None if nothing is left."""
-    return as_one(shown_of(incarnations_of(versions, now_ms), now_ms, now_ms))
+    return combine_incarnations(
+        visible_incarnations(incarnations_of(versions, now_ms), now_ms, now_ms)
+    )
 
 
 def incarnations_of(versions: Sequence[Version], now_ms: int) -> list[Content]:
@@ -124,6 +126,8 @@ def incarnations_of(versions: Sequence[Version], now_ms: int) -> list[Content]:
         return [*versions[0].incarnations] if versions else []
     if all(version.level < 3 for version in versions):
         return (
-            [incarnation] if (incarnation := Incarnations(versions).as_at_level_2(now_ms)) else []
+            [incarnation]
+            if (incarnation := IncarnationJoiner(versions).as_at_level_2(now_ms))
+            else []
         )
-    return Incarnations(without_ended(versions)).joined()
+    return IncarnationJoiner(without_cancelled_versions(versions)).joined_incarnations()

@@ -12,11 +12,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from dynamo.core.datatypes.content import POSITION_BYTES, ContentNode, Kind, Text
-from dynamo.core.datatypes.editor import Editor
+from dynamo.core.datatypes.editor import ContentEditor
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.members.order import MemberOrder
 from dynamo.core.datatypes.members.queries import SELECTED_MAX, EqualTo, Ranks
-from dynamo.core.datatypes.members.searching import equal_elements
+from dynamo.core.datatypes.members.searching import find_equal_elements
 from dynamo.core.datatypes.operations import (
     InsertElement,
     KeepElements,
@@ -29,7 +29,7 @@ from dynamo.core.datatypes.operations import (
     Rotate,
     SetElement,
 )
-from dynamo.core.datatypes.sorted_sets import packed
+from dynamo.core.datatypes.sorted_sets import pack_members
 from dynamo.errors import BadRequest
 
 NAME_BYTES_MAX: Final = 1024
@@ -45,8 +45,8 @@ _NO_POSITION_LEFT: Final = (
 )
 
 
-class ListEditor(Editor):
-    """An `Editor` with the list operations."""
+class ListEditor(ContentEditor):
+    """An `ContentEditor` with the list operations."""
 
     def _change_list(self, operation: ListOperation | Pop) -> Result:
         root = self._find(Kind.LIST)
@@ -76,10 +76,12 @@ class ListEditor(Editor):
         return Result()
 
     def _push(self, texts: Sequence[bytes], *, at_end: bool) -> int:
-        length, named = self.positioned(texts, at_end=at_end)
+        length, named = self.map_positions(texts, at_end=at_end)
         return length + self._store(named)
 
-    def positioned(self, texts: Sequence[bytes], *, at_end: bool) -> tuple[int, dict[bytes, bytes]]:
+    def map_positions(
+        self, texts: Sequence[bytes], *, at_end: bool
+    ) -> tuple[int, dict[bytes, bytes]]:
         """The list's current length, and a map from new position to text for a push of `texts`."""
         root, step, first = self._find(Kind.LIST), 1 if at_end else -1, FIRST_POSITION
         if length := len(root.children):
@@ -91,12 +93,12 @@ class ListEditor(Editor):
 
     def _end_name(self, root: ContentNode, *, at_end: bool) -> bytes:
         if type(children := root.children) is ChunkedMembers:
-            return children.end_name(at_end=at_end)
+            return children.end_element_name(at_end=at_end)
         self.ranked += len(children)
         return max(children) if at_end else min(children)
 
     def _take(self, name: bytes) -> Result:
-        element = packed(Kind.LIST, {name: self._find(Kind.LIST).children[name]})
+        element = pack_members(Kind.LIST, {name: self._find(Kind.LIST).children[name]})
         return Result(self._remove(Remove(Kind.LIST, (name,))), element)
 
     def _rotate(self, root: ContentNode, rotate: Rotate) -> Result:
@@ -109,22 +111,24 @@ class ListEditor(Editor):
         return self._take(name)
 
     def _insert(self, root: ContentNode, insert: InsertElement) -> int:
-        if not (found := equal_elements(root, EqualTo(Kind.LIST, insert.pivot, count=1))):
+        if not (found := find_equal_elements(root, EqualTo(Kind.LIST, insert.pivot, count=1))):
             return -1
         order, rank = self._list_order(), found[0].rank + insert.is_after
         if rank in (0, len(order)):
             return self._push([insert.text], at_end=rank > 0)
-        return len(order) + self._store({between(*order.names(rank - 1, rank + 1)): insert.text})
+        return len(order) + self._store(
+            {position_between(*order.names(rank - 1, rank + 1)): insert.text}
+        )
 
     def _remove_equal(self, root: ContentNode, text: bytes, count: int) -> int:
-        found = equal_elements(root, EqualTo(Kind.LIST, text, count < 0, abs(count) or None))
+        found = find_equal_elements(root, EqualTo(Kind.LIST, text, count < 0, abs(count) or None))
         if len(found) > SELECTED_MAX:
             raise BadRequest(f"one command removes at most {SELECTED_MAX} elements; give a count")
         return self._remove(Remove(Kind.LIST, tuple(name for _, name in found)))
 
     def _keep(self, span: Ranks) -> None:
         order = self._list_order()
-        kept = span.among(len(order)) or range(0)
+        kept = span.ranks_within(len(order)) or range(0)
         self._remove_ranks(Kind.LIST, order, range(kept.stop, len(order)))
         self._remove_ranks(Kind.LIST, self._list_order(), range(kept.start))
 
@@ -140,7 +144,7 @@ def _name_at(order: MemberOrder, index: int) -> bytes:
     return next(order.members_from(index % len(order)))[0]
 
 
-def between(low: bytes, high: bytes) -> bytes:
+def position_between(low: bytes, high: bytes) -> bytes:
     """A list position that sorts between `low` and `high`.
 
     It stays near the longer of the two, which was inserted later. So a run of insertions in one

@@ -2,7 +2,7 @@
 
 `draft.py` applies them. `kind` is the kind that the key must have, and gets if it is missing.
 `path` names a field of a map or hash, from the outside in; () is the key itself. A field that is
-missing is made, and a key or field of which nothing is left is gone, unless `Keep` keeps it.
+missing is made, and a key or field of which nothing is left is gone, unless `KeepEmpty` keeps it.
 """
 
 import enum
@@ -16,7 +16,13 @@ from dynamo.core.datatypes.hyperloglog import PRECISION_MAX, PRECISION_MIN
 from dynamo.core.datatypes.members.queries import MemberQuery, MemberQueryResult
 from dynamo.core.datatypes.members.queries import Ranks as Ranks
 from dynamo.core.datatypes.members.queries import Scores as Scores
-from dynamo.core.datatypes.versions import DEPTH_MAX, pack, pack_content, unpack_content, unpacker
+from dynamo.core.datatypes.versions import (
+    DEPTH_MAX,
+    make_unpacker,
+    pack,
+    pack_content,
+    unpack_content,
+)
 from dynamo.core.ids import Actor
 from dynamo.core.values import Conflicts
 from dynamo.core.versioning.conditions import Condition, Mismatch
@@ -29,14 +35,14 @@ NEEDS_ORDER: Final = (
 
 # Marks a query result: msgpack's array of one, which no `Content` is.
 _SELECTED_START: Final = b"\x91"
-_unpack_selected = unpacker(tuple[tuple[bytes, MemberQueryResult]], "members of a collection")
+_unpack_selected = make_unpacker(tuple[tuple[bytes, MemberQueryResult]], "members of a collection")
 
 
 class _Operation(Struct, frozen=True, array_like=True, tag=True):
     """The base of all operations. On the wire, each is tagged, by default with its class name."""
 
 
-class Look(_Operation, frozen=True):
+class ReadKey(_Operation, frozen=True, tag="Look"):
     """Reads the key. Result: its content after the earlier operations, and the cluster time.
 
     For a large collection, `Result.found` has no readable members, and the result carries the
@@ -46,7 +52,7 @@ class Look(_Operation, frozen=True):
     query: MemberQuery | None = None
 
 
-LOOK: Final = Look()
+READ_KEY: Final = ReadKey()
 
 
 class SetText(_Operation, frozen=True):
@@ -92,7 +98,7 @@ class CheckVersion(_Operation, frozen=True):
     expected: int | None = None
 
 
-class Hold(CheckVersion, frozen=True):
+class RenameLock(CheckVersion, frozen=True, tag="Hold"):
     """A `CheckVersion` with which a RENAME locks or unlocks its old key. Needs feature level 5.
 
     It is the first operation of its update, and `holder` identifies the RENAME. Without `expected`,
@@ -108,7 +114,7 @@ class Append(_Operation, frozen=True):
     text: bytes
 
 
-class Take(_Operation, frozen=True):
+class GetAndDelete(_Operation, frozen=True, tag="Take"):
     """Reads and deletes a string (GETDEL). Result: `found`. Only one concurrent client gets it."""
 
 
@@ -281,14 +287,14 @@ class Rotate(ListOperation, frozen=True):
     to_end: bool
 
 
-class Keep(_Operation, frozen=True):
+class KeepEmpty(_Operation, frozen=True, tag="Keep"):
     """Lets a set, map or flag exist even while it is empty."""
 
     kind: Kind
     path: Path = ()
 
 
-class Observe(_Operation, frozen=True):
+class HllAdd(_Operation, frozen=True, tag="Observe"):
     """Adds members to a HyperLogLog."""
 
     members: tuple[bytes, ...]
@@ -380,14 +386,14 @@ class RestoreObject(ObjectOperation, frozen=True):
 
 
 Operation: TypeAlias = (
-    Look
+    ReadKey
     | SetText
     | SetIfEqual
     | AddFloat
     | CheckVersion
-    | Hold
+    | RenameLock
     | Append
-    | Take
+    | GetAndDelete
     | Delete
     | Touch
     | Restore
@@ -396,8 +402,8 @@ Operation: TypeAlias = (
     | Assign
     | Add
     | Remove
-    | Keep
-    | Observe
+    | KeepEmpty
+    | HllAdd
     | Confirm
     | Script
     | AddScores
@@ -479,7 +485,7 @@ class Result(Struct, frozen=True, array_like=True):
             return unpack_content(_unpack_selected(self.packed)[0][0])
         return unpack_content(self.packed) if self.packed else None
 
-    def answer_to(self, _query: MemberQuery) -> MemberQueryResult | None:
+    def selected_members(self, _query: MemberQuery) -> MemberQueryResult | None:
         """The members that the query selected from a large collection.
 
         None for a small key, where the caller runs the query on `found`.
@@ -502,12 +508,12 @@ class ObjectResult(Struct, array_like=True):
     is_from_stand_ins: bool = False
     state: bytes = b""
 
-    def packed(self) -> Result:
+    def to_result(self) -> Result:
         """This as the result of an update. `unpack_object_result` decodes its field `packed`."""
         return Result(packed=pack(self))
 
 
-unpack_object_result = unpacker(ObjectResult, "the result of an operation on an object")
+unpack_object_result = make_unpacker(ObjectResult, "the result of an operation on an object")
 
 
 class ReadResult(Struct, frozen=True):
@@ -519,7 +525,7 @@ class ReadResult(Struct, frozen=True):
     answers: Mapping[MemberQuery, MemberQueryResult] | None = None
     size_bytes: int = 0  # the encoded size of `answers`
 
-    def answer_to(self, query: MemberQuery) -> MemberQueryResult | None:
+    def selected_members(self, query: MemberQuery) -> MemberQueryResult | None:
         """The members that the query selected from a large collection.
 
         None for a small key, where the caller runs the query on `found`.
@@ -530,7 +536,7 @@ class ReadResult(Struct, frozen=True):
 Outcome: TypeAlias = Result | ReadResult
 
 
-def pack_selected(outline: Content, selected: MemberQueryResult) -> bytes:
+def pack_selected_members(outline: Content, selected: MemberQueryResult) -> bytes:
     """Encode a large collection's outline and the members a query selected, for `Result.packed`."""
     return pack([(pack_content(outline), selected)])
 
@@ -546,7 +552,7 @@ def touch_from_now(expires_at_ms: int | None, now_ms: int) -> Touch:
     return Touch(expires_at_ms, ttl_ms=ttl_ms)
 
 
-def names_an_instant(operation: Operation) -> bool:
+def has_absolute_expiry(operation: Operation) -> bool:
     """Whether the operation needs a correct clock, whatever the key holds."""
     if type(operation) is SetIfEqual:
         operation = operation.setting
@@ -555,7 +561,7 @@ def names_an_instant(operation: Operation) -> bool:
     return type(operation) in (Script, MergeDumped, RestoreObject)
 
 
-def only_overwrites(operation: Operation) -> bool:
+def is_plain_set(operation: Operation) -> bool:
     """Whether this is a plain SET, whose effect and result depend on nothing in its key."""
     return type(operation) is SetText and not (
         operation.only_if or operation.keeps_expiry or operation.returns_old
@@ -573,9 +579,9 @@ def makes_no_members(operation: Operation) -> bool:
 
 def adds_no_data(operation: Operation) -> bool:
     """Whether the operation only reads, removes, or changes an expiry."""
-    removals = Take, Delete, Remove, Trim, Pop, RemoveElements, KeepElements
+    removals = GetAndDelete, Delete, Remove, Trim, Pop, RemoveElements, KeepElements
     return type(operation) in (
-        Look,
+        ReadKey,
         CheckVersion,
         Confirm,
         Touch,
@@ -592,7 +598,7 @@ NEVER_DELETING: Final = frozenset({AddInteger, Assign, Add, AddScores, PushEleme
 def has_one_winner(operation: Operation) -> bool:
     """Whether at most one of several concurrent clients may be told that this succeeded."""
     match operation:
-        case SetText(only_if="missing") | Take() | Assign(only_if_missing=True) | Script():
+        case SetText(only_if="missing") | GetAndDelete() | Assign(only_if_missing=True) | Script():
             return True
         case AddScores(only_if="missing") | Pop():
             return True
@@ -600,7 +606,7 @@ def has_one_winner(operation: Operation) -> bool:
 
 
 _NEVER_GROUPED: Final = frozenset(
-    {CheckVersion, Hold, Restore, MergeDumped, Confirm, *ObjectOperation.__subclasses__()}
+    {CheckVersion, RenameLock, Restore, MergeDumped, Confirm, *ObjectOperation.__subclasses__()}
 )
 
 
@@ -618,7 +624,7 @@ def can_be_grouped(operations: Iterable[Operation]) -> bool:
     return True
 
 
-def announces(operation: Operation) -> bool:
+def is_list_push(operation: Operation) -> bool:
     """Whether the operation adds a list element, such as a job that refers to other keys."""
     return type(operation) in (PushElements, InsertElement)
 
@@ -633,7 +639,7 @@ def is_claim(operation: Operation, level: int) -> bool:
     return has_one_winner(operation)
 
 
-def ordered_feature(operation: Operation) -> str | None:
+def feature_needing_order(operation: Operation) -> str | None:
     """The feature's name for error messages, if the operation needs an ordered update; else None.
 
     Ordered updates need level 4.

@@ -1,29 +1,30 @@
 """Computes the members and scores that sorted set operations change. `draft.py` stores them.
 
-A member's score is an assigned `Score` plus the `FloatRun` of each actor, as a counter's value is a
-text plus runs. So concurrent increments all count. Redis rounds after each increment, so a run
-holds the exact distance to that rounded score, and one actor's increments give Redis's results.
+A member's score is an assigned `Score` plus the `ActorScoreTotal` of each actor, as a counter's
+value is a text plus runs. So concurrent increments all count. Redis rounds after each increment, so
+a run holds the exact distance to that rounded score, and one actor's increments give Redis's
+results.
 """
 
 import math
 from collections.abc import Mapping
 
 from dynamo.core.datatypes.content import (
+    ActorScoreTotal,
     Content,
     ContentNode,
     Dots,
     Ending,
-    FloatRun,
     Kind,
     Score,
-    exact_parts,
+    exact_sum_parts,
 )
 from dynamo.core.datatypes.operations import AddScores, Refusal, Result
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import Dot
 
 
-def with_scores(
+def compute_zadd(
     members: Mapping[bytes, ContentNode], adding: AddScores, dot: Dot, ending: Ending
 ) -> tuple[dict[bytes, ContentNode], Result]:
     """The members that ZADD adds or changes, and its result.
@@ -49,10 +50,10 @@ def with_scores(
         if adding.increments:
             moved = _incremented(old or ContentNode(), score, dot, ending((name,)))
         new[name] = moved or ContentNode((Score(*dot, score, adding.only_to == "lower"),))
-    return new, Result(count, packed(Kind.ZSET, new) if adding.increments else b"")
+    return new, Result(count, pack_members(Kind.ZSET, new) if adding.increments else b"")
 
 
-def packed(kind: Kind, members: dict[bytes, ContentNode]) -> bytes:
+def pack_members(kind: Kind, members: dict[bytes, ContentNode]) -> bytes:
     """Encode popped or changed members for `Result.packed`; b"" if there are none."""
     return pack(Content(kind, ContentNode((), members))) if members else b""
 
@@ -65,10 +66,14 @@ def _may_move(before: float, score: float, adding: AddScores) -> bool:
 
 def _incremented(member: ContentNode, score: float, dot: Dot, ending: Dots) -> ContentNode | None:
     """The member with this actor's increments adjusted to give `score`; None if not finite."""
-    runs = (one for one in member.entries if type(one) is FloatRun and one.actor == dot.actor)
+    runs = (
+        one for one in member.entries if type(one) is ActorScoreTotal and one.actor == dot.actor
+    )
     run = next((one for one in runs if (one.actor, one.counter) not in ending), None)
-    run = run or FloatRun(*dot, 0, ())
+    run = run or ActorScoreTotal(*dot, 0, ())
     others = ContentNode(tuple(entry for entry in member.entries if entry is not run))
-    if (parts := exact_parts([score, *(-term for term in others.score_terms)])) is None:
+    if (parts := exact_sum_parts([score, *(-term for term in others.score_terms)])) is None:
         return None
-    return ContentNode((*others.entries, FloatRun(run.actor, run.counter, run.changes + 1, parts)))
+    return ContentNode(
+        (*others.entries, ActorScoreTotal(run.actor, run.counter, run.changes + 1, parts))
+    )

@@ -3,12 +3,12 @@
 from collections.abc import Callable
 from typing import NamedTuple
 
-from dynamo.core.chunks.workspace import Forest
+from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.ids import Actor
 from dynamo.core.versioning.stamps import OrderPosition
 
 
-class Moment(NamedTuple):
+class UpdateContext(NamedTuple):
     """The inputs of an update other than the key's state. All times are cluster time.
 
     Attributes:
@@ -26,7 +26,7 @@ class Moment(NamedTuple):
         is_space_short: disk space is short, so a delete stores no record of the counter increments
             that it removes (`merging/resets.py`).
         is_ordered: the update is linearizable for its key, so no concurrent one is merged with it.
-        forest: the chunks of the key's large collection; None if the key cannot have chunks.
+        workspace: the chunks of the key's large collection; None if the key cannot have chunks.
         stamping: the position of a linearizable update among its key's writes
             (`core/versioning/stamps.py`).
         generation: the generation of the key's bucket, which each FLUSHDB changes
@@ -43,6 +43,6 @@ class Moment(NamedTuple):
     is_space_short: bool = False
     is_ordered: bool = False
     stamping: OrderPosition | None = None
-    forest: Forest | None = None
+    workspace: ChunkWorkspace | None = None
     generation: int = 0
     compresses: bool = False

@@ -21,35 +21,35 @@ from typing import Final, NamedTuple, TypeAlias
 from mmh3 import hash64
 
 from dynamo.core.chunks.budget import LoadBudget
-from dynamo.core.chunks.heads import roots_in
-from dynamo.core.datatypes.bulk import in_bulk, may_be_bulk
+from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.datatypes.bulk import apply_in_bulk, may_be_bulk
 from dynamo.core.datatypes.content import Content, Ending, Kind
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.join import (
     content_of,
     incarnations_of,
-    object_in,
+    plain_object_placeholder,
     values_of,
     versions_of,
 )
 from dynamo.core.datatypes.members import forms
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, is_chunked
 from dynamo.core.datatypes.merging import deletes, resets
-from dynamo.core.datatypes.merging.overlay import ContentOverlay, shown_of
+from dynamo.core.datatypes.merging.overlay import ContentOverlay, visible_incarnations
 from dynamo.core.datatypes.operations import (
     Append,
     Confirm,
     Delete,
+    GetAndDelete,
     GroupUpdate,
     Refusal,
     Result,
     Script,
-    Take,
     Update,
     feature_of_level_3,
     has_one_winner,
 )
-from dynamo.core.datatypes.update_context import Moment
+from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.versions import (
     INCARNATIONS_MAX,
     Version,
@@ -61,7 +61,7 @@ from dynamo.core.datatypes.versions import (
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import Actor, Dot
-from dynamo.core.support.work_units import Steps
+from dynamo.core.support.work_units import WorkCounter
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context, Siblings, join_contexts
 from dynamo.core.versioning.stamps import inherited_stamps
@@ -102,7 +102,7 @@ A claim that a read still finds pending `SETTLED_MS` after the deadline has lost
 _UNCOUNTED_BYTES_MAX: Final = 4 * MEMBERS_MAX
 
 
-RunScript: TypeAlias = Callable[[Script, Draft, Steps], Result]
+RunScript: TypeAlias = Callable[[Script, Draft, WorkCounter], Result]
 
 
 class UpdateOutcome(NamedTuple):
@@ -132,7 +132,7 @@ def state_after_update(
     actor: Actor,
     minted_count: int,
     update: Update,
-    moment: Moment,
+    update_context: UpdateContext,
     bytes_max: int,
     run_script: RunScript | None = None,
 ) -> UpdateOutcome:
@@ -143,7 +143,7 @@ def state_after_update(
         actor: mints the dot.
         minted_count: see `Siblings.write`.
         update: the operations.
-        moment: the cluster time, the encoding to write, and the update's other inputs.
+        update_context: the cluster time, the encoding to write, and the update's other inputs.
         bytes_max: the size limit for the value, and for all results together.
         run_script: applies a `Script`, which is refused without it.
 
@@ -151,68 +151,75 @@ def state_after_update(
         BadRequest: the key would grow beyond a limit, or the results would be too large.
         CodecError: a stored value is malformed.
     """
-    values = [] if moment.stamping and moment.stamping.is_blind else values_of(state)
+    values = (
+        [] if update_context.stamping and update_context.stamping.is_blind else values_of(state)
+    )
     replaced, context = state.version_vector(), update.context
-    found = _StateBefore(values, update, moment)
-    if context and moment.deletes_win and update.operations == (Delete(),):
+    found = _StateBefore(values, update, update_context)
+    if context and update_context.deletes_win and update.operations == (Delete(),):
         # Under delete-wins, a delete removes everything, even writes in its context that have not
         # reached this replica yet.
         found.named, replaced, context = context, join_contexts(replaced, context), None
     dot = Dot(actor, max(replaced.get(actor, 0), minted_count) + 1)
-    old, moment = found.content, found.moment
+    old, update_context = found.content, found.update_context
     old_at_ms = old.expires_at_ms if old else None
     if context and old and is_chunked(old.root) and update.operations == (Delete(),):
         is_covered = all(context.get(one, 0) >= counter for one, counter in replaced.items())
         # If the context covers every write, delete the whole key without visiting its members.
         context = None if is_covered else context
     old_count = len(old.root.children) if old else 0
-    draft = Draft(old, found.expired, dot, moment, context, found.ending)
+    draft = Draft(old, found.expired, dot, update_context, context, found.ending)
     # Store the merged siblings even if no operation changes them, in two cases: the merge took
     # long, so later requests should not repeat it; or the update is empty, and was sent to free the
     # siblings' chunks.
     draft.is_changed = (
         len(values) > 1
-        and moment.forest is not None
-        and (moment.forest.has_paused or (not update.operations and bool(roots_in(state))))
+        and update_context.workspace is not None
+        and (
+            update_context.workspace.has_paused
+            or (not update.operations and bool(roots_of_siblings(state)))
+        )
     )
     draft.version = partial(found.version, replaced)
     # Merging the siblings does not count against the budget: a client cannot reduce that work.
-    if forest := moment.forest:
-        forest.budget = LoadBudget(forest.steps, bytes_max)
+    if workspace := update_context.workspace:
+        workspace.budget = LoadBudget(workspace.steps, bytes_max)
     try:
         results = _results(draft, update, bytes_max, run_script)
     finally:
-        if forest:
-            forest.budget = None
+        if workspace:
+            workspace.budget = None
     if results and results[-1].refusal is not None and _ends(update, results[-1]):
         results = results[-1:] * len(update.operations)
-        if moment.stamping is None:
+        if update_context.stamping is None:
             return UpdateOutcome(state, results)
-        unchanged = state_after_update(state, actor, minted_count, Update(()), moment, bytes_max)
+        unchanged = state_after_update(
+            state, actor, minted_count, Update(()), update_context, bytes_max
+        )
         return unchanged._replace(results=results)
     if not (draft.is_changed or found.is_written_anyway(draft, update)):
         return UpdateOutcome(state, results)
-    is_stamped, new = moment.stamping is not None, draft.content
+    is_stamped, new = update_context.stamping is not None, draft.content
     if new is not None and len(new.root.children) > max(MEMBERS_MAX, old_count):
-        _check_growth(old_count, len(new.root.children), moment)
+        _check_growth(old_count, len(new.root.children), update_context)
     is_changed = draft.is_changed or not is_stamped
     seen = {**replaced, actor: dot.counter} if is_changed else found.seen
     value = found.replacement(draft, seen, bytes_max)
     if new is not None and type(new.root.children) is ChunkedMembers:
         _check_member(new.root.children.grown, bytes_max)
     else:
-        _check_size(value, new, values, moment, bytes_max)
+        _check_size(value, new, values, update_context, bytes_max)
     due_ms = None
-    if new is old and new is not None and old_at_ms is not None and old_at_ms < new.end_ms:
+    if new is old and new is not None and old_at_ms is not None and old_at_ms < new.expiry_ms:
         due_ms = old_at_ms + LATE_MS
     confirm = Confirm(*dot, new.expires_at_ms) if new and draft.has_claims else None
     if confirm is not None:
-        due_ms = min(due_ms or NEVER_MS, moment.read_at_ms + CLAIMED_MS)
+        due_ms = min(due_ms or NEVER_MS, update_context.read_at_ms + CLAIMED_MS)
     # Only strings are compressed: a collection would be compressed again at each member's change.
-    compress = moment.compresses and new is not None and new.kind is Kind.STRING
+    compress = update_context.compresses and new is not None and new.kind is Kind.STRING
     after = state.write(actor, encode_value(value, compress=compress), replaced, minted_count)
     has_won = False
-    if update.confirms and not moment.is_ordered:
+    if update.confirms and not update_context.is_ordered:
         for operation, result in zip(update.operations, results, strict=True):
             has_won = has_won or (result.number > 0 and has_one_winner(operation))
     return UpdateOutcome(after, results, has_won, confirm, due_ms, is_changed, is_stamped)
@@ -222,9 +229,11 @@ class _StateBefore:
     """The joined state of a key before an update, which also builds the value that replaces it.
 
     Attributes:
-        moment: the update's `Moment`, raised to the level whose rules the key follows.
+        update_context: the update's `UpdateContext`, raised to the level whose rules the key
+            follows.
         content: the visible content; the update changes it in place.
-        ending: finds the entries that expire before the key (`ContentOverlay.ending`).
+        ending: finds the entries that expire before the key
+            (`ContentOverlay.dots_expiring_before`).
         expired: all other incarnations.
         named: the client's context, if the update is a delete under delete-wins.
     """
@@ -235,24 +244,30 @@ class _StateBefore:
     _has_expired = False
     _reset_finder: resets.ResetFinder | None = None
 
-    def __init__(self, values: Sequence[Value], update: Update, moment: Moment) -> None:
+    def __init__(
+        self, values: Sequence[Value], update: Update, update_context: UpdateContext
+    ) -> None:
         self._values = values
-        self._versions = versions = versions_of(values, moment.forest)
+        self._versions = versions = versions_of(values, update_context.workspace)
         # Another writer may have learned of a higher cluster level before this node.
-        level = max([moment.encoding, *[one.level for one in versions]])
+        level = max([update_context.encoding, *[one.level for one in versions]])
         if level < 3 and any(map(feature_of_level_3, update.operations)):
             level = 3  # the node that accepted the request has seen level 3
-        self.moment = moment if level == moment.encoding else moment._replace(encoding=level)
-        incarnations = incarnations_of(versions, moment.now_ms)
+        self.update_context = (
+            update_context
+            if level == update_context.encoding
+            else update_context._replace(encoding=level)
+        )
+        incarnations = incarnations_of(versions, update_context.now_ms)
         if level >= 4:
             self._versions = deletes.with_origins(versions)
             self._reset_finder = resets.ResetFinder(versions, incarnations)
-        shown = shown_of(incarnations, moment.read_at_ms, moment.now_ms)
+        shown = visible_incarnations(incarnations, update_context.read_at_ms, update_context.now_ms)
         if len(shown) > 1 and Confirm in map(type, update.operations):
             del shown[:-1]  # `Confirm` changes each incarnation separately
         self.expired = []
         # No late TTL extension can follow an ordered update, so it drops expired incarnations.
-        if moment.is_ordered:
+        if update_context.is_ordered:
             self._has_expired = len(incarnations) > len(shown)
         elif len(incarnations) > len(shown):
             self.expired = [
@@ -261,12 +276,14 @@ class _StateBefore:
                 if not any(incarnation is one for one in shown)
             ]
         # The join ignores plain objects, so only an operation that replaces any kind may drop one.
-        if len(versions) < len(values) and (plain := object_in(values, moment.now_ms)):
+        if len(versions) < len(values) and (
+            plain := plain_object_placeholder(values, update_context.now_ms)
+        ):
             shown = [plain]
         self.content = shown[0] if shown else None
         if len(shown) > 1:
             self._overlay = overlay = ContentOverlay(shown)
-            self.content, self.ending = overlay.content, overlay.ending
+            self.content, self.ending = overlay.content, overlay.dots_expiring_before
 
     @property
     def seen(self) -> Context:
@@ -285,16 +302,16 @@ class _StateBefore:
         is_replaced, (actor, counter) = draft.content is not self.content, draft.dot
         seen = {**replaced, actor: counter} if is_replaced else self.seen
         hashed = hash64(pack((sorted(seen.items()), draft.content is None)))[0]
-        return hashed ^ self.moment.generation
+        return hashed ^ self.update_context.generation
 
     def is_written_anyway(self, draft: Draft, update: Update) -> bool:
         """Whether an update that has changed nothing writes a value."""
-        if (stamping := self.moment.stamping) is None:
+        if (stamping := self.update_context.stamping) is None:
             # A delete always leaves a tombstone, even if the stored values are no longer visible.
             return Delete() in update.operations and not all(one.deleted for one in self._values)
         if self.content is not None and self.content.kind is Kind.OBJECT:
             return False
-        deletes = draft.has_deleted or Take() in update.operations
+        deletes = draft.has_deleted or GetAndDelete() in update.operations
         if not self._values:
             return deletes
         return self._has_expired or not stamping.can_keep_base(deletes=deletes)
@@ -304,43 +321,58 @@ class _StateBefore:
 
         If it is too large, expired incarnations and optional counter resets are left out.
         """
-        moment, level = self.moment, self.moment.encoding
+        update_context, level = self.update_context, self.update_context.encoding
         shown = [] if draft.content is None else [draft.content]
         if self._overlay is not None:
-            shown = self._overlay.apart(draft.content, INCARNATIONS_MAX - 1)
-        if moment.stamping is not None:
-            stamp = moment.stamping.stamp
+            shown = self._overlay.split_into_incarnations(draft.content, INCARNATIONS_MAX - 1)
+        if update_context.stamping is not None:
+            stamp = update_context.stamping.stamp
         else:
             stamp = inherited_stamps(one.stamp for one in self._versions)
         whole = least = Version(seen, shown, level, stamp=stamp)
-        if draft.expired and level >= 3 and (kept := _unsettled(draft.expired, moment.settled_ms)):
+        if (
+            draft.expired
+            and level >= 3
+            and (kept := _unsettled(draft.expired, update_context.settled_ms))
+        ):
             surplus = max(len(kept) + len(shown) - INCARNATIONS_MAX, 0)
             # Keep the oldest incarnation, which nodes across a network split also hold.
             del kept[1 : 1 + surplus]
-            whole = least._replace(incarnations=sorted(kept + shown, key=attrgetter("end_ms")))
+            whole = least._replace(incarnations=sorted(kept + shown, key=attrgetter("expiry_ms")))
         if self._reset_finder is not None:
             left = [*draft.expired, *shown]
-            needed, spent = self._reset_finder.after(
-                left, whole.incarnations, draft.dot.actor, moment
+            needed, spent = self._reset_finder.resets_to_store(
+                left, whole.incarnations, draft.dot.actor, update_context
             )
             whole = self._with_origins(whole, draft)._replace(resets=needed + spent)
             least = whole._replace(incarnations=shown, resets=needed)
-        if moment.forest is not None and level >= 3:
+        if update_context.workspace is not None and level >= 3:
             for incarnation in whole.incarnations:
                 forms.choose_form(
-                    incarnation, moment.forest, MEMBERS_MAX, bytes_max // (INCARNATIONS_MAX + 1)
+                    incarnation,
+                    update_context.workspace,
+                    MEMBERS_MAX,
+                    bytes_max // (INCARNATIONS_MAX + 1),
                 )
-        value = to_value(whole, moment.now_ms)
+        value = to_value(whole, update_context.now_ms)
         is_too_large = whole is not least and _size_bytes(value) > bytes_max
-        return to_value(least, moment.now_ms) if is_too_large else value
+        return to_value(least, update_context.now_ms) if is_too_large else value
 
     def _with_origins(self, version: Version, draft: Draft) -> Version:
-        versions, moment, is_missing = self._versions, self.moment, self.content is None
-        ended = deletes.ended_in(versions)
-        if draft.has_deleted and moment.deletes_win:
-            ended = deletes.ending(versions, self.named, moment.read_at_ms if is_missing else -1)
+        versions, update_context, is_missing = (
+            self._versions,
+            self.update_context,
+            self.content is None,
+        )
+        ended = deletes.merge_cancellations(versions)
+        if draft.has_deleted and update_context.deletes_win:
+            ended = deletes.cancellations_after_delete(
+                versions, self.named, update_context.read_at_ms if is_missing else -1
+            )
         is_new = is_missing or draft.has_deleted
-        origins = deletes.origins_after(versions, draft.dot, moment, ended, is_new=is_new)
+        origins = deletes.origins_after_update(
+            versions, draft.dot, update_context, ended, is_new=is_new
+        )
         return version._replace(origins=origins if version.incarnations else None, ended=ended)
 
 
@@ -351,18 +383,18 @@ def _results(
 
     An atomic update stops at the first refusal.
     """
-    results, told_bytes, copied_bytes, work = [], 0, 0, Steps()
+    results, told_bytes, copied_bytes, work = [], 0, 0, WorkCounter()
     if is_group := type(update) is GroupUpdate:
-        if not draft.moment.is_ordered:
+        if not draft.update_context.is_ordered:
             raise BadRequest("only ordered commands share an update")
         bytes_max = min(bytes_max, GROUP_ANSWER_BYTES_MAX)
-    bulk = in_bulk(draft, update) if may_be_bulk(draft, update) else None
+    bulk = apply_in_bulk(draft, update) if may_be_bulk(draft, update) else None
     for operation in update.operations:
         if bulk is not None and (applied := next(bulk)) is not None:
             result = applied
         elif type(operation) is not Script:
             result = draft.apply(operation)
-        elif run_script is not None and draft.moment.encoding >= 3:
+        elif run_script is not None and draft.update_context.encoding >= 3:
             result = run_script(operation, draft, work)
             if is_group:
                 told_bytes += sum([len(channel) + len(text) for channel, text in result.messages])
@@ -389,7 +421,7 @@ def _ends(update: Update, refused: Result) -> bool:
     return update.is_atomic or refused.refusal in (Refusal.CHANGED, Refusal.TOO_EARLY)
 
 
-def expires_by(state: Siblings, at_ms: float) -> bool:
+def has_expiry_by(state: Siblings, at_ms: float) -> bool:
     """Whether anything in a state expires by this instant, or has expired. Joins nothing.
 
     Raises:
@@ -407,13 +439,17 @@ def can_shrink(state: Siblings, settled_ms: int) -> bool:
     Raises:
         CodecError: a stored value is malformed.
     """
-    old = (resets.is_old(one, settled_ms) for value in values_of(state) for one in resets_of(value))
-    return expires_by(state, settled_ms) or any(old)
+    old = (
+        resets.is_old_reset(one, settled_ms)
+        for value in values_of(state)
+        for one in resets_of(value)
+    )
+    return has_expiry_by(state, settled_ms) or any(old)
 
 
 def _unsettled(expired: list[Content], settled_ms: int) -> list[Content]:
     """The expired incarnations that a late TTL extension may still revive."""
-    return [incarnation for incarnation in expired if incarnation.end_ms > settled_ms]
+    return [incarnation for incarnation in expired if incarnation.expiry_ms > settled_ms]
 
 
 def _size_bytes(value: Value) -> int:
@@ -422,7 +458,11 @@ def _size_bytes(value: Value) -> int:
 
 
 def _check_size(
-    value: Value, content: Content | None, before: Sequence[Value], moment: Moment, bytes_max: int
+    value: Value,
+    content: Content | None,
+    before: Sequence[Value],
+    update_context: UpdateContext,
+    bytes_max: int,
 ) -> None:
     """Raise `BadRequest` if the value grows beyond the limit on bytes or members.
 
@@ -435,14 +475,18 @@ def _check_size(
         raise BadRequest(f"the value would have {size} bytes, the most is {bytes_max}")
     if size <= _UNCOUNTED_BYTES_MAX or (members := _members(content)) <= MEMBERS_MAX:
         return
-    if members > _members(content_of(before, moment.now_ms, moment.forest)):
-        raise _too_many(members, MEMBERS_MAX, moment.forest.refusal if moment.forest else "")
+    if members > _members(content_of(before, update_context.now_ms, update_context.workspace)):
+        raise _too_many(
+            members,
+            MEMBERS_MAX,
+            update_context.workspace.refusal if update_context.workspace else "",
+        )
 
 
-def _check_growth(before: int, after: int, moment: Moment) -> None:
+def _check_growth(before: int, after: int, update_context: UpdateContext) -> None:
     """Check the limits of a key that grows and has more than `MEMBERS_MAX` children."""
-    if (forest := moment.forest) is None or forest.refusal:
-        raise _too_many(after, MEMBERS_MAX, forest.refusal if forest else "")
+    if (workspace := update_context.workspace) is None or workspace.refusal:
+        raise _too_many(after, MEMBERS_MAX, workspace.refusal if workspace else "")
     if after > forms.CHUNKED_MEMBERS_MAX:
         raise _too_many(after, forms.CHUNKED_MEMBERS_MAX)
     if after - before > MEMBERS_MAX:
@@ -454,7 +498,7 @@ def _check_member(encoded: bytes, bytes_max: int) -> None:
     if len(encoded) > bytes_max:
         raise BadRequest(f"a member would have {len(encoded)} bytes, the most is {bytes_max}")
     is_long = len(encoded) > _UNCOUNTED_BYTES_MAX
-    if is_long and (count := sum(1 for _ in decode_member(encoded).below())) > MEMBERS_MAX:
+    if is_long and (count := sum(1 for _ in decode_member(encoded).descendants())) > MEMBERS_MAX:
         raise _too_many(count, MEMBERS_MAX, "they are in one field of a map")
 
 
@@ -469,4 +513,4 @@ def _members(content: Content | None) -> int:
     if content is None:
         return 0
     root = content.root
-    return len(root.children) if is_chunked(root) else sum(1 for _ in root.below())
+    return len(root.children) if is_chunked(root) else sum(1 for _ in root.descendants())

@@ -21,9 +21,9 @@ from typing import Annotated, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from dynamo.core.chunks.heads import CHUNKED, Tries, head_body, split_head
-from dynamo.core.chunks.workspace import Forest
-from dynamo.core.datatypes.content import Content, ContentNode, FloatRun, Run
+from dynamo.core.chunks.heads import CHUNKED, TrieRoots, encode_head_body, split_head
+from dynamo.core.chunks.workspace import ChunkWorkspace
+from dynamo.core.datatypes.content import ActorScoreTotal, ActorTotal, Content, ContentNode
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.encoding.codec import STAMPED
 from dynamo.core.ids import Actor
@@ -44,7 +44,7 @@ _LEVEL_BY_FIRST_BYTE: Final = {b"\x92": 3, b"\x95": 4}  # msgpack's arrays of 2 
 pack = msgspec.msgpack.Encoder().encode
 
 
-def unpacker(shape: type[_T], what: str) -> Callable[[bytes], _T]:
+def make_unpacker(shape: type[_T], what: str) -> Callable[[bytes], _T]:
     """The inverse of `pack` for values of one shape. It raises only `CodecError`."""
     decode = msgspec.msgpack.Decoder(shape).decode
 
@@ -57,18 +57,18 @@ def unpacker(shape: type[_T], what: str) -> Callable[[bytes], _T]:
     return unpack
 
 
-class Reset(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class CounterReset(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A counter reset: one actor's increments, as seen by the update that removed them.
 
     See `merging/resets.py`.
     """
 
     path: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=DEPTH_MAX + 1)]
-    run: Run | FloatRun
+    run: ActorTotal | ActorScoreTotal
     at_ms: int
 
 
-class Origins(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class KeyCreations(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The updates that created a key, and the earliest of their times (`merging/deletes.py`).
 
     As `Version.ended`, it describes the creations that deletes have cancelled: up to which dot of
@@ -79,14 +79,16 @@ class Origins(msgspec.Struct, frozen=True, array_like=True, gc=False):
     at_ms: Annotated[int, msgspec.Meta(le=2**62)]
 
 
-_unpack_content = unpacker(Content, "the content of a data type")
-_unpack_seen = unpacker(dict[Actor, int], "the clock of a data type")
-_unpack_state = unpacker(tuple[dict[Actor, int], int | None], "the state of a data type")
-_unpack_state_of_level_4 = unpacker(
-    tuple[dict[Actor, int], int | None, Origins | None, Origins | None, list[Reset]],
+_unpack_content = make_unpacker(Content, "the content of a data type")
+_unpack_seen = make_unpacker(dict[Actor, int], "the clock of a data type")
+_unpack_state = make_unpacker(tuple[dict[Actor, int], int | None], "the state of a data type")
+_unpack_state_of_level_4 = make_unpacker(
+    tuple[
+        dict[Actor, int], int | None, KeyCreations | None, KeyCreations | None, list[CounterReset]
+    ],
     "the state of a data type",
 )
-_unpack_incarnations: Callable[[bytes], list[Content]] = unpacker(
+_unpack_incarnations: Callable[[bytes], list[Content]] = make_unpacker(
     Annotated[list[Content], msgspec.Meta(min_length=1, max_length=INCARNATIONS_MAX)],  # type: ignore[arg-type]
     "the incarnations of a data type",
 )
@@ -111,9 +113,9 @@ class Version(NamedTuple):
     incarnations: Sequence[Content] = ()
     level: int = 2
     written_at_ms: int = 0
-    origins: Origins | None = None
-    ended: Origins | None = None
-    resets: Sequence[Reset] = ()
+    origins: KeyCreations | None = None
+    ended: KeyCreations | None = None
+    resets: Sequence[CounterReset] = ()
     stamp: bytes = b""
 
 
@@ -141,10 +143,10 @@ def to_value(version: Version, now_ms: int) -> Value:
     return make_value(body, form, "", (), (), (), now_ms, last_ms, packed, not incarnations)
 
 
-def to_version(value: Value, forest: Forest | None = None) -> Version:
+def to_version(value: Value, workspace: ChunkWorkspace | None = None) -> Version:
     """The inverse of `to_value`.
 
-    Without `forest`, the members of a large collection cannot be read.
+    Without `workspace`, the members of a large collection cannot be read.
 
     Raises:
         CodecError: the value is not a valid data type.
@@ -153,7 +155,7 @@ def to_version(value: Value, forest: Forest | None = None) -> Version:
     incarnations: list[Content] = []
     if not value.deleted:
         if value.content_type == CHUNKED:
-            incarnations = _unpack_head(value.body, forest)
+            incarnations = _unpack_head(value.body, workspace)
         else:
             incarnations = (
                 _unpack_incarnations(value.body) if level >= 3 else [_unpack_content(value.body)]
@@ -176,7 +178,7 @@ def _parts_of(value: Value) -> tuple[bytes, int, bytes]:
     return stamp, _LEVEL_BY_FIRST_BYTE.get(state[:1], 2), state
 
 
-def level_of(value: Value) -> int:
+def required_level_of(value: Value) -> int:
     """The lowest cluster level that can store this value of a data type."""
     stamp, level, _ = _parts_of(value)
     return 4 if stamp else level
@@ -194,7 +196,7 @@ def first_expiry_ms(value: Value) -> int | None:
     return (_unpack_state if level == 3 else _unpack_state_of_level_4)(state)[1]
 
 
-def ended_by(value: Value) -> Origins | None:
+def cancelled_creations_of(value: Value) -> KeyCreations | None:
     """The value's record of the key creations that deletes have cancelled. Decodes no body.
 
     Raises:
@@ -204,7 +206,7 @@ def ended_by(value: Value) -> Origins | None:
     return _unpack_state_of_level_4(state)[3] if level >= 4 else None
 
 
-def resets_of(value: Value) -> Sequence[Reset]:
+def resets_of(value: Value) -> Sequence[CounterReset]:
     """The counter resets that a value records. Decodes no body.
 
     Raises:
@@ -224,7 +226,7 @@ def unpack_content(data: bytes) -> Content:
     return _unpack_head(data, None)[0] if data[:1] == _HEAD_START else _unpack_content(data)
 
 
-def copy_of(incarnation: Content) -> Content:
+def deep_copy_of(incarnation: Content) -> Content:
     """A copy that is unaffected by changes to the original."""
     if type(children := incarnation.root.children) is not ChunkedMembers:
         return _unpack_content(pack(incarnation))
@@ -234,18 +236,18 @@ def copy_of(incarnation: Content) -> Content:
 
 
 def _pack_head(incarnations: Sequence[Content]) -> bytes:
-    tries: list[Tries | None] = [None] * len(incarnations)
+    tries: list[TrieRoots | None] = [None] * len(incarnations)
     rest = list(incarnations)
     for at, incarnation in enumerate(incarnations):
         if type(children := incarnation.root.children) is ChunkedMembers:
-            tries[at] = children.tries
+            tries[at] = children.trie_roots
             rest[at] = msgspec.structs.replace(
                 incarnation, root=ContentNode(incarnation.root.entries)
             )
-    return head_body(tries, pack(rest))
+    return encode_head_body(tries, pack(rest))
 
 
-def _unpack_head(body: bytes, forest: Forest | None) -> list[Content]:
+def _unpack_head(body: bytes, workspace: ChunkWorkspace | None) -> list[Content]:
     tries, rest = split_head(body)
     if len(incarnations := _unpack_incarnations(rest)) != len(tries):
         raise CodecError(
@@ -253,9 +255,9 @@ def _unpack_head(body: bytes, forest: Forest | None) -> list[Content]:
         )
     for incarnation, its in zip(incarnations, tries, strict=True):
         if its is not None:
-            incarnation.root.children = ChunkedMembers(incarnation.kind, its, forest)
+            incarnation.root.children = ChunkedMembers(incarnation.kind, its, workspace)
     return incarnations
 
 
 def _end_ms(incarnation: Content) -> float:
-    return incarnation.end_ms
+    return incarnation.expiry_ms

@@ -13,8 +13,8 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.property_rules import QUORUMS, QUORUMS_FROM_0, coerce_properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.cluster.fact_json import from_body, to_text
-from dynamo.core.dumps.contents import BucketEntry, DumpHeader, Selection
+from dynamo.core.cluster.fact_json import decode_body, to_json_text
+from dynamo.core.dumps.contents import BucketEntry, DumpHeader, KeySelection
 from dynamo.core.ids import Bucket
 from dynamo.errors import BadRequest, CodecError
 
@@ -41,15 +41,19 @@ class RestorePlan(NamedTuple):
     conflicts: list[str]
 
 
-def selected_buckets(registry: PropertyRegistry, selection: Selection) -> dict[Bucket, Properties]:
+def selected_buckets(
+    registry: PropertyRegistry, selection: KeySelection
+) -> dict[Bucket, Properties]:
     """The properties of the selected active types, and of selected buckets that have their own."""
-    found = registry.in_use()
-    if (redis := registry.of((REDIS_TYPE, b""))) is not None:  # even without a Redis port
+    found = registry.properties_in_use()
+    if (
+        redis := registry.properties_of((REDIS_TYPE, b""))
+    ) is not None:  # even without a Redis port
         found[Bucket(REDIS_TYPE, b"")] = redis
     return {name: found[name] for name in sorted(found) if selection.includes(name)}
 
 
-def entries_of(registry: PropertyRegistry, selection: Selection) -> list[BucketEntry]:
+def bucket_entries_of(registry: PropertyRegistry, selection: KeySelection) -> list[BucketEntry]:
     """The properties of the selected bucket types and buckets, for a dump's header."""
     found, entries = selected_buckets(registry, selection), []
     for name, properties in found.items():
@@ -59,11 +63,11 @@ def entries_of(registry: PropertyRegistry, selection: Selection) -> list[BucketE
             for one, value in properties.everything.items()
             if one not in _CLUSTER_SPECIFIC and (one not in base or base[one] != value)
         }
-        entries.append(BucketEntry(*name, to_text(own)))
+        entries.append(BucketEntry(*name, to_json_text(own)))
     return entries
 
 
-def plan(
+def plan_restore(
     header: DumpHeader, registry: PropertyRegistry, *, nodes: int, n_val: int, keep_properties: bool
 ) -> RestorePlan:
     """Plan a restore by comparing the dump's bucket types and properties with the cluster's.
@@ -86,7 +90,7 @@ def plan(
         if its_type not in dumped:
             continue
         given = dumped.get(name, {})
-        known = here.get(name) if name.bucket else registry.known(name)
+        known = here.get(name) if name.bucket else registry.known_properties_of(name)
         if known is not None:
             _compare(name, {**dumped[its_type], **given}, known, made, keep_properties)
         elif not name.bucket:
@@ -95,7 +99,7 @@ def plan(
                 name, {**given, "n_val": n_val} if is_usual else given, n_val, nodes, made
             )
         elif given and (not keep_properties or its_type in made.missing):
-            base = registry.known(its_type)
+            base = registry.known_properties_of(its_type)
             type_n = base.n_val if base else made.missing[its_type].get("n_val", n_val)
             _plan_properties(name, given, type_n, nodes, made)
     return made
@@ -103,7 +107,7 @@ def plan(
 
 def _given_properties(entry: BucketEntry) -> Given:
     try:
-        good, reasons = coerce_properties(from_body(entry.properties, 2 * JOINED_BYTES_MAX))
+        good, reasons = coerce_properties(decode_body(entry.properties, 2 * JOINED_BYTES_MAX))
         if reasons:
             raise CodecError(str(reasons))
     except CodecError as error:
@@ -136,10 +140,10 @@ def _compare(
 ) -> None:
     dumped, here = {**_UNLESS_SET, **dumped}, {**_UNLESS_SET, **known.everything}
     for one in sorted({*dumped, *here}.difference(_CLUSTER_SPECIFIC)):
-        theirs, ours = (to_text(side.get(one)).decode() for side in (dumped, here))
+        theirs, ours = (to_json_text(side.get(one)).decode() for side in (dumped, here))
         if theirs != ours:
-            said = made.conflicts if one in _MUST_MATCH and not accepts else made.notes
-            said.append(
+            messages = made.conflicts if one in _MUST_MATCH and not accepts else made.notes
+            messages.append(
                 f"{_describe_bucket(name)} has {one} {ours:.80} here, and {theirs:.80} in the dump"
             )
 

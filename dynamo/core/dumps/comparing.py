@@ -6,7 +6,7 @@ available.
 
 from msgspec import Struct
 
-from dynamo.core.datatypes.content import Content, ContentNode, FloatRun, Kind, Run
+from dynamo.core.datatypes.content import ActorScoreTotal, ActorTotal, Content, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import is_chunked, is_outline
 from dynamo.core.datatypes.members.rewrite import MemberRule
 from dynamo.core.datatypes.merging import large
@@ -15,13 +15,13 @@ from dynamo.core.ids import Actor
 from dynamo.core.versioning.siblings import Context
 
 
-def are_related(dumped: Content, live: Content) -> bool:
+def have_common_creation(dumped: Content, live: Content) -> bool:
     """Whether both contents stem from the same creation of the key, or were merged before."""
     roots = dumped.root, live.root
     if dumped.kind is not live.kind or dumped.created_at_ms == live.created_at_ms:
         return dumped.kind is live.kind
     if any(map(is_chunked, roots)):
-        return not any(map(is_outline, roots)) and large.share_an_entry(*roots)
+        return not any(map(is_outline, roots)) and large.have_common_entry(*roots)
     return not dumped.root.dots.isdisjoint(live.root.dots)
 
 
@@ -45,7 +45,7 @@ def can_join(dumped: Content, live: Content, common: Context) -> bool:
     if dumped.kind is not live.kind or live.kind is Kind.LIST:
         return False
     one_expires = (dumped.expires_at_ms is None) != (live.expires_at_ms is None)
-    if one_expires and not are_related(dumped, live):
+    if one_expires and not have_common_creation(dumped, live):
         return False
     clashing = _KeepIfClashing(tuple(sorted(common.items())))
     return live.kind in (Kind.SET, Kind.GSET) or clashing(b"", [dumped.root, live.root]) is None
@@ -71,11 +71,11 @@ class _KeepIfClashing(Struct, frozen=True):
         old, new = self._changes(dumped), self._changes(live)
         # Live increments can be added to a dumped number. After any other live change, the member
         # must keep its live value, which conflicts with dumped increments or another dumped value.
-        only_adds = all(isinstance(entry, Run | FloatRun) for entry in new.entries)
+        only_adds = all(isinstance(entry, ActorTotal | ActorScoreTotal) for entry in new.entries)
         if only_adds:
             clashes = old.number is None
         else:
-            adds = any(isinstance(entry, Run | FloatRun) for entry in old.entries)
+            adds = any(isinstance(entry, ActorTotal | ActorScoreTotal) for entry in old.entries)
             clashes = adds or (old.text, old.score) != (new.text, new.score)
         is_kept = (clashes and old.exists and new.exists) or _may_keep_a_member(self, dumped, live)
         return dumped if is_kept else None

@@ -38,7 +38,7 @@ _ChunkIds = Annotated[list[ChunkId], Meta(min_length=1, max_length=2 * AWAITED_M
 _Column = Annotated[list[bytes], Meta(max_length=PAGE_KEYS_MAX)]
 
 
-class Selection(Struct, frozen=True):
+class KeySelection(Struct, frozen=True):
     """Selects the keys to dump. An empty bucket type, bucket or prefix matches all.
 
     Attributes:
@@ -49,7 +49,7 @@ class Selection(Struct, frozen=True):
     bucket: bytes = b""
     prefix: bytes = b""
 
-    def encoded(self) -> bytes:
+    def encoded_prefixes(self) -> bytes:
         """The encoded prefix that the selected keys have, and no others.
 
         Raises:
@@ -104,7 +104,7 @@ class DumpHeader(Struct, frozen=True, kw_only=True):
     level: int
     partitions: Annotated[int, Meta(ge=1, le=PARTITIONS_MAX)]
     n_val: int
-    selection: Selection
+    selection: KeySelection
     buckets: Annotated[list[BucketEntry], Meta(max_length=BUCKETS_MAX)]
 
     @property
@@ -133,7 +133,7 @@ class TriePiece(Struct, frozen=True):
 _Pieces = Annotated[list[TriePiece], Meta(max_length=PAGE_KEYS_MAX)]
 
 
-class OpenKey(Struct, frozen=True):
+class PartlyDumpedKey(Struct, frozen=True):
     """A partly dumped large collection: its encoded key, its head, and the chunks still to come."""
 
     key: bytes
@@ -154,10 +154,10 @@ class DumpCursor(Struct, frozen=True):
 
     partition: Annotated[int, Meta(ge=0, le=PARTITIONS_MAX)] = 0
     after: bytes = b""
-    open: OpenKey | None = None
+    open: PartlyDumpedKey | None = None
     restarts: Annotated[int, Meta(ge=0, le=255)] = 0
 
-    def reopened(self) -> "DumpPage | None":
+    def page_of_open_key(self) -> "DumpPage | None":
         """A page with only the state of the partly dumped collection; None if there is none."""
         if self.open is None:
             return None
@@ -185,7 +185,7 @@ class DumpPage(Struct, frozen=True):
         if len(self.keys) != len(self.states):
             raise ValueError("a page has a state for each key")
 
-    def followed_by(self, more: "DumpPage") -> "DumpPage":
+    def concatenate(self, more: "DumpPage") -> "DumpPage":
         """This page and the next as one."""
         may_lack, pieces = self.may_lack or more.may_lack, self.pieces + more.pieces
         return DumpPage(
@@ -204,7 +204,7 @@ class DumpStart(Struct, frozen=True):
     behind: list[NodeId]
 
 
-class PageWanted(Struct, frozen=True, kw_only=True):
+class DumpPageRequest(Struct, frozen=True, kw_only=True):
     """Asks for the next page of a dump.
 
     Attributes:
@@ -215,7 +215,7 @@ class PageWanted(Struct, frozen=True, kw_only=True):
     """
 
     origin: DumpOrigin
-    selection: Selection
+    selection: KeySelection
     bucket_types: list[bytes]
     behind: list[NodeId]
     cursor: DumpCursor
@@ -223,7 +223,7 @@ class PageWanted(Struct, frozen=True, kw_only=True):
     format: int = 1
 
 
-class Preparation(Struct, frozen=True):
+class RestorePreparation(Struct, frozen=True):
     """Asks a node to create the bucket types and properties of a dump.
 
     Attributes:
@@ -244,7 +244,7 @@ class RestoreNotes(Struct, frozen=True):
     conflicts: list[str]
 
 
-class PageGiven(Struct, frozen=True):
+class RestorePageRequest(Struct, frozen=True):
     """Asks to restore some keys of a dump.
 
     Attributes:

@@ -12,8 +12,8 @@ from dynamo.core.datatypes.content import ContentNode, Kind, Sketch
 from dynamo.core.datatypes.join import versions_of
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.dumps.contents import ENCODED_BYTES_MAX
-from dynamo.core.encoding.codec import entries_in, siblings_bytes, split_value
-from dynamo.core.encoding.packed_items import items_in
+from dynamo.core.encoding.codec import count_entries, siblings_bytes, split_value
+from dynamo.core.encoding.packed_items import count_packed_items
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import CodecError
@@ -40,7 +40,7 @@ def check_entries(encoded: bytes, before: int) -> int:
 
     `before` is the page's count without this state. Returns the new count.
     """
-    entries = entries_in(encoded)
+    entries = count_entries(encoded)
     if entries > KEY_ENTRIES_MAX or before + entries > PAGE_ENTRIES_MAX:
         raise CodecError(
             f"it has {entries} siblings and writers; the most is {KEY_ENTRIES_MAX} for a key,"
@@ -58,9 +58,9 @@ def check_items(state: Siblings) -> None:
     left = KEY_ITEMS_MAX
     for _, value in state.dots():
         described, body = split_value(value)
-        left -= items_in(described[_LENGTH_BYTES:], left)
+        left -= count_packed_items(described[_LENGTH_BYTES:], left)
         if len(described) > _LENGTH_BYTES + int.from_bytes(described[:_LENGTH_BYTES]):
-            left -= items_in(bytes(body), left)  # a data type's body is MessagePack too
+            left -= count_packed_items(bytes(body), left)  # a data type's body is MessagePack too
         if left < 0:
             raise CodecError(f"its metadata and members have more than {KEY_ITEMS_MAX} items")
 

@@ -33,7 +33,7 @@ class FrameWriter:
     def __init__(self, checksum: bytes = FIRST_LINE) -> None:
         self._checksum = checksum
 
-    def frame(self, content: DumpHeader | DumpPage) -> bytes:
+    def encode_frame(self, content: DumpHeader | DumpPage) -> bytes:
         """The next frame.
 
         Raises:
@@ -73,7 +73,7 @@ class FrameReader:
         self.offset, self.checksum = len(line), line
         self.header = self._next_frame(DumpHeader)
 
-    def pages(self) -> Iterator[DumpPage]:
+    def read_pages(self) -> Iterator[DumpPage]:
         """All pages. The dump is complete only if the iteration ends without an error."""
         partition = 0
         while partition < self.header.partitions:

@@ -34,21 +34,21 @@ from typing import Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynamo.core.chunks.workspace import Forest
+from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.content import Content, Text
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of, versions_of
-from dynamo.core.datatypes.merging.deletes import without_ended
+from dynamo.core.datatypes.merging.deletes import without_cancelled_versions
 from dynamo.core.datatypes.operations import MergeDumped, Result, Update
-from dynamo.core.datatypes.update_context import Moment
+from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import UpdateOutcome, state_after_update
-from dynamo.core.dumps.comparing import are_related, can_join, is_contained
+from dynamo.core.dumps.comparing import can_join, have_common_creation, is_contained
 from dynamo.core.encoding.codec import (
     decode_siblings,
     encode_siblings,
     split_single_value,
-    unstamped,
     with_first_value,
     with_times,
+    without_stamp,
 )
 from dynamo.core.expiry import expiry_times
 from dynamo.core.ids import ACTOR_BYTES, Actor
@@ -60,12 +60,12 @@ from dynamo.core.versioning.siblings import EMPTY, Context, Siblings, join_conte
 Outcome = Literal["restored", "kept", "deleted", "expired", "conflict"]
 
 
-def restored(
+def restore_key(
     dumped: Siblings,
     held: Siblings,
     conflicts: Conflicts,
     now_ms: int,
-    forest: Forest | None = None,
+    workspace: ChunkWorkspace | None = None,
     *,
     is_own: bool,
     undelete: bool,
@@ -78,13 +78,13 @@ def restored(
         held: the key's live state, merged from its replicas.
         conflicts: the policy of its bucket.
         now_ms: the cluster time.
-        forest: the chunks of both states. Without them, members that cannot be compared are a
+        workspace: the chunks of both states. Without them, members that cannot be compared are a
             conflict.
         is_own: the dump was made of this cluster.
         undelete: bring its values back if it is deleted.
         replace: resolve a conflict in favour of the dump.
     """
-    old, live = (_DecodedState.of(state, conflicts, now_ms, forest) for state in (dumped, held))
+    old, live = (_DecodedState.of(state, conflicts, now_ms, workspace) for state in (dumped, held))
     if not old.shown:
         return "expired", None
     if held.is_empty or (
@@ -121,28 +121,32 @@ def state_after_restore(
     actor: Actor,
     minted_count: int,
     given: MergeDumped,
-    moment: Moment,
+    update_context: UpdateContext,
     bytes_max: int,
 ) -> UpdateOutcome:
-    """Restore one key as an update: apply `restored`, and then `state_after_update`.
+    """Restore one key as an update: apply `restore_key`, and then `state_after_update`.
 
     A linearizable update writes the result as one value with an ordering stamp. So that value is
     never merged with a concurrent write, even if the update fails and reaches only one replica.
     """
-    outcome, state = restored(
+    outcome, state = restore_key(
         decode_siblings(given.state),
         held,
         Conflicts.SIBLINGS,
-        moment.read_at_ms,
-        moment.forest,
+        update_context.read_at_ms,
+        update_context.workspace,
         is_own=given.is_own,
         undelete=given.undelete,
         replace=given.replace,
     )
     is_restored = outcome == "restored"
-    if is_restored and moment.stamping is not None:
-        moment = moment._replace(stamping=replace(moment.stamping, base=b""))
-    updated = state_after_update(state or held, actor, minted_count, Update(()), moment, bytes_max)
+    if is_restored and update_context.stamping is not None:
+        update_context = update_context._replace(
+            stamping=replace(update_context.stamping, base=b"")
+        )
+    updated = state_after_update(
+        state or held, actor, minted_count, Update(()), update_context, bytes_max
+    )
     return updated._replace(
         results=[Result(reason=outcome)], is_changed=updated.is_changed or is_restored
     )
@@ -165,13 +169,13 @@ class _DecodedState(Struct, frozen=True):
 
     @staticmethod
     def of(
-        state: Siblings, conflicts: Conflicts, now_ms: int, forest: Forest | None
+        state: Siblings, conflicts: Conflicts, now_ms: int, workspace: ChunkWorkspace | None
     ) -> "_DecodedState":
         values = values_of(state)
         if not holds_datatype(state):
             shown = [one for _, one in visible_values(state, conflicts) if one.is_alive(now_ms)]
             return _DecodedState(values, shown, None, state.version_vector())
-        content, seen = content_of(values, now_ms, forest), state.version_vector()
+        content, seen = content_of(values, now_ms, workspace), state.version_vector()
         shown = [one for one in values if content and one.is_alive(now_ms)]
         if all(one.datatype_state and not one.deleted for one in values):
             seen = reduce(join_contexts, [one.seen for one in versions_of(values)])
@@ -192,7 +196,7 @@ def _is_later_state(old: _DecodedState, live: _DecodedState) -> bool:
     """Whether the live value changed or overwrote the dumped one, whose clock it covers."""
     if live.content is None or any(isinstance(one, Text) for one in live.content.root.entries):
         return True
-    return old.content is not None and are_related(old.content, live.content)
+    return old.content is not None and have_common_creation(old.content, live.content)
 
 
 def _is_contained(old: _DecodedState, live: _DecodedState) -> bool:
@@ -218,15 +222,16 @@ def _can_merge(
         # Unrelated contents from one cluster must not be joined: each clock may cover the other's
         # entries, which would then count as removed.
         return (
-            (not (is_own or common) or are_related(old.content, live.content))
-            and without_ended(versions) == versions
+            (not (is_own or common) or have_common_creation(old.content, live.content))
+            and without_cancelled_versions(versions) == versions
             and can_join(old.content, live.content, common)
         )
     if any(value.datatype_state for value in old.shown + live.shown):
         return False
     # A value that a newer one has beaten would end with it.
     if conflicts is Conflicts.SIBLINGS and any(
-        value.policy is Conflicts.LATEST and expiry_times.end_ms(value) < expiry_times.NEVER_MS
+        value.policy is Conflicts.LATEST
+        and expiry_times.dead_from_ms(value) < expiry_times.NEVER_MS
         for value in old.values + live.values
     ):
         return False
@@ -240,7 +245,7 @@ def _can_merge(
 
 
 def _merged(dumped: Siblings, held: Siblings, *, is_own: bool) -> Siblings:
-    if is_own or not dumped.clock().missing_from(held.clock()):
+    if is_own or not dumped.clock().count_unseen_by(held.clock()):
         return _with_new_dots(dumped, held.supersede(dumped.version_vector()))
     return held.merge(dumped)
 
@@ -252,10 +257,12 @@ def _replace_with_dumped(dumped: Siblings, held: Siblings) -> Siblings:
 def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
     """`replaced` plus the dumped values under new dots, with their touches applied."""
     # Keep the order of the dots: among values with equal times, reads return the highest dot.
-    by_dot = sorted(expiry_times.values_of(dumped), key=lambda entry: entry[0], reverse=True)
+    by_dot = sorted(
+        expiry_times.values_with_expiry(dumped), key=lambda entry: entry[0], reverse=True
+    )
     stored = dict(dumped.dots())
     values = tuple(
-        unstamped(with_times(stored[dot], value.modified_at_ms, value.expires_at_ms))
+        without_stamp(with_times(stored[dot], value.modified_at_ms, value.expires_at_ms))
         for dot, value in by_dot
     )
     actor = _new_actor(encode_siblings(dumped), encode_siblings(replaced))
@@ -265,7 +272,7 @@ def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
 def reissue_plain_value(encoded: bytes) -> bytes:
     """`_with_new_dots` for one plain value whose key the cluster does not hold."""
     seen, value = split_single_value(encoded)
-    return with_first_value(seen, _new_actor(encoded, seen), unstamped(value))
+    return with_first_value(seen, _new_actor(encoded, seen), without_stamp(value))
 
 
 def _new_actor(dumped: bytes, replaced: bytes) -> Actor:

@@ -8,14 +8,14 @@ from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import values_of
 from dynamo.core.datatypes.members.chunked import is_chunked
-from dynamo.core.datatypes.versions import level_of, to_version
+from dynamo.core.datatypes.versions import required_level_of, to_version
 from dynamo.core.dumps.counts import KEY_ITEMS_MAX, check_entries, check_items, check_join
-from dynamo.core.dumps.restoring import Outcome, reissue_plain_value, restored
+from dynamo.core.dumps.restoring import Outcome, reissue_plain_value, restore_key
 from dynamo.core.encoding.codec import (
     decode_siblings,
     decode_value,
     encode_siblings,
-    is_of_level_2,
+    needs_level_2,
     single_value_head,
     split_single_value,
     stamps_in,
@@ -54,7 +54,7 @@ class DumpedState(NamedTuple):
         values = values_of(decode_siblings(self.encoded))
         return all(value.datatype_state or value.deleted for value in values)
 
-    def restored(
+    def restore_encoded(
         self,
         held: bytes,
         conflicts: Conflicts,
@@ -64,7 +64,7 @@ class DumpedState(NamedTuple):
         undelete: bool,
         replace: bool = False,
     ) -> tuple[Outcome, bytes]:
-        """Like `restoring.restored`, but on encoded states; b"" means nothing to store.
+        """Like `restoring.restore_key`, but on encoded states; b"" means nothing to store.
 
         Most keys have one plain value, and are either new or already restored. They need no merge.
         """
@@ -76,7 +76,7 @@ class DumpedState(NamedTuple):
             if is_own and held in (b"", reissued := reissue_plain_value(self.encoded)):
                 return "kept" if held else "restored", reissued
         dumped = decode_siblings(self.encoded)
-        outcome, state = restored(
+        outcome, state = restore_key(
             dumped,
             decode_siblings(held),
             conflicts,
@@ -88,12 +88,14 @@ class DumpedState(NamedTuple):
         return outcome, b"" if state is None else encode_siblings(state)
 
 
-def checked_states(keys: Sequence[bytes], states: Sequence[bytes], level: int) -> list[DumpedState]:
-    """The results of `each_checked` as a list."""
-    return list(each_checked(keys, states, level))
+def validate_states(
+    keys: Sequence[bytes], states: Sequence[bytes], level: int
+) -> list[DumpedState]:
+    """The results of `iter_validated_states` as a list."""
+    return list(iter_validated_states(keys, states, level))
 
 
-def each_checked(
+def iter_validated_states(
     keys: Sequence[bytes], states: Sequence[bytes], level: int
 ) -> Iterator[DumpedState]:
     """Validate the untrusted states of a dump page for a cluster of this level, and yield each.
@@ -155,7 +157,7 @@ def _check_state(encoded: bytes, level: int) -> None:
     for counter, live in state.entries.values():
         if counter > _COUNTER_MAX:
             raise CodecError(f"its clock has the counter {counter}")
-        if level < 2 and any(map(is_of_level_2, live)):
+        if level < 2 and any(map(needs_level_2, live)):
             raise CodecError("expiry and data types need level 2 (`dynamo cluster upgrade`)")
         if level < Feature.CONSISTENT_BUCKETS.level and any(map(version_of, live)):
             raise CodecError("a consistent bucket needs level 6 (`dynamo cluster upgrade`)")
@@ -164,7 +166,7 @@ def _check_state(encoded: bytes, level: int) -> None:
         raise CodecError("it has no value")
     check_join(values)
     for value in values:
-        if (needed := 4 if is_head(value) else level_of(value)) > max(level, 2):
+        if (needed := 4 if is_head(value) else required_level_of(value)) > max(level, 2):
             raise CodecError(f"its data type needs level {needed} (`dynamo cluster upgrade`)")
         _check_value(value)
 

@@ -8,14 +8,14 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from dynamo.core.chunks.chunk import ChunkId, InnerChunk, decode_chunk, id_of
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.dumps.contents import AWAITED_MAX, DumpPage
 from dynamo.errors import CodecError
 
 _OUT_OF_ORDER: Final = "the chunks of a large collection do not belong together"
 
 
-def awaited_after(awaited: Sequence[ChunkId], chunks: Iterable[bytes]) -> list[ChunkId]:
+def expected_chunk_ids(awaited: Sequence[ChunkId], chunks: Iterable[bytes]) -> list[ChunkId]:
     """The ids of the chunks still expected after `chunks`, as a stack with the next one last.
 
     Raises:
@@ -48,9 +48,9 @@ class ChunkOrderCheck:
                 self._name, self._awaited_chunks = (piece.key, *piece.roots), piece.roots
             if self._name != (piece.key, *piece.roots):
                 raise CodecError(_OUT_OF_ORDER)
-            self._awaited_chunks = awaited_after(self._awaited_chunks, piece.chunks)
+            self._awaited_chunks = expected_chunk_ids(self._awaited_chunks, piece.chunks)
             if not self._awaited_chunks:
                 whole.add(self._name)
         for key, state in zip(page.keys, page.states, strict=True):
-            if (roots := roots_of(state)) and (key, *roots) not in whole:
+            if (roots := roots_of_encoded(state)) and (key, *roots) not in whole:
                 raise CodecError(f"the large collection {key!r:.100} lacks some of its members")

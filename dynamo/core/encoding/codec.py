@@ -45,10 +45,10 @@ from dynamo.core.encoding.compression import (
     BODY_BYTES_MAX,
     BODY_BYTES_MIN,
     SAVINGS_FIELD_BYTES,
-    compressed,
-    decompressed,
+    compress_body,
+    decompress_body,
 )
-from dynamo.core.encoding.packed_items import items_in
+from dynamo.core.encoding.packed_items import count_packed_items
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import TOUCH_TYPE, VALUE_ENTRIES_MAX, Link, Value, make_value
@@ -89,7 +89,7 @@ STAMPED: Final = 0xC4
 """The first byte of a stamped data type state. The stamp's length and the stamp follow."""
 
 UNDECIDED: Final = -1
-"""Returned by `written_death_ms` if siblings may change each other's expiry.
+"""Returned by `recorded_death_ms` if siblings may change each other's expiry.
 
 The caller must then decode the siblings.
 """
@@ -209,7 +209,7 @@ def decode_siblings(encoded: bytes) -> Siblings:
         if is_single and 0 < counter <= _COUNTER_MAX:
             whole = encoded if size < VIEWED_BYTES_MIN else memoryview(encoded)
             return Siblings({actor: (counter, (whole[_ONE_VALUE_HEADER_BYTES:],))})
-    if len(encoded) > STATE_ENTRIES_MAX and entries_in(encoded) > STATE_ENTRIES_MAX:
+    if len(encoded) > STATE_ENTRIES_MAX and count_entries(encoded) > STATE_ENTRIES_MAX:
         raise CodecError(f"a state has at most {STATE_ENTRIES_MAX} actors and values")
     clock = clock_of(encoded)
     at = _U32_BYTES + len(clock)
@@ -237,7 +237,7 @@ def decode_siblings(encoded: bytes) -> Siblings:
     return Siblings(entries=entries)
 
 
-def entries_in(encoded: bytes) -> int:
+def count_entries(encoded: bytes) -> int:
     """How many actors and values the encoded siblings declare. Raises as `clock_of`."""
     if has_one_sibling(encoded):
         return 2
@@ -334,7 +334,7 @@ def with_first_value(seen: bytes, actor: Actor, value: bytes) -> bytes:
     return b"".join((_U32.pack(2 * _ENTRY_BYTES), *clock, _U32.pack(len(value)), value))
 
 
-def written_death_ms(encoded: bytes) -> int | None:
+def recorded_death_ms(encoded: bytes) -> int | None:
     """The latest expiry time stored in the encoded siblings. Never raises.
 
     Returns 0 if all are tombstones, and `UNDECIDED` if siblings may change each other's expiry.
@@ -448,7 +448,7 @@ def stamp_of(value: Encoded, at: int = 0) -> bytes:
         return b""
 
 
-def unstamped(value: bytes) -> bytes:
+def without_stamp(value: bytes) -> bytes:
     """A valid encoded value without its stamp, so that it merges like an unordered write."""
     state = _U32_BYTES + _length_at(value)[0]
     *fields, state_bytes, deleted = _decode_head(value[_U32_BYTES:state])
@@ -459,11 +459,8 @@ def unstamped(value: bytes) -> bytes:
     return b"".join((_U32.pack(len(head)), head, value[state + stamp_bytes :]))
 
 
-"""A valid encoded object with an ordered update's stamp, and its consistent version."""
-
-
-def with_order(value: Encoded, stamp: bytes, version: Dot) -> bytes:
-    """A valid encoded object with an ordered update's stamp, and a version (`core/consistent_buckets.py`)."""
+def with_stamp_and_version(value: Encoded, stamp: bytes, version: Dot) -> bytes:
+    """A valid encoded object with an ordered update's stamp, and its consistent version."""
     head_end = _U32_BYTES + _length_at(value)[0]
     *fields, state_bytes, deleted = _decode_head(bytes(value[_U32_BYTES:head_end]))
     head: bytes = _pack_head((*fields, _ORDER_BYTES, deleted))
@@ -474,7 +471,10 @@ def with_order(value: Encoded, stamp: bytes, version: Dot) -> bytes:
 
 
 def version_of(value: Encoded) -> Dot | None:
-    """The version that `with_order` has given an encoded value; None if none. Never raises."""
+    """The version that `with_stamp_and_version` has given an encoded value; None if none.
+
+    Never raises.
+    """
     if not stamp_of(value):
         return None
     state = _U32_BYTES + _length_at(value)[0]
@@ -611,7 +611,7 @@ def encode_value(value: Value, *, compress: bool = False, policy: Conflicts | No
     body = value.body
     deleted: bool | None = value.deleted
     if compress and BODY_BYTES_MIN <= len(body) <= BODY_BYTES_MAX and not deleted:
-        body, deleted = (small, None) if (small := compressed(body)) else (body, False)
+        body, deleted = (small, None) if (small := compress_body(body)) else (body, False)
     head: tuple[object, ...] = (
         value.content_type,
         value.content_encoding,
@@ -683,7 +683,7 @@ def siblings_bytes(state: Siblings) -> int:
     return sum([uncompressed_bytes(value) for _, live in state.entries.values() for value in live])
 
 
-def is_of_level_2(value: Encoded) -> bool:
+def needs_level_2(value: Encoded) -> bool:
     """Whether an encoded value expires, is a touch, or has the state of a data type."""
     return len(value) > _U32_BYTES and value[_U32_BYTES] == _LONG
 
@@ -713,7 +713,7 @@ def stored_content_bytes(value: Encoded) -> int:
 
 
 def decode_value(data: Encoded) -> Value:
-    """The inverse of `encode_value`. What `with_order` has added is left out.
+    """The inverse of `encode_value`. What `with_stamp_and_version` has added is left out.
 
     Raises:
         CodecError: not an encoded value.
@@ -735,7 +735,7 @@ def decode_value(data: Encoded) -> Value:
     if state_bytes == _ORDER_BYTES and _version_in(state):
         state = b""
     if deleted is None:
-        body, deleted = decompressed(body), False
+        body, deleted = decompress_body(body), False
     return make_value(
         body,
         content_type,
@@ -752,7 +752,7 @@ def decode_value(data: Encoded) -> Value:
 
 
 def single_value_death_ms(encoded: bytes) -> int | None:
-    """Fast path of `written_death_ms` for a single value: its expiry time, or 0 for a tombstone.
+    """Fast path of `recorded_death_ms` for a single value: its expiry time, or 0 for a tombstone.
 
     Returns None for any other state, and if the value may record a delete that cancels concurrent
     writes. Never raises.
@@ -815,7 +815,7 @@ def _decode_head(data: bytes) -> _Head:
 def _decode_any_head(data: bytes) -> _Head:
     if (
         len(data) > _METADATA_ITEMS_MAX
-        and items_in(data, _METADATA_ITEMS_MAX) > _METADATA_ITEMS_MAX
+        and count_packed_items(data, _METADATA_ITEMS_MAX) > _METADATA_ITEMS_MAX
     ):
         raise CodecError(f"the head of an encoded value has more than {_METADATA_ITEMS_MAX} items")
     try:

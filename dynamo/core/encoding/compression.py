@@ -34,7 +34,7 @@ _compressors: Final[list[zstandard.ZstdCompressor]] = []
 _decompressors: Final[list[zstandard.ZstdDecompressor]] = []
 
 
-def compressed(body: bytes) -> bytes | None:
+def compress_body(body: bytes) -> bytes | None:
     """Compress a body within the size bounds above. Returns None unless that saves a quarter."""
     try:
         coder = _compressors.pop()
@@ -46,8 +46,8 @@ def compressed(body: bytes) -> bytes | None:
     return frame + saved.to_bytes(SAVINGS_FIELD_BYTES) if 4 * saved >= len(body) else None
 
 
-def decompressed(stored: bytes) -> bytes:
-    """The inverse of `compressed`. Checks the size before it allocates.
+def decompress_body(stored: bytes) -> bytes:
+    """The inverse of `compress_body`. Checks the size before it allocates.
 
     Raises:
         CodecError: not a compressed body.

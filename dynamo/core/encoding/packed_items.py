@@ -14,7 +14,7 @@ _ARRAYS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
 _MAPS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 
 
-def items_in(packed: bytes, items_max: int) -> int:
+def count_packed_items(packed: bytes, items_max: int) -> int:
     """Count the items at all depths, or the items that the headers declare if those are more.
 
     Counting stops above `items_max`.

@@ -94,7 +94,7 @@ class SessionState:
         entry = self.entry(key)
         return context if entry is None else entry.join(SessionEntry(context, 0)).context
 
-    def read(
+    def record_read(
         self, key: bytes, clock: DottedVersionVector, primaries: int, home: bytes = b""
     ) -> None:
         """Record a read. Its state must include every write of the session that still exists."""
@@ -115,7 +115,7 @@ class SessionState:
             entry = entry.join(before)
         self._entries[_hash(key)] = entry
 
-    def token(self) -> str:
+    def to_token(self) -> str:
         """The session as text for the client."""
         entries: list[bytes] = []
         version = 2 if any(entry.home for entry in self._entries.values()) else 1
@@ -133,7 +133,7 @@ class SessionState:
         return base64.urlsafe_b64encode(whole).rstrip(b"=").decode()
 
     @classmethod
-    def of(cls, tokens: str) -> "SessionState":
+    def from_token(cls, tokens: str) -> "SessionState":
         """The session of a token, or of several that are separated by commas.
 
         Raises:

@@ -18,7 +18,7 @@ from dataclasses import replace
 from itertools import compress
 from typing import Final
 
-from dynamo.core.encoding.codec import decode_value, is_of_level_2, stamp_of
+from dynamo.core.encoding.codec import decode_value, needs_level_2, stamp_of
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
@@ -31,7 +31,7 @@ NEVER_MS: Final = 2**53
 _INSTANT = struct.Struct(f">{ACTOR_BYTES}sQQ")
 
 
-def values_of(state: Siblings) -> list[tuple[Dot, Value]]:
+def values_with_expiry(state: Siblings) -> list[tuple[Dot, Value]]:
     """The values and tombstones of a state, with the expiries that its touches set.
 
     Among concurrent touches, the latest expiry wins. Values that a higher stamp outranks are left
@@ -57,7 +57,7 @@ def values_of(state: Siblings) -> list[tuple[Dot, Value]]:
     return _ended_with_winners(values) if len(values) > 1 else values
 
 
-def end_ms(value: Value) -> int:
+def dead_from_ms(value: Value) -> int:
     """The instant from which a value is dead: -1 for a tombstone, `NEVER_MS` without an expiry."""
     return -1 if value.deleted else NEVER_MS if value.expires_at_ms is None else value.expires_at_ms
 
@@ -76,13 +76,13 @@ def _ended_with_winners(values: list[tuple[Dot, Value]]) -> list[tuple[Dot, Valu
     for dot, value in sorted(values, key=time_and_dot, reverse=True):
         if value.is_kept_as_sibling:
             continue
-        if end_ms(value) > until_ms:
+        if dead_from_ms(value) > until_ms:
             if until_ms < 0:
                 del left[dot]
             else:
                 left[dot] = _with_expiry(value, until_ms)
         elif value.policy is Conflicts.LATEST:
-            until_ms = end_ms(value)
+            until_ms = dead_from_ms(value)
     return [*left.items()]
 
 
@@ -105,18 +105,18 @@ def expired_dots(state: Siblings, cluster_ms: Callable[[], int]) -> Context:
     Raises:
         CodecError: a stored value is malformed.
     """
-    if not any(is_of_level_2(value) for _, live in state.entries.values() for value in live):
+    if not any(needs_level_2(value) for _, live in state.entries.values() for value in live):
         return {}
     now_ms = cluster_ms()
     expired = {
         dot
-        for dot, value in values_of(state)
+        for dot, value in values_with_expiry(state)
         if value.has_expired(now_ms) and not value.datatype_state
     }
-    return context_within(state, expired)
+    return context_covering(state, expired)
 
 
-def context_within(state: Siblings, dots: Container[Dot]) -> Context:
+def context_covering(state: Siblings, dots: Container[Dot]) -> Context:
     """A context that covers as many of these dots as it can without covering another sibling."""
     covered: dict[Actor, int] = {}
     for actor, (counter, live) in state.entries.items():

@@ -35,7 +35,7 @@ If neither side had `allow_mult`, the key is deleted. If either had, it shows v.
 the properties alters that. Nothing is written for it, so states merge as they always do.
 
 A value without a recorded policy can be beaten. It hides others only while its bucket shows one
-value, so the daily scan drops those (`hidden_by_the_dead`).
+value, so the daily scan drops those (`values_hidden_by_dead_ones`).
 """
 
 import enum
@@ -49,7 +49,12 @@ from dynamo.core.encoding.codec import (
     has_one_sibling,
     with_times,
 )
-from dynamo.core.expiry.expiry_times import context_within, end_ms, time_and_dot, values_of
+from dynamo.core.expiry.expiry_times import (
+    context_covering,
+    dead_from_ms,
+    time_and_dot,
+    values_with_expiry,
+)
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.quorums.quorum import Conflicts
@@ -112,16 +117,16 @@ def visible_values(state: Siblings, conflicts: Conflicts) -> list[tuple[Dot, Val
         [(actor, (counter, live))] = state.entries.items()
         if len(live) == 1:
             return [(Dot(actor, counter), decode_value(live[0]))]
-    values = values_of(state)
+    values = values_with_expiry(state)
     if len(values) < 2 or conflicts is Conflicts.SIBLINGS:
         return values
     rivals = [entry for entry in values if entry[1].is_kept_as_sibling]
     if others := [entry for entry in values if not entry[1].is_kept_as_sibling]:
         rivals.append(max(others, key=time_and_dot))
-    return [max(rivals, key=lambda entry: (end_ms(entry[1]), time_and_dot(entry)))]
+    return [max(rivals, key=lambda entry: (dead_from_ms(entry[1]), time_and_dot(entry)))]
 
 
-def hidden_by_the_dead(state: Siblings, conflicts: Conflicts, now_ms: int) -> Context:
+def values_hidden_by_dead_ones(state: Siblings, conflicts: Conflicts, now_ms: int) -> Context:
     """If a key reads as deleted or expired, a context that covers the plain values which it hides.
 
     Raises:
@@ -134,7 +139,7 @@ def hidden_by_the_dead(state: Siblings, conflicts: Conflicts, now_ms: int) -> Co
         return {}
     others = [(dot, decode_value(encoded)) for dot, encoded in state.dots() if dot not in visible]
     hidden = {dot for dot, value in others if not (value.deleted or value.is_kept_as_sibling)}
-    return context_within(state, hidden)
+    return context_covering(state, hidden)
 
 
 def is_live(state: Siblings) -> bool:
@@ -159,7 +164,7 @@ class Liveness(enum.Enum):
     """A read's result depends on which of the siblings other replicas have seen replaced."""
 
 
-def liveness(encoded: bytes, conflicts: Conflicts, now_ms: int) -> Liveness:
+def liveness_of(encoded: bytes, conflicts: Conflicts, now_ms: int) -> Liveness:
     """Whether the key of these encoded siblings is live at a cluster time.
 
     Unsettled if reads return only the newest value and the siblings hold both a live and a dead
@@ -183,7 +188,7 @@ def liveness(encoded: bytes, conflicts: Conflicts, now_ms: int) -> Liveness:
     state = decode_siblings(encoded)
     if conflicts is Conflicts.SIBLINGS:
         return Liveness.UNSETTLED if holds_datatype(state) else Liveness.LIVE
-    is_mixed = not all(value.is_alive(now_ms) for _, value in values_of(state))
+    is_mixed = not all(value.is_alive(now_ms) for _, value in values_with_expiry(state))
     return Liveness.UNSETTLED if is_mixed else Liveness.LIVE
 
 

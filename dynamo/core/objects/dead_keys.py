@@ -2,17 +2,22 @@
 
 from dynamo.core.datatypes.join import incarnations_of, values_of, versions_of
 from dynamo.core.datatypes.merging import deletes
-from dynamo.core.datatypes.versions import Version, ended_by, level_of, to_value
+from dynamo.core.datatypes.versions import (
+    Version,
+    cancelled_creations_of,
+    required_level_of,
+    to_value,
+)
 from dynamo.core.encoding.codec import (
     UNDECIDED,
     decode_siblings,
     encode_value,
+    recorded_death_ms,
     single_value_death_ms,
     stamp_of,
     stamps_in,
     version_of,
-    with_order,
-    written_death_ms,
+    with_stamp_and_version,
 )
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.quorums.quorum import Conflicts
@@ -27,7 +32,7 @@ def death_ms(encoded: bytes) -> int | None:
 
     0 if all are tombstones. None if one never expires or is malformed, or if there is none.
     """
-    at_ms = written_death_ms(encoded)
+    at_ms = recorded_death_ms(encoded)
     if at_ms != UNDECIDED:
         return at_ms
     try:
@@ -37,8 +42,10 @@ def death_ms(encoded: bytes) -> int | None:
             # A tombstone with a higher stamp may hide a value, so do not report "all tombstones"
             # (0).
             instants.append(1)
-        may_have_no_say = None in instants and any(level_of(value) >= 3 for value in values)
-        if may_have_no_say or (instants and any(map(ended_by, values))):
+        may_have_no_say = None in instants and any(
+            required_level_of(value) >= 3 for value in values
+        )
+        if may_have_no_say or (instants and any(map(cancelled_creations_of, values))):
             # A sibling without an expiry may adopt another's, or a delete may have cancelled it.
             instants = [
                 incarnation.expires_at_ms
@@ -61,13 +68,13 @@ def is_collectable(encoded: bytes, now_ms: int) -> bool:
     """Whether a key is dead, and its tombstone would no longer cancel a key created now."""
     if (at_ms := single_value_death_ms(encoded)) is not None:
         return at_ms <= now_ms or not at_ms
-    return is_dead(encoded, now_ms) and ends_until_ms(encoded) < max(now_ms, 0)
+    return is_dead(encoded, now_ms) and cancels_writes_until_ms(encoded) < max(now_ms, 0)
 
 
-def ends_until_ms(encoded: bytes) -> int:
+def cancels_writes_until_ms(encoded: bytes) -> int:
     """The time up to which a state's deletes cancel unseen writes; -1 if they cancel none."""
     try:
-        ended = filter(None, map(ended_by, values_of(decode_siblings(encoded))))
+        ended = filter(None, map(cancelled_creations_of, values_of(decode_siblings(encoded))))
         return max((one.at_ms for one in ended), default=-1)
     except CodecError:
         return -1
@@ -92,7 +99,11 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     values = values_of(state)
     at_ms = max((value.modified_at_ms for value in values), default=0)
     if versions := versions_of(values):
-        ended = deletes.ending(versions, {}, at_ms) if wins else deletes.ended_in(versions)
+        ended = (
+            deletes.cancellations_after_delete(versions, {}, at_ms)
+            if wins
+            else deletes.merge_cancellations(versions)
+        )
         stamps = {version.stamp for version in versions}
         has_one = len(stamps) == 1 and len(versions) == len(values)
         stamp = stamps.pop() if has_one else inherited_stamps(stamps)
@@ -103,5 +114,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     tombstone = Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True, policy=policy)
     ordered = [(stamp_of(one), its) for _, one in state.dots() if (its := version_of(one))]
     return (
-        with_order(encode_value(tombstone), *max(ordered)) if ordered else encode_value(tombstone)
+        with_stamp_and_version(encode_value(tombstone), *max(ordered))
+        if ordered
+        else encode_value(tombstone)
     )

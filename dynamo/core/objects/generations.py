@@ -91,7 +91,7 @@ def decode_generation(fact: Fact) -> Generation:
     return generation
 
 
-class Generations:
+class GenerationRegistry:
     """The generations that one node knows. Buckets and keys are encoded, unless they are a `Key`.
 
     Attributes:
@@ -115,7 +115,7 @@ class Generations:
         self._last_current_prefix = ()
         return current.to_fact()
 
-    def stored(self, fact: Fact) -> None:
+    def note_stored(self, fact: Fact) -> None:
         """Note that a fact, of any kind, has reached the disk."""
         if fact.name[:1] == GENERATION:
             self._stored[fact.name[1:]] = decode_generation(fact)
@@ -124,11 +124,11 @@ class Generations:
         """Whether the current generation of a bucket is on disk."""
         return self._stored.get(bucket) == self.known.get(bucket)
 
-    def of(self, bucket: bytes) -> Generation:
+    def current_generation(self, bucket: bytes) -> Generation:
         """The current generation of a bucket."""
         return self.known.get(bucket) or self._first_generation(bucket)
 
-    def after(self, generation: Generation) -> Generation:
+    def next_generation(self, generation: Generation) -> Generation:
         """The generation that the next flush after `generation` begins.
 
         In a shared bucket, the low bytes of the number come from the share's `origin` id. So the
@@ -158,7 +158,7 @@ class Generations:
         eras = [one.era for one in self._regions.region_config.entries.values()]
         return 1 + max([0, *eras, *(one.era for one in self.known.values())])
 
-    def restarts(self) -> Iterator[Fact]:
+    def restart_facts(self) -> Iterator[Fact]:
         """Facts that reset each bucket to generation 0 if its generation is from an earlier era."""
         for known in [*self.known.values()]:
             if (first := self._first_generation(known.bucket)) > known:
@@ -166,11 +166,11 @@ class Generations:
 
     # -- keys ------------------------------------------------------------------------------------
 
-    def encode(self, key: Key) -> bytes:
+    def encode_key(self, key: Key) -> bytes:
         """`encode_key` in the current generation: the key as replicas hold it."""
-        return self.tagged(encode_key(key)) if self.known else encode_key(key)
+        return self.add_generation_tag(encode_key(key)) if self.known else encode_key(key)
 
-    def tagged(self, plain: bytes) -> bytes:
+    def add_generation_tag(self, plain: bytes) -> bytes:
         """Add the current generation's tag to an untagged key or prefix."""
         known = self.known.get(prefixes_of(plain)[0]) if self.known and plain else None
         if known is None:
@@ -187,14 +187,14 @@ class Generations:
             self._last_current_prefix = (bucket + generation_tag(known.number),)
         return number == (known.number if known else 0)
 
-    def flushed_below(self, bucket: bytes) -> int:
+    def first_unflushed_number(self, bucket: bytes) -> int:
         """The generation number below which the bucket's keys are flushed and may be dropped."""
         stored = self._stored.get(bucket)
-        return stored.number if stored and stored.era == self.of(bucket).era else 0
+        return stored.number if stored and stored.era == self.current_generation(bucket).era else 0
 
     def is_flushed(self, key: bytes) -> bool:
         """Whether a key belongs to a flushed generation, and so may be dropped from disk."""
         if not self.known or self.is_current(key):
             return False
         bucket, number = generation_of(key)
-        return number < self.flushed_below(bucket)
+        return number < self.first_unflushed_number(bucket)

@@ -16,8 +16,8 @@ rules make sure that a value never loses its touch, which would restore its orig
 
 from dataclasses import replace
 
-from dynamo.core.encoding.codec import decode_value, encode_value, is_of_level_2, is_tombstone
-from dynamo.core.expiry.expiry_times import NEVER_MS, encode_instants, values_of
+from dynamo.core.encoding.codec import decode_value, encode_value, is_tombstone, needs_level_2
+from dynamo.core.expiry.expiry_times import NEVER_MS, encode_instants, values_with_expiry
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
@@ -28,7 +28,7 @@ from dynamo.errors import NotReady
 _ACTORS = 256**ACTOR_BYTES
 
 
-def touch_until(expires_at_ms: int | None) -> Value:
+def make_touch_marker(expires_at_ms: int | None) -> Value:
     """The marker value that sets a key's expiry, or clears it if given None.
 
     The coordinator adds the dots of the affected values.
@@ -39,7 +39,7 @@ def touch_until(expires_at_ms: int | None) -> Value:
 
 def is_touch(value: bytes) -> bool:
     """Whether an encoded value is a touch: a marker that changes the expiry of its siblings."""
-    return is_of_level_2(value) and is_tombstone(value) and decode_value(value).is_touch
+    return needs_level_2(value) and is_tombstone(value) and decode_value(value).is_touch
 
 
 def state_after_touch(
@@ -57,7 +57,7 @@ def state_after_touch(
         state: what the coordinator holds.
         actor: mints the coordinator's dots.
         minted_count: see `Siblings.write`.
-        touch: the new expiry, as `touch_until` encodes it.
+        touch: the new expiry, as `make_touch_marker` encodes it.
         read: what the read before the touch has seen.
         conflicts: the bucket's policy.
         now_ms: the cluster time.
@@ -69,7 +69,7 @@ def state_after_touch(
     if not state.clock().has_seen(read):
         raise NotReady("the primaries of the key have not received its newest value yet")
     asked = decode_value(touch)
-    values = dict(values_of(state))
+    values = dict(values_with_expiry(state))
     shown = {dot for dot, value in visible_values(state, conflicts) if value.is_alive(now_ms)}
     instants = {
         dot: (asked if dot in shown else value).expires_at_ms or NEVER_MS

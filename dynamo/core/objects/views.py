@@ -6,7 +6,7 @@ import msgspec
 
 from dynamo.core.datatypes.as_objects import joined_values
 from dynamo.core.datatypes.content import Content
-from dynamo.core.datatypes.join import time_for
+from dynamo.core.datatypes.join import expiry_check_time_ms
 from dynamo.core.datatypes.members.queries import MemberQueryResult
 from dynamo.core.datatypes.operations import ReadResult
 from dynamo.core.encoding.codec import encoded_context_of
@@ -45,7 +45,7 @@ class ObjectView(msgspec.Struct, frozen=True):
     content: Content | None = None
     selected: MemberQueryResult | None = None
 
-    def as_resource(self) -> ResourceState:
+    def as_resource_state(self) -> ResourceState:
         """What conditions are checked against: the single value, or all siblings together."""
         # A tombstone is a version too. Clients have the shortened context, or from older releases
         # the full one.
@@ -92,7 +92,7 @@ def view_of(
             is_typed = True
     if not (may_expire or is_typed):
         return ObjectView(values, context, exists, state, by_stand_ins)
-    now_ms, content = time_for((value for _, value in values), cluster_ms), None
+    now_ms, content = expiry_check_time_ms((value for _, value in values), cluster_ms), None
     if is_typed:
         values, content = joined_values(state, now_ms, seen)
     selected = next(iter(seen.answers.values())) if seen and seen.answers else None

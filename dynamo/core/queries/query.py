@@ -28,7 +28,7 @@ class RangeQuery(NamedTuple):
     start: bytes = b""
     stop: bytes = b""
 
-    def has(self, row: bytes) -> bool:
+    def contains_row(self, row: bytes) -> bool:
         """Whether a row is in the range."""
         return self.start <= row and (not self.stop or row < self.stop)
 
@@ -36,7 +36,7 @@ class RangeQuery(NamedTuple):
         """A token with which any node can resume the query after this row."""
         return urlsafe_b64encode(last_row + self._checksum(last_row)).decode()
 
-    def resumed(self, continuation: str) -> "RangeQuery":
+    def resume_after(self, continuation: str) -> "RangeQuery":
         """The query narrowed to the rows after a continuation token.
 
         Raises:

@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from dynamo.core.datatypes.join import content_of, holds_datatype, time_for, values_of
+from dynamo.core.datatypes.join import content_of, expiry_check_time_ms, holds_datatype, values_of
 from dynamo.core.encoding.codec import index_entries
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
@@ -43,7 +43,7 @@ def name_in(field: bytes, row: bytes) -> bytes:
     return row if field == KEYS else row.partition(_END)[2]
 
 
-def start_in(row: bytes) -> bytes:
+def row_start_in(row: bytes) -> bytes:
     """The encoded term at the start of an index row; the whole row if it is cut off earlier."""
     return b"".join(row.partition(_END)[:2])
 
@@ -77,7 +77,7 @@ def visible_row_starts(
     """
     if field == KEYS and holds_datatype(state):
         every = values_of(state)
-        return set() if content_of(every, time_for(every, now_ms)) is None else {b""}
+        return set() if content_of(every, expiry_check_time_ms(every, now_ms)) is None else {b""}
     shown = [
         value
         for _, value in visible_values(state, conflicts)

@@ -82,7 +82,7 @@ class TermPattern:
             shown, why = pattern[:200].decode(errors="replace"), str(error).rpartition(": ")[2]
             raise BadRequest(f'Invalid term regular expression "{shown}" : {why}') from error
 
-    def is_in(self, term: bytes) -> bool:
+    def is_found_in(self, term: bytes) -> bool:
         """Whether the term contains a match. Takes at most O(`items` * term length) time."""
         return self._accepts(term.decode(self._encoding, errors="replace"))
 

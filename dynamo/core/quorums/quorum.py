@@ -32,7 +32,7 @@ class WriteQuorum:
     sloppy: bool = True
 
     @cached_property
-    def needed(self) -> int:
+    def required_acks(self) -> int:
         """Acknowledgements needed from any nodes, at least one."""
         return max(self.w, self.dw, self.node_confirms, 1)
 
@@ -62,7 +62,7 @@ class ReadQuorum:
     counts_refilling: bool = False
 
     @cached_property
-    def needed(self) -> int:
+    def required_acks(self) -> int:
         """Answers needed from any nodes."""
         return max(self.r, self.node_confirms, 1)
 
@@ -79,11 +79,11 @@ def resolve_count(count: int | str, n: int) -> int:
     return {"one": 1, "quorum": majority(n), "all": n}[count]
 
 
-def reads_all_writes(read: ReadQuorum, write: WriteQuorum) -> bool:
+def do_quorums_overlap(read: ReadQuorum, write: WriteQuorum) -> bool:
     """Whether every read quorum intersects every write quorum: strict, and R + W > N."""
-    return not write.sloppy and read.r + write.needed > write.n
+    return not write.sloppy and read.r + write.required_acks > write.n
 
 
 def are_majorities(read: ReadQuorum, write: WriteQuorum) -> bool:
     """Whether both quorums are strict majorities, so any two requests share a primary."""
-    return 2 * min(read.r, write.needed) > write.n and not write.sloppy
+    return 2 * min(read.r, write.required_acks) > write.n and not write.sloppy

@@ -83,7 +83,7 @@ class MinAcks(Struct, frozen=True):
     required_nodes: Set[NodeId] | None
 
 
-def first_unmet(
+def first_unmet_requirement(
     requirements: Iterable[QuorumRequirement],
     nodes: Set[NodeId],
     stands_in_for: StandIns = _NO_STAND_INS,
@@ -95,7 +95,9 @@ def first_unmet(
     return None
 
 
-def choose(requirements: Iterable[QuorumRequirement], primaries: Sequence[NodeId]) -> list[NodeId]:
+def choose_primaries(
+    requirements: Iterable[QuorumRequirement], primaries: Sequence[NodeId]
+) -> list[NodeId]:
     """Choose the primaries to ask: for each requirement, the first ones that satisfy it."""
     chosen: list[NodeId] = []
     for requirement in requirements:
@@ -119,7 +121,7 @@ def requirements_of(
             requirement.of_primaries for requirement in requirements
         )
         requirements = (
-            *in_each_set(requirements, quorum.n, sets, slots if is_sloppy else ()),
+            *require_in_each_replica_set(requirements, quorum.n, sets, slots if is_sloppy else ()),
             *requirements,
         )
     if machines and quorum.node_confirms > 1:
@@ -130,7 +132,7 @@ def requirements_of(
     return requirements
 
 
-def in_each_set(
+def require_in_each_replica_set(
     requirements: Sequence[QuorumRequirement], n: int, sets: Sets, sloppy_slots: Slots = ()
 ) -> list[QuorumRequirement]:
     """Scale requirements that are given for `n` replicas to each replica set.
@@ -145,7 +147,7 @@ def in_each_set(
     ]
 
 
-def majorities(sets: Sets, w: int = 0, n: int = 1) -> list[QuorumRequirement]:
+def majority_requirements(sets: Sets, w: int = 0, n: int = 1) -> list[QuorumRequirement]:
     """Require a majority of the primaries in each replica set, or `w` of `n` if that is more."""
     return [
         QuorumRequirement(

@@ -48,17 +48,17 @@ class Tally:
         self._waiting = set(self._stands_in_for)
         self.good: set[NodeId] = set()
 
-    def asked(self, stand_in: NodeId, primary: NodeId) -> None:
+    def record_stand_in_asked(self, stand_in: NodeId, primary: NodeId) -> None:
         """A stand-in was asked too, so a quorum that was lost may be pending again."""
         self._stands_in_for[stand_in] = primary
         self._waiting.add(stand_in)
 
-    def succeeded(self, node: NodeId) -> None:
+    def record_success(self, node: NodeId) -> None:
         """Record a success: the node stored the write, or a read found a value or tombstone."""
         self._waiting.discard(node)
         self.good.add(node)
 
-    def failed(self, node: NodeId) -> None:
+    def record_failure(self, node: NodeId) -> None:
         """A node refused, disconnected or timed out. This overrides its earlier success."""
         self._waiting.discard(node)
         self.good.discard(node)
@@ -160,20 +160,20 @@ class ReadTally(Tally):
         self._missing: set[NodeId] = set()
         self._failed: set[NodeId] = set()
 
-    def missing(self, node: NodeId) -> None:
+    def record_not_found(self, node: NodeId) -> None:
         """Record that a node answered "not found"."""
         self._waiting.discard(node)
         self._missing.add(node)
 
-    def failed(self, node: NodeId) -> None:
-        super().failed(node)
+    def record_failure(self, node: NodeId) -> None:
+        super().record_failure(node)
         self._failed.add(node)
 
     def count_as_stand_in(self, node: NodeId, *, has_key: bool) -> None:
         """Count a primary whose answer was taken for a failure, but not as a primary."""
         self._failed.discard(node)
         self._stands_in_for[node] = node
-        (self.succeeded if has_key else self.missing)(node)
+        (self.record_success if has_key else self.record_not_found)(node)
 
     @property
     def verdict(self) -> QuorumVerdict:
@@ -198,7 +198,7 @@ class ReadTally(Tally):
         return self._has_uncounted_not_found() and self._verdict(self._others) is QuorumVerdict.MET
 
     @property
-    def only_not_found(self) -> bool:
+    def has_only_not_found(self) -> bool:
         """Whether the read missed its quorum only because no node that answered has the key."""
         return not self.good and self.may_be_not_found
 

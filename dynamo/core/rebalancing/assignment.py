@@ -25,7 +25,7 @@ from typing import NamedTuple
 from mmh3 import hash64
 
 from dynamo.core.cluster.placement import Replicas
-from dynamo.core.cluster.zones import sites_of, spread
+from dynamo.core.cluster.zones import failure_domains_of, spread_over_domains
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.balance import SlotTable
 
@@ -75,7 +75,7 @@ def assign_partitions(
     if not copies:
         return [()] * len(now)
     weights = [members[node].weight for node in ids]
-    sites = [*sites_of(members).values()]
+    sites = [*failure_domains_of(members).values()]
     numbers = {node: number for number, node in enumerate(ids)}
     nobody = len(ids)
     period = _repeating_period(now, max(_PERIOD_MIN, _OWNED_MIN * sum(weights) // min(weights)))
@@ -87,7 +87,7 @@ def assign_partitions(
     table.balance()
     assert not table.loads[nobody], "every slot has a node"
     for row in rows:
-        row[:] = spread(row, sites.__getitem__)
+        row[:] = spread_over_domains(row, sites.__getitem__)
     for k in range(copies - 1, 0, -1):
         SlotTable(rows, weights, sites, k).balance()
     return [tuple([ids[node] for node in row]) for row in rows] * (len(now) // len(period))
@@ -124,7 +124,7 @@ def _vacate_slots(rows: list[list[int]], table: SlotTable) -> None:
 def _staying_nodes(nodes: Iterable[int], table: SlotTable) -> list[int]:
     staying: list[int] = []
     for node in nodes:
-        if table.fits(node, staying):
+        if table.can_hold_with(node, staying):
             staying.append(node)
     return staying
 
@@ -150,7 +150,7 @@ def _assign_slots(table: SlotTable) -> None:
             ):
                 best = min(choices, key=partial(company.cost, taker))
                 offered.extend(slot for slot in choices if slot != best)
-                company.take(taker, best)
+                company.give_slot(taker, best)
             else:
                 unserved.add(taker)
 
@@ -185,7 +185,9 @@ def _candidate_slots(
         partition, slot = where = offered.popleft()
         holder = table.rows[partition][slot]
         if table.loads[holder] > bounds[holder]:
-            (choices if table.may_take(taker, partition, holder) else offered).append(where)
+            (choices if table.may_replace_holder(taker, partition, holder) else offered).append(
+                where
+            )
         if len(choices) == _CANDIDATE_SLOTS_MAX:
             break
     return choices
@@ -223,12 +225,12 @@ class _PairCounts:
                 cost += shared[node]
         return cost
 
-    def take(self, taker: int, where: _ReplicaSlot) -> None:
+    def give_slot(self, taker: int, where: _ReplicaSlot) -> None:
         """Give the taker a slot, and update the counts."""
         partition, slot = where
         row = self._table.rows[partition]
         holder = row[slot]
-        self._table.take(taker, partition, holder)
+        self._table.replace_holder(taker, partition, holder)
         self._position_counts[slot][holder] -= 1
         self._position_counts[slot][taker] += 1
         for node in row:

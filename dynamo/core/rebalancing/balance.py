@@ -9,7 +9,7 @@ from math import ceil, floor
 from operator import add, gt, lt
 from typing import NamedTuple
 
-from dynamo.core.cluster.zones import FailureDomains, SpreadRule, spread
+from dynamo.core.cluster.zones import FailureDomains, SpreadRule, spread_over_domains
 
 _ROUNDING = 1e-6
 """The floating-point tolerance for rounding a fair load to a whole number."""
@@ -71,7 +71,7 @@ def fair_loads(
         nodes.setdefault(site, []).append(_FailureDomain(0, partitions, node=node, weight=weight))
     machines: dict[str, list[_FailureDomain]] = {}
     for site, parts in nodes.items():
-        least, most = (partitions * bound for bound in rule.machines.bounds(len(parts)))
+        least, most = (partitions * bound for bound in rule.machines.copy_bounds(len(parts)))
         machine = parts[0] if len(parts) == 1 else _FailureDomain(0, 0, parts)
         machines.setdefault(site.zone, []).append(machine._replace(least=least, most=most))
     zones = []
@@ -128,28 +128,28 @@ class SlotTable:
         self._sites = sites
         self._rule = SpreadRule(sites, k)
 
-    def fits(self, node: int, others: Sequence[int]) -> bool:
+    def can_hold_with(self, node: int, others: Sequence[int]) -> bool:
         """Whether `node` may hold a partition together with `others`, given machines and zones."""
         sites = self._sites
         return node not in others and self._rule.has_capacity(
             sites[node], [sites[n] for n in others]
         )
 
-    def may_take(self, taker: int, partition: int, holder: int) -> bool:
+    def may_replace_holder(self, taker: int, partition: int, holder: int) -> bool:
         """Whether `taker` may replace `holder` among the partition's first k replicas."""
         row = self.rows[partition][: self.k]
-        return taker not in row and self.fits(
+        return taker not in row and self.can_hold_with(
             taker, [node for node in row if node not in (holder, self.nobody)]
         )
 
-    def take(self, taker: int, partition: int, holder: int) -> None:
+    def replace_holder(self, taker: int, partition: int, holder: int) -> None:
         """Replace `holder` by `taker`. If `taker` is in the row already, the two swap."""
         row = self.rows[partition]
         slot = row.index(holder)
         if taker in row:
             row[row.index(taker)] = holder
             row[slot] = taker
-            row[: self.k] = spread(row[: self.k], self._sites.__getitem__)
+            row[: self.k] = spread_over_domains(row[: self.k], self._sites.__getitem__)
         else:
             row[slot] = taker
         self.loads[holder] -= 1
@@ -164,7 +164,7 @@ class SlotTable:
             while chain := self._takeover_chain(held, bounds):
                 for taker, partition, holder in chain:
                     held.remove(partition)
-                    self.take(taker, partition, holder)
+                    self.replace_holder(taker, partition, holder)
                     held.add(partition)
 
     def _takeover_chain(
@@ -188,7 +188,7 @@ class SlotTable:
                 # If the partition has a replica after the first k, only that node may take the
                 # slot. Otherwise any node may.
                 for taker in self.rows[partition][self.k : self.k + 1] or list(unreached):
-                    if taker in unreached and self.may_take(taker, partition, holder):
+                    if taker in unreached and self.may_replace_holder(taker, partition, holder):
                         origin[taker] = partition, holder
                         if self.loads[taker] < bounds[taker]:
                             return _chain_to(taker, origin)

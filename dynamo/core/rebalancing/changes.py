@@ -6,14 +6,20 @@ from typing import Annotated
 
 import msgspec
 
-from dynamo.core.cluster.placement import WEIGHT_MAX, ZONE_CHARS_MAX, Placement, Seat, SeatState
-from dynamo.core.cluster.zones import sites_of
+from dynamo.core.cluster.placement import (
+    WEIGHT_MAX,
+    ZONE_CHARS_MAX,
+    Placement,
+    PlacementMember,
+    PlacementRole,
+)
+from dynamo.core.cluster.zones import failure_domains_of
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import majority
 from dynamo.core.rebalancing import transitions
-from dynamo.core.rebalancing.move_progress import Survey
-from dynamo.core.rebalancing.next_placement import crowds_a_machine, with_enough_staying
-from dynamo.core.rebalancing.report import loads_of, without_live_copy
+from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
+from dynamo.core.rebalancing.next_placement import has_crowded_machine, with_enough_staying_members
+from dynamo.core.rebalancing.report import loads_of, partitions_without_live_copy
 from dynamo.errors import BadRequest
 
 
@@ -46,7 +52,7 @@ class Commit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     plan: str
 
 
-def planned_placement(changes: Changes, survey: Survey) -> Placement:
+def planned_placement(changes: Changes, survey: ClusterMoveProgress) -> Placement:
     """The next placement, in which these changes begin.
 
     Raises:
@@ -61,8 +67,8 @@ def planned_placement(changes: Changes, survey: Survey) -> Placement:
             f"{len(placement.targets)} partitions still move: wait for them, or give up that move"
         )
     members = _members_after(changes, survey, dead)
-    wanted = transitions.with_successors(placement.wanted, changes.replace)
-    if _only_replaces(changes, placement, members) and not crowds_a_machine(wanted, members):
+    wanted = transitions.replicas_after_replacement(placement.target_replicas, changes.replace)
+    if _only_replaces(changes, placement, members) and not has_crowded_machine(wanted, members):
         after = transitions.begin_moves(placement, members, wanted)
     else:
         after = transitions.begin_rebalance(placement, members, changes.replace)
@@ -72,7 +78,7 @@ def planned_placement(changes: Changes, survey: Survey) -> Placement:
     return after
 
 
-def check_can_decide(survey: Survey) -> None:
+def check_can_decide(survey: ClusterMoveProgress) -> None:
     """Check that enough voters answer to agree on the next placement now.
 
     Raises:
@@ -88,11 +94,11 @@ def check_can_decide(survey: Survey) -> None:
             f" {sum(survey.remembers_votes.values())} answer{besides}. Start {', '.join(silent)},"
             " or use `dynamo remove` on those that will never run again"
         )
-    if survey.placement.is_of_tokens:
+    if survey.placement.is_from_token_ring:
         raise BadRequest("the members are still agreeing on their first placement: try again")
 
 
-def _check_names(changes: Changes, survey: Survey) -> None:
+def _check_names(changes: Changes, survey: ClusterMoveProgress) -> None:
     if same := [old for old, new in changes.replace.items() if old == new]:
         raise BadRequest(
             f"{same[0]:.64} needs no plan to replace itself: start it with an empty data directory"
@@ -104,11 +110,16 @@ def _check_names(changes: Changes, survey: Survey) -> None:
     for node in coming:
         if node not in survey.progress_by_node or not survey.progress_by_node[node].seat.voter:
             raise BadRequest(f"{node:.64} does not answer: start it with this cluster's seeds")
-        if survey.progress_by_node[node].awaits_level and node not in survey.placement.nodes:
+        if (
+            survey.progress_by_node[node].awaits_level
+            and node not in survey.placement.replica_nodes
+        ):
             raise BadRequest(f"{node} {survey.progress_by_node[node].obstacle}")
     members = survey.members
     for node in (*going, *changes.weight, *changes.zone):
-        if node not in coming and (node not in members or members[node].state is SeatState.GONE):
+        if node not in coming and (
+            node not in members or members[node].state is PlacementRole.GONE
+        ):
             raise BadRequest(f"{node:.64} is not a member")
     for node in changes.leave:
         if node not in survey.progress_by_node:
@@ -118,20 +129,22 @@ def _check_names(changes: Changes, survey: Survey) -> None:
             raise BadRequest(f"{node} is up: let it leave, so that it hands over what it holds")
 
 
-def _members_after(changes: Changes, survey: Survey, dead: set[NodeId]) -> dict[NodeId, Seat]:
+def _members_after(
+    changes: Changes, survey: ClusterMoveProgress, dead: set[NodeId]
+) -> dict[NodeId, PlacementMember]:
     members, n = survey.members, survey.placement.n_max
     for node in (*changes.join, *changes.replace.values()):
         members[node] = members.get(node, survey.progress_by_node[node].seat)._replace(
-            state=SeatState.STAYS
+            state=PlacementRole.STAYS
         )
     for node in (*changes.leave, *changes.dead, *changes.replace):
-        state = SeatState.GONE if node in dead else SeatState.LEAVES
+        state = PlacementRole.GONE if node in dead else PlacementRole.LEAVES
         members[node] = members[node]._replace(state=state)
     for node, weight in changes.weight.items():
         if not 0 <= weight <= WEIGHT_MAX:
             raise BadRequest(f"the weight of {node} must be 0 to {WEIGHT_MAX}, got {weight!s:.20}")
         members[node] = members[node]._replace(weight=weight)
-    sites = sites_of(members)
+    sites = failure_domains_of(members)
     for node, zone in changes.zone.items():
         if len(zone) > ZONE_CHARS_MAX:
             raise BadRequest(f"a zone has at most {ZONE_CHARS_MAX} characters, got {len(zone)}")
@@ -140,9 +153,9 @@ def _members_after(changes: Changes, survey: Survey, dead: set[NodeId]) -> dict[
                 raise BadRequest(f"{node} and {mate} are on one machine, so they need one zone")
             members[mate] = members[mate]._replace(zone=zone)
     if dead and not changes.leave:
-        members = with_enough_staying(members, survey.placement)
+        members = with_enough_staying_members(members, survey.placement)
     left = sum(seat.takes_partitions for seat in members.values())
-    if left < min(n, len(survey.placement.staying)):
+    if left < min(n, len(survey.placement.staying_members)):
         or_else = ". A node that lost its disk needs no plan: start it empty" if dead else ""
         raise BadRequest(
             f"buckets with n_val {n} need {n} members, and {left} would be left: add nodes, or"
@@ -151,20 +164,22 @@ def _members_after(changes: Changes, survey: Survey, dead: set[NodeId]) -> dict[
     return members
 
 
-def _only_replaces(changes: Changes, placement: Placement, members: Mapping[NodeId, Seat]) -> bool:
+def _only_replaces(
+    changes: Changes, placement: Placement, members: Mapping[NodeId, PlacementMember]
+) -> bool:
     """Whether nodes are only replaced by new ones of equal weight and zone. Nothing else moves."""
     if changes.join or changes.leave or changes.dead or changes.weight or changes.zone:
         return False
     return bool(changes.replace) and all(
-        new not in placement.nodes
-        and old in placement.staying
+        new not in placement.replica_nodes
+        and old in placement.staying_members
         and (members[new].weight, members[new].zone) == (members[old].weight, members[old].zone)
         for old, new in changes.replace.items()
     )
 
 
-def _check_loss(after: Placement, survey: Survey, accepted: int) -> None:
-    lost = without_live_copy(after, survey.progress_by_node)
+def _check_loss(after: Placement, survey: ClusterMoveProgress, accepted: int) -> None:
+    lost = partitions_without_live_copy(after, survey.progress_by_node)
     if lost and lost != accepted:
         raise BadRequest(
             f"in {lost} partitions, keys with n_val {after.n_min} have all their replicas on dead"
@@ -173,7 +188,7 @@ def _check_loss(after: Placement, survey: Survey, accepted: int) -> None:
         )
 
 
-def _check_free_space(after: Placement, survey: Survey) -> None:
+def _check_free_space(after: Placement, survey: ClusterMoveProgress) -> None:
     for load in loads_of(after, survey.progress_by_node):
         if load.room_bytes is not None and load.incoming_bytes > load.room_bytes:
             raise BadRequest(

@@ -9,8 +9,8 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from dynamo.core.cluster.placement import COUNTED, Placement, Seat, SeatState
-from dynamo.core.cluster.zones import sites_of
+from dynamo.core.cluster.placement import COUNTED, Placement, PlacementMember, PlacementRole
+from dynamo.core.cluster.zones import failure_domains_of
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.balance import fair_loads
 from dynamo.core.rebalancing.paxos import is_quorum
@@ -65,7 +65,7 @@ class MoveProgress:
     """
 
     epoch: int
-    seat: Seat
+    seat: PlacementMember
     awaits_level: bool = False
     born_ms: int | None = None
     copied: Annotated[frozenset[int], COUNTED] = frozenset()
@@ -85,7 +85,7 @@ class MoveProgress:
 def encode_progress(progress: MoveProgress) -> bytes:
     """A node's progress in msgpack."""
     told = {field.name: getattr(progress, field.name) for field in fields(progress)}
-    told |= {"seat": progress.seat.packed(), "failing": sorted(progress.failing)}
+    told |= {"seat": progress.seat.msgpack_fields(), "failing": sorted(progress.failing)}
     return msgspec.msgpack.encode(told)
 
 
@@ -101,7 +101,7 @@ def decode_progress(data: bytes) -> MoveProgress:
         raise CodecError(f"not a node's progress: {error}") from error
 
 
-def copy_bytes(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int:
+def estimate_replica_bytes(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int:
     """Estimate the size of one partition replica.
 
     This takes the median over the nodes, since some may hold leftover data or have lost a disk.
@@ -112,10 +112,12 @@ def copy_bytes(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int
 
 def measured_bytes_per_s(told: Mapping[NodeId, MoveProgress]) -> int:
     """The median copy rate of the nodes that have measured theirs; 0 if none has."""
-    return median_low([*filter(None, (said.copy_bytes_per_s for said in told.values()))] or [0])
+    return median_low(
+        [*filter(None, (progress.copy_bytes_per_s for progress in told.values()))] or [0]
+    )
 
 
-def sources_of(placement: Placement, partition: int) -> list[NodeId]:
+def copy_sources_of(placement: Placement, partition: int) -> list[NodeId]:
     """The live nodes that may have the last copy of an acknowledged write of a moving partition.
 
     These are its old replicas. But while `n_val` rises, a write has most of its copies elsewhere,
@@ -123,13 +125,13 @@ def sources_of(placement: Placement, partition: int) -> list[NodeId]:
     any node may then have the write.
     """
     nodes = placement.replicas[partition]
-    if partition in placement.resizing and not placement.gone.isdisjoint(nodes):
-        nodes = (*nodes, *sorted(placement.nodes.difference(nodes)))
-    return [node for node in nodes if node not in placement.gone]
+    if partition in placement.resizing and not placement.departed_members.isdisjoint(nodes):
+        nodes = (*nodes, *sorted(placement.replica_nodes.difference(nodes)))
+    return [node for node in nodes if node not in placement.departed_members]
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class ClusterMoveProgress:
     """The move progress that all reachable nodes have reported, with the current placement.
 
     Attributes:
@@ -143,41 +145,43 @@ class Survey:
     removed: Set[NodeId] = frozenset()
 
     @property
-    def members(self) -> dict[NodeId, Seat]:
+    def members(self) -> dict[NodeId, PlacementMember]:
         """The members' placement entries, updated from their progress reports."""
         placement, members = self.placement, {}
         for node, seat in placement.members.items():
-            if seat.state is SeatState.GONE and node not in placement.nodes:
+            if seat.state is PlacementRole.GONE and node not in placement.replica_nodes:
                 continue
-            said = self.progress_by_node.get(node)
-            if node in self.removed or (said and said.is_empty and said.epoch == placement.epoch):
-                members[node] = seat._replace(state=SeatState.GONE)
-            elif said and said.seat.voter and said.epoch == placement.epoch:
+            progress = self.progress_by_node.get(node)
+            if node in self.removed or (
+                progress and progress.is_empty and progress.epoch == placement.epoch
+            ):
+                members[node] = seat._replace(state=PlacementRole.GONE)
+            elif progress and progress.seat.voter and progress.epoch == placement.epoch:
                 # Record a new disk id only from a node at the current epoch, which has therefore
                 # seen that the placement lists its old disk.
-                machine = seat.machine if said.awaits_level else said.seat.machine
-                members[node] = seat._replace(voter=said.seat.voter, machine=machine)
+                machine = seat.machine if progress.awaits_level else progress.seat.machine
+                members[node] = seat._replace(voter=progress.seat.voter, machine=machine)
             else:
                 members[node] = seat
         return members
 
     @property
-    def non_members(self) -> dict[NodeId, Seat]:
+    def non_members(self) -> dict[NodeId, PlacementMember]:
         """The nodes that are not members yet, with the placement entries that they ask for."""
         return {
-            node: said.seat
-            for node, said in self.progress_by_node.items()
-            if node not in self.placement.members and said.seat.voter
+            node: progress.seat
+            for node, progress in self.progress_by_node.items()
+            if node not in self.placement.members and progress.seat.voter
         }
 
     @property
-    def arriving_nodes(self) -> dict[NodeId, Seat]:
+    def arriving_nodes(self) -> dict[NodeId, PlacementMember]:
         """The new nodes that are admitted without an operator's command."""
-        too_small = self.too_small
+        too_small = self.nodes_lacking_space
         return {node: seat for node, seat in self._applicants.items() if node not in too_small}
 
     @property
-    def too_small(self) -> dict[NodeId, int]:
+    def nodes_lacking_space(self) -> dict[NodeId, int]:
         """The new nodes that lack the free space to be admitted, with the bytes that each needs."""
         placement, found = self.placement, dict[NodeId, int]()
         applicants = {
@@ -185,7 +189,7 @@ class Survey:
         }
         staying = {n: seat for n, seat in self.members.items() if seat.takes_partitions}
         while applicants:  # rejecting one applicant enlarges the loads of the others
-            each_bytes = copy_bytes(placement, self.progress_by_node)
+            each_bytes = estimate_replica_bytes(placement, self.progress_by_node)
             loads = _fair_copies(placement, staying | applicants)
             needed = {node: math.ceil(loads[node]) * each_bytes for node in applicants}
             short = [
@@ -198,20 +202,23 @@ class Survey:
         return found
 
     @property
-    def _applicants(self) -> dict[NodeId, Seat]:
-        return {n: seat for n, seat in self.non_members.items() if seat.state is SeatState.STAYS}
+    def _applicants(self) -> dict[NodeId, PlacementMember]:
+        return {
+            n: seat for n, seat in self.non_members.items() if seat.state is PlacementRole.STAYS
+        }
 
     @property
     def is_unanimous(self) -> bool:
         """Whether gossip has converged, so no node has newer bucket properties or ring tokens."""
-        return len({said.facts for said in self.progress_by_node.values()}) == 1
+        return len({progress.facts for progress in self.progress_by_node.values()}) == 1
 
     @property
     def is_undecided(self) -> bool:
         """Whether a node has accepted a next placement without learning if it was decided."""
         epoch = self.placement.epoch
         return any(
-            said.is_undecided and said.epoch == epoch for said in self.progress_by_node.values()
+            progress.is_undecided and progress.epoch == epoch
+            for progress in self.progress_by_node.values()
         )
 
     @property
@@ -227,21 +234,23 @@ class Survey:
         """Whether enough voters have answered to decide the next placement."""
         return is_quorum(self.remembers_votes, self.placement.voters, self.removed)
 
-    def behind(self, partition: int) -> list[NodeId]:
+    def incomplete_replicas(self, partition: int) -> list[NodeId]:
         """The new replicas of a moving partition that are not known to have all of it."""
         placement = self.placement
         return [
             node
             for node in placement.targets[partition]
-            if (said := self.progress_by_node.get(node)) is None
-            or partition not in said.copied
-            or not placement.changed[partition] <= said.epoch <= placement.epoch
+            if (progress := self.progress_by_node.get(node)) is None
+            or partition not in progress.copied
+            or not placement.changed[partition] <= progress.epoch <= placement.epoch
         ]
 
 
-def _fair_copies(placement: Placement, seats: Mapping[NodeId, Seat]) -> dict[NodeId, float]:
+def _fair_copies(
+    placement: Placement, seats: Mapping[NodeId, PlacementMember]
+) -> dict[NodeId, float]:
     """Estimate how many partitions each node would hold, much faster than `assign_partitions`."""
-    sites = sites_of(seats)
+    sites = failure_domains_of(seats)
     loads = fair_loads(
         [seats[node].weight for node in sites],
         [*sites.values()],

@@ -2,17 +2,17 @@
 
 from collections.abc import Collection, Iterable, Mapping
 
-from dynamo.core.cluster.placement import Placement, Replicas, Seat, SeatState
+from dynamo.core.cluster.placement import Placement, PlacementMember, PlacementRole, Replicas
 from dynamo.core.cluster.replica_counts import NVals, counts_during_resize
-from dynamo.core.cluster.zones import sites_of
+from dynamo.core.cluster.zones import failure_domains_of
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing import transitions
-from dynamo.core.rebalancing.move_progress import Survey
-from dynamo.core.rebalancing.waves import WAVE_BYTES_MAX, in_waves
+from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
+from dynamo.core.rebalancing.waves import WAVE_BYTES_MAX, split_into_waves
 
 
 def due_placement(
-    survey: Survey,
+    survey: ClusterMoveProgress,
     n_vals: NVals,
     *,
     may_admit: bool,
@@ -35,9 +35,9 @@ def due_placement(
         survey, n_vals, overdue, may_admit=may_admit, may_switch_some=may_switch_some
     )
     if after is not None:
-        return in_waves(after, survey, wave_bytes_max)
-    if placement.queued and (may_switch_some or not placement.joint):
-        after = in_waves(
+        return split_into_waves(after, survey, wave_bytes_max)
+    if placement.queued and (may_switch_some or not placement.joint_replicas):
+        after = split_into_waves(
             transitions.with_members(placement, placement.members), survey, wave_bytes_max
         )
         if after.queued != placement.queued:
@@ -46,7 +46,7 @@ def due_placement(
 
 
 def _next_placement(
-    survey: Survey,
+    survey: ClusterMoveProgress,
     n_vals: NVals,
     overdue: Collection[NodeId],
     *,
@@ -54,7 +54,7 @@ def _next_placement(
     may_switch_some: bool,
 ) -> Placement | None:
     placement, members = survey.placement, survey.members
-    if placement.is_of_tokens:
+    if placement.is_from_token_ring:
         return (
             transitions.record_token_placement(placement, members, n_vals.now)
             if survey.is_unanimous
@@ -62,18 +62,24 @@ def _next_placement(
         )
 
     for node in overdue:
-        if members[node].state is SeatState.STAYS:
-            members[node] = members[node]._replace(state=SeatState.WAITS)
+        if members[node].state is PlacementRole.STAYS:
+            members[node] = members[node]._replace(state=PlacementRole.WAITS)
     joining = survey.arriving_nodes if may_admit else {}
     members |= joining
     if _staying_nodes(joining) or _is_misassigned(placement, members):
-        return transitions.begin_rebalance(placement, with_enough_staying(members, placement))
+        return transitions.begin_rebalance(
+            placement, with_enough_staying_members(members, placement)
+        )
 
-    copied = [partition for partition in placement.joint if not survey.behind(partition)]
-    if copied and (may_switch_some or len(copied) == len(placement.joint)):
+    copied = [
+        partition
+        for partition in placement.joint_replicas
+        if not survey.incomplete_replicas(partition)
+    ]
+    if copied and (may_switch_some or len(copied) == len(placement.joint_replicas)):
         return transitions.finish_moves(placement, members, copied)
 
-    if survey.is_unanimous and not placement.resizing and lacks_counts(placement, n_vals):
+    if survey.is_unanimous and not placement.resizing and lacks_replica_counts(placement, n_vals):
         return transitions.begin_resize(
             placement, members, counts_during_resize(placement.counts, n_vals)
         )
@@ -84,35 +90,41 @@ def _next_placement(
     return None
 
 
-def lacks_counts(placement: Placement, n_vals: NVals) -> bool:
+def lacks_replica_counts(placement: Placement, n_vals: NVals) -> bool:
     """Whether the placement lacks a new bucket type, or has an outdated `n_val` for a bucket."""
     return not n_vals.initial.keys() <= placement.counts.keys() or any(
         count.n != count.former for count in counts_during_resize(placement.counts, n_vals).values()
     )
 
 
-def with_enough_staying(members: dict[NodeId, Seat], placement: Placement) -> dict[NodeId, Seat]:
+def with_enough_staying_members(
+    members: dict[NodeId, PlacementMember], placement: Placement
+) -> dict[NodeId, PlacementMember]:
     """The members, with departures cancelled if too few nodes would remain for all replicas."""
     if len(_staying_nodes(members)) >= placement.n_max:
         return members
     needed = {**members}
     for node, seat in members.items():
         weight = seat.weight or int(node in placement.voters)
-        if weight and seat.state in (SeatState.STAYS, SeatState.LEAVES):
-            needed[node] = seat._replace(state=SeatState.STAYS, weight=weight)
+        if weight and seat.state in (PlacementRole.STAYS, PlacementRole.LEAVES):
+            needed[node] = seat._replace(state=PlacementRole.STAYS, weight=weight)
     return needed
 
 
-def crowds_a_machine(replicas: Iterable[Replicas], members: Mapping[NodeId, Seat]) -> bool:
+def has_crowded_machine(
+    replicas: Iterable[Replicas], members: Mapping[NodeId, PlacementMember]
+) -> bool:
     """Whether a machine gets a second replica of a partition before each machine has one."""
-    sites = sites_of({node: seat for node, seat in members.items() if seat.takes_partitions})
+    sites = failure_domains_of(
+        {node: seat for node, seat in members.items() if seat.takes_partitions}
+    )
     machines = len({*sites.values()})
     return machines < len(sites) and any(
         len({*map(sites.get, nodes[:machines])}) < len(nodes[:machines]) for nodes in replicas
     )
 
 
-def _is_misassigned(placement: Placement, members: dict[NodeId, Seat]) -> bool:
+def _is_misassigned(placement: Placement, members: dict[NodeId, PlacementMember]) -> bool:
     """Whether a rebalance is needed.
 
     That is so if a partition is assigned to a node that should hold none, or to too few nodes or
@@ -120,10 +132,10 @@ def _is_misassigned(placement: Placement, members: dict[NodeId, Seat]) -> bool:
     """
     staying = _staying_nodes(members)
     copies = min(placement.n_max, len(staying))
-    return crowds_a_machine(placement.wanted, members) or any(
-        len(nodes) < copies or not staying.issuperset(nodes) for nodes in placement.wanted
+    return has_crowded_machine(placement.target_replicas, members) or any(
+        len(nodes) < copies or not staying.issuperset(nodes) for nodes in placement.target_replicas
     )
 
 
-def _staying_nodes(members: dict[NodeId, Seat]) -> set[NodeId]:
+def _staying_nodes(members: dict[NodeId, PlacementMember]) -> set[NodeId]:
     return {node for node, seat in members.items() if seat.takes_partitions}

@@ -16,9 +16,10 @@ Why two different values are never decided:
 
 The proof needs three things from the caller:
 
-* A voter's `Promises` are on disk before its vote is sent.
-* A ballot has one proposal. A node takes its ballots from `Promises.next_ballot` and, before it
-  asks others, votes on its own request and has that on disk, even if it is not one of the voters.
+* A voter's `AcceptorState` are on disk before its vote is sent.
+* A ballot has one proposal. A node takes its ballots from `AcceptorState.next_ballot` and, before
+  it asks others, votes on its own request and has that on disk, even if it is not one of the
+  voters.
 * All proposers of an epoch know the same voters: those in the record of the epoch before.
 
 A voter that lost its disk does not count towards a majority. So that a cluster outlives the loss of
@@ -83,7 +84,7 @@ class Vote(NamedTuple):
     value: bytes
 
 
-class Promises(NamedTuple):
+class AcceptorState(NamedTuple):
     """A Paxos acceptor's durable state. It covers one epoch, as all earlier ones are decided.
 
     Attributes:
@@ -98,7 +99,7 @@ class Promises(NamedTuple):
     accepted: Ballot = NO_BALLOT
     value: bytes = b""
 
-    def vote(self, request: VoteRequest) -> tuple["Promises", Vote]:
+    def vote(self, request: VoteRequest) -> tuple["AcceptorState", Vote]:
         """The promises to store, and the vote to send once they are on disk.
 
         Asked again, a voter gives the same answer, unless it has promised a higher ballot since.
@@ -110,7 +111,7 @@ class Promises(NamedTuple):
         epoch, ballot, value = request
         if not self.epoch <= epoch <= NUMBER_MAX or not ballot.is_valid:
             raise ValueError(f"no vote on {ballot} for epoch {epoch} after epoch {self.epoch}")
-        after = self if epoch == self.epoch else Promises(epoch)
+        after = self if epoch == self.epoch else AcceptorState(epoch)
         if ballot >= after.promised:
             after = after._replace(promised=ballot)
             if value is not None:
@@ -127,13 +128,13 @@ class Promises(NamedTuple):
         return Ballot(max(self.promised, outbid or NO_BALLOT).number + 1, by)
 
 
-def encode_promises(promises: Promises) -> bytes:
+def encode_promises(promises: AcceptorState) -> bytes:
     """Promises as bytes: [epoch, [number, by], [number, by], value] in msgpack."""
     encoded: bytes = msgpack.packb(promises)
     return encoded
 
 
-def decode_promises(data: bytes) -> Promises:
+def decode_promises(data: bytes) -> AcceptorState:
     """The inverse of `encode_promises`.
 
     Raises:
@@ -141,7 +142,7 @@ def decode_promises(data: bytes) -> Promises:
     """
     try:
         epoch, promised, accepted, value = msgpack.unpackb(data)
-        promises = Promises(epoch, Ballot(*promised), Ballot(*accepted), value)
+        promises = AcceptorState(epoch, Ballot(*promised), Ballot(*accepted), value)
     except Exception as error:  # msgpack raises many exception types
         raise CodecError(f"not a voter's promises: {error}") from error
     if (
@@ -177,7 +178,7 @@ class Proposal:
     """One Paxos round, which tries to decide the placement of an epoch.
 
     The caller sends `request` to all voters, and again to those that do not answer. It gives each
-    answer to `take`, its own vote included, until `decided` is set or it gives up.
+    answer to `count_vote`, its own vote included, until `decided` is set or it gives up.
 
     Attributes:
         request: what to ask now. It changes once, when a majority has promised.
@@ -205,11 +206,11 @@ class Proposal:
         self._votes: dict[NodeId, Vote] = {}  # the votes in favour of `request`
 
     @property
-    def votes(self) -> int:
+    def yes_vote_count(self) -> int:
         """How many voters have said yes to `request`."""
         return len(self._votes)
 
-    def take(
+    def count_vote(
         self, voter: NodeId, request: VoteRequest, vote: Vote, *, remembers: bool = True
     ) -> None:
         """Count a voter's answer to `request`. `remembers` is False if it has lost its disk.

@@ -11,15 +11,15 @@ from typing import Final, Literal
 
 import msgspec
 
-from dynamo.core.cluster.placement import Placement, SeatState
+from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.cluster.zones import FailureDomains
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.move_progress import (
+    ClusterMoveProgress,
     MoveProgress,
-    Survey,
-    copy_bytes,
+    copy_sources_of,
+    estimate_replica_bytes,
     measured_bytes_per_s,
-    sources_of,
 )
 
 ASSUMED_BYTES_PER_S: Final = 5_000_000
@@ -27,11 +27,11 @@ ASSUMED_BYTES_PER_S: Final = 5_000_000
 
 State = Literal["waiting", "joining", "member", "leaving", "dead"]
 
-_STATES: Final[Mapping[SeatState, State]] = {
-    SeatState.STAYS: "member",
-    SeatState.WAITS: "waiting",
-    SeatState.LEAVES: "leaving",
-    SeatState.GONE: "dead",
+_STATES: Final[Mapping[PlacementRole, State]] = {
+    PlacementRole.STAYS: "member",
+    PlacementRole.WAITS: "waiting",
+    PlacementRole.LEAVES: "leaving",
+    PlacementRole.GONE: "dead",
 }
 
 
@@ -70,7 +70,7 @@ class Move(msgspec.Struct, frozen=True, kw_only=True):
     queued: bool = False
 
 
-class Wait(msgspec.Struct, frozen=True, kw_only=True):
+class MoveBlocker(msgspec.Struct, frozen=True, kw_only=True):
     """A node that blocks a move, and why. `partitions` is 0 if it blocks another step instead."""
 
     node: NodeId
@@ -100,7 +100,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
     bytes_left: int
     left_s: float | None
     waiting: list[NodeId]
-    waits: list[Wait]
+    waits: list[MoveBlocker]
     majority: Majority
     zones_shared: list[int]
     moves: list[Move]
@@ -135,22 +135,26 @@ class Preview(msgspec.Struct, frozen=True, kw_only=True):
     is_pace_measured: bool = False
 
 
-def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
+def status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> MoveStatus:
     """How far the current move is."""
     placement, told = survey.placement, survey.progress_by_node
-    behind = {partition: survey.behind(partition) for partition in sorted(placement.targets)}
-    left = Counter(node for p in behind for node in placement.newcomers(p) if node in behind[p])
+    behind = {
+        partition: survey.incomplete_replicas(partition) for partition in sorted(placement.targets)
+    }
+    left = Counter(
+        node for p in behind for node in placement.incoming_replicas(p) if node in behind[p]
+    )
     waits = _waits(survey, behind)
-    each_bytes, pace = copy_bytes(placement, told), measured_bytes_per_s(told)
+    each_bytes, pace = estimate_replica_bytes(placement, told), measured_bytes_per_s(told)
     # The time per copy in earlier moves, used until a node has finished its first copy.
     earlier_s = each_bytes / pace if pace else 0.0
     paces_s = {node: (told[node].copy_s or earlier_s) if node in told else 0.0 for node in left}
     is_steady = left and not any(wait.partitions for wait in waits) and all(paces_s.values())
     reached, majority = len(placement.voters & told.keys()), len(placement.voters) // 2 + 1
-    paused = [node for node, seat in placement.members.items() if seat.state is SeatState.WAITS]
+    paused = [node for node, seat in placement.members.items() if seat.state is PlacementRole.WAITS]
     return MoveStatus(
         epoch=placement.epoch,
-        copies=sum(map(len, placement.wanted)),
+        copies=sum(map(len, placement.target_replicas)),
         copies_moving=left.total(),
         copies_done=placement.copies_done + _incoming_counts(placement).total() - left.total(),
         bytes_left=left.total() * each_bytes,
@@ -173,12 +177,12 @@ def status_of(survey: Survey, *, resize_due: bool = False) -> MoveStatus:
 
 def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress]) -> Preview:
     """The preview of a plan whose resulting placement is `after`."""
-    incoming, each_bytes = _incoming_counts(after), copy_bytes(after, told)
+    incoming, each_bytes = _incoming_counts(after), estimate_replica_bytes(after, told)
     measured = measured_bytes_per_s(told)
     bytes_per_s = measured or ASSUMED_BYTES_PER_S
     return Preview(
         plan=plan,
-        copies=sum(map(len, after.wanted)),
+        copies=sum(map(len, after.target_replicas)),
         copies_moving=incoming.total(),
         moving_bytes=incoming.total() * each_bytes,
         duration_s=round(max(incoming.values(), default=0) * each_bytes / bytes_per_s, 1),
@@ -193,17 +197,17 @@ def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress])
 def loads_of(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[NodeShare]:
     """Each member's copies and bytes, now and after the move."""
     now = Counter(node for nodes in placement.replicas for node in nodes)
-    then = Counter(node for nodes in placement.wanted for node in nodes)
-    incoming, each_bytes = _incoming_counts(placement), copy_bytes(placement, told)
-    live = (nodes - placement.gone for nodes in _holders(placement, told))
+    then = Counter(node for nodes in placement.target_replicas for node in nodes)
+    incoming, each_bytes = _incoming_counts(placement), estimate_replica_bytes(placement, told)
+    live = (nodes - placement.departed_members for nodes in _holders(placement, told))
     last = Counter(node for nodes in live if len(nodes) == 1 for node in nodes)
     return [
         NodeShare(
             node=node,
-            zone=placement.sites[node].zone,
+            zone=placement.failure_domains[node].zone,
             machine=seat.machine,
             weight=seat.weight,
-            state="joining" if node in placement.joiners else _STATES[seat.state],
+            state="joining" if node in placement.joining_members else _STATES[seat.state],
             copies_now=now[node],
             copies_then=then[node],
             bytes_now=told[node].held_bytes if node in told else None,
@@ -214,29 +218,31 @@ def loads_of(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[
             refills=node in told and told[node].refills,
         )
         for node, seat in sorted(placement.members.items())
-        if seat.state is not SeatState.GONE or now[node]
+        if seat.state is not PlacementRole.GONE or now[node]
     ]
 
 
-def without_live_copy(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int:
+def partitions_without_live_copy(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> int:
     """The number of partitions in which only dead members are known to have some keys."""
-    return sum(bool(nodes) and nodes <= placement.gone for nodes in _holders(placement, told))
+    return sum(
+        bool(nodes) and nodes <= placement.departed_members for nodes in _holders(placement, told)
+    )
 
 
 def _holders(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[set[NodeId]]:
     """Per partition, the nodes that hold its least replicated keys. Refilling nodes are omitted."""
-    refilling = {node for node, said in told.items() if said.refills}
+    refilling = {node for node, progress in told.items() if progress.refills}
     return [
         next((left for n in placement.n_vals_in_use if (left := {*nodes[:n]} - refilling)), set())
         for nodes in placement.replicas
     ]
 
 
-def _expected_loads(survey: Survey) -> list[NodeShare]:
+def _expected_loads(survey: ClusterMoveProgress) -> list[NodeShare]:
     """`loads_of`, including the arrivals and removals that are not in the placement yet."""
     arriving, members = survey.arriving_nodes, {**survey.placement.members}
     for node in members.keys() & survey.removed:
-        members[node] = members[node]._replace(state=SeatState.GONE)
+        members[node] = members[node]._replace(state=PlacementRole.GONE)
     return [
         msgspec.structs.replace(load, state="joining") if load.node in arriving else load
         for load in loads_of(
@@ -246,7 +252,7 @@ def _expected_loads(survey: Survey) -> list[NodeShare]:
 
 
 def _incoming_counts(placement: Placement) -> Counter[NodeId]:
-    return Counter(node for p in placement.targets for node in placement.newcomers(p))
+    return Counter(node for p in placement.targets for node in placement.incoming_replicas(p))
 
 
 def _describe_move(placement: Placement, partition: int, behind: int) -> Move:
@@ -254,13 +260,13 @@ def _describe_move(placement: Placement, partition: int, behind: int) -> Move:
     return Move(
         partition=partition,
         from_=[node for node in placement.replicas[partition] if node not in new],
-        to=placement.newcomers(partition),
+        to=placement.incoming_replicas(partition),
         done=round(1 - behind / len(new), 2),
         queued=partition in placement.queued,
     )
 
 
-def _waits(survey: Survey, behind: Mapping[int, list[NodeId]]) -> list[Wait]:
+def _waits(survey: ClusterMoveProgress, behind: Mapping[int, list[NodeId]]) -> list[MoveBlocker]:
     held_up, reasons = Counter[NodeId](), dict[NodeId, str]()
     for partition, nodes in behind.items():
         if nodes:
@@ -269,19 +275,28 @@ def _waits(survey: Survey, behind: Mapping[int, list[NodeId]]) -> list[Wait]:
             reasons |= found
     if not reasons:  # show the nodes' own errors only if no root cause was found above
         reasons = {
-            node: said.obstacle for node, said in survey.progress_by_node.items() if said.obstacle
+            node: progress.obstacle
+            for node, progress in survey.progress_by_node.items()
+            if progress.obstacle
         }
-    for node, needed_bytes in survey.too_small.items():
+    for node, needed_bytes in survey.nodes_lacking_space.items():
         reasons[node] = (
             f"needs about {needed_bytes:,} bytes of free space for its share, and has"
             f" {survey.progress_by_node[node].room_bytes:,}: give it more, or a lower weight"
         )
-    return [Wait(node=n, partitions=held_up[n], reason=why) for n, why in sorted(reasons.items())]
+    return [
+        MoveBlocker(node=n, partitions=held_up[n], reason=why) for n, why in sorted(reasons.items())
+    ]
 
 
-def _obstacles(survey: Survey, partition: int, behind: list[NodeId]) -> dict[NodeId, str]:
+def _obstacles(
+    survey: ClusterMoveProgress, partition: int, behind: list[NodeId]
+) -> dict[NodeId, str]:
     """The nodes that hold up a partition, each with its reason."""
-    told, old = survey.progress_by_node, {*sources_of(survey.placement, partition)} - survey.removed
+    told, old = (
+        survey.progress_by_node,
+        {*copy_sources_of(survey.placement, partition)} - survey.removed,
+    )
     if silent := old.union(behind) - told.keys() - survey.removed:
         return dict.fromkeys(silent, "does not answer")
     found = {}
@@ -296,8 +311,8 @@ def _obstacles(survey: Survey, partition: int, behind: list[NodeId]) -> dict[Nod
 
 
 def _zones_shared(placement: Placement) -> list[int]:
-    sites = placement.sites
-    zones = len({sites[node].zone for node in placement.staying})
+    sites = placement.failure_domains
+    zones = len({sites[node].zone for node in placement.staying_members})
     return [
         partition
         for partition, nodes in enumerate(placement.replicas)
@@ -307,17 +322,17 @@ def _zones_shared(placement: Placement) -> list[int]:
 
 def _risks(after: Placement, told: Mapping[NodeId, MoveProgress]) -> list[str]:
     risks = []
-    if dead := after.gone & after.voters:
+    if dead := after.departed_members & after.voters:
         names = ", ".join(sorted(dead))
         thinned = sum(not dead.isdisjoint(nodes) for nodes in after.replicas)
         risks.append(f"until the end, {thinned} partitions lack the copies of {names}")
         risks.append(f"writes that only {names} had are lost, such as some with w=1")
-    if lost := without_live_copy(after, told):
+    if lost := partitions_without_live_copy(after, told):
         risks.append(f"in {lost} partitions, the keys with n_val {after.n_min} are lost")
-    if silent := sorted(after.nodes - after.gone - told.keys()):
+    if silent := sorted(after.replica_nodes - after.departed_members - told.keys()):
         risks.append(f"no answer from {', '.join(silent)}: their partitions wait until they return")
-    machines = {after.sites[node] for node in after.staying}
-    if len(machines) < min(after.n_max, len(after.staying)):
+    machines = {after.failure_domains[node] for node in after.staying_members}
+    if len(machines) < min(after.n_max, len(after.staying_members)):
         risks.append(f"with fewer than {after.n_max} machines, some replicas share one")
     zones = {machine.zone for machine in machines}
     if 1 < len(zones) < after.n_max:
@@ -330,10 +345,12 @@ def _notes(after: Placement) -> list[str]:
     moves = after.targets.items()
     givers = {node for p, new in moves for node in after.replicas[p] if node not in new}
     for level in FailureDomains._fields:
-        domain_of = {node: getattr(after.sites[node], level) for node in after.staying}
+        domain_of = {
+            node: getattr(after.failure_domains[node], level) for node in after.staying_members
+        }
         domains = {*domain_of.values()}
-        joined = {domain_of[node] for node in after.joiners}
-        relieved = {domain_of[node] for node in givers & after.staying}
+        joined = {domain_of[node] for node in after.joining_members}
+        relieved = {domain_of[node] for node in givers & after.staying_members}
         if len(domains) <= after.n_max and relieved and relieved <= joined < domains:
             return [
                 f"the new nodes relieve only {_describe_domains(level, relieved)}:"

@@ -13,15 +13,21 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from types import MappingProxyType
 
-from dynamo.core.cluster.placement import Placement, Replicas, Seat, SeatState, first_placement
+from dynamo.core.cluster.placement import (
+    Placement,
+    PlacementMember,
+    PlacementRole,
+    Replicas,
+    first_placement,
+)
 from dynamo.core.cluster.replica_counts import Counts, settled_counts
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.assignment import MemberLoad, assign_partitions
 
-Members = Mapping[NodeId, Seat]
+Members = Mapping[NodeId, PlacementMember]
 
 
-def found_cluster(
+def founding_placement(
     members: Members, partitions: int, ns: Mapping[bytes, int], born_ms: int
 ) -> Placement:
     """The first placement of a new cluster, whose buckets have these numbers of replicas."""
@@ -60,12 +66,12 @@ def begin_rebalance(
         members: all members from now on, including those that must hand over their partitions.
         successors: for each replaced member, the node that takes its replica slots.
     """
-    loads, wanted = _member_loads(members), [*placement.wanted]
+    loads, wanted = _member_loads(members), [*placement.target_replicas]
     # Cancel a running move if a target node no longer takes partitions, or now replaces another
     # member and so gets that member's slots instead.
     receivers = {*loads, *successors} - {*successors.values()}
     for partition in placement.targets:
-        if not receivers.issuperset(placement.newcomers(partition)):
+        if not receivers.issuperset(placement.incoming_replicas(partition)):
             wanted[partition] = placement.replicas[partition]
     # Only a replacement that holds nothing inherits the replaced node's slots. Any other would
     # become overloaded, and have to give up replicas that it already has.
@@ -73,11 +79,11 @@ def begin_rebalance(
     return begin_moves(
         placement,
         members,
-        assign_partitions(with_successors(wanted, empty), loads, placement.n_max),
+        assign_partitions(replicas_after_replacement(wanted, empty), loads, placement.n_max),
     )
 
 
-def with_successors(
+def replicas_after_replacement(
     replicas: Sequence[Replicas], successors: Mapping[NodeId, NodeId]
 ) -> list[Replicas]:
     """Who holds each partition if some nodes replace others."""
@@ -96,7 +102,7 @@ def begin_moves(placement: Placement, members: Members, wanted: Sequence[Replica
         if nodes != placement.replicas[partition] or partition in placement.resizing
     }
     changed = [
-        epoch if targets.get(partition) == placement.joint.get(partition) else after.epoch
+        epoch if targets.get(partition) == placement.joint_replicas.get(partition) else after.epoch
         for partition, epoch in enumerate(placement.changed)
     ]
     copies_done = placement.copies_done if targets else 0
@@ -115,7 +121,7 @@ def begin_resize(placement: Placement, members: Members, counts: Counts) -> Plac
         before = replace(before, resizing=frozenset(range(partitions)), changed=changed)
     if before.n_max > placement.n_max:
         return begin_rebalance(before, members)
-    return begin_moves(before, members, [nodes[: before.n_max] for nodes in before.wanted])
+    return begin_moves(before, members, [nodes[: before.n_max] for nodes in before.target_replicas])
 
 
 def finish_moves(placement: Placement, members: Members, partitions: Collection[int]) -> Placement:
@@ -126,7 +132,7 @@ def finish_moves(placement: Placement, members: Members, partitions: Collection[
     for partition in partitions:
         replicas[partition] = targets.pop(partition)
         changed[partition] = after.epoch
-    copies = sum(len(placement.newcomers(partition)) for partition in partitions)
+    copies = sum(len(placement.incoming_replicas(partition)) for partition in partitions)
     return replace(
         after,
         replicas=replicas,
@@ -145,10 +151,10 @@ def abort_moves(placement: Placement) -> Placement:
     """
     members = dict(placement.members)
     for node, seat in placement.members.items():
-        if seat.state is SeatState.LEAVES and node in placement.voters:
-            members[node] = seat._replace(state=SeatState.STAYS)
-        elif node in placement.joiners:
-            members[node] = seat._replace(state=SeatState.WAITS)
+        if seat.state is PlacementRole.LEAVES and node in placement.voters:
+            members[node] = seat._replace(state=PlacementRole.STAYS)
+        elif node in placement.joining_members:
+            members[node] = seat._replace(state=PlacementRole.WAITS)
         if not seat.weight and node in placement.voters:
             members[node] = members[node]._replace(weight=1)
     return begin_moves(

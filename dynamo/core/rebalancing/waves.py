@@ -17,7 +17,12 @@ from typing import Final
 from dynamo.core.cluster.placement import Placement
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import majority
-from dynamo.core.rebalancing.move_progress import MoveProgress, Survey, copy_bytes, sources_of
+from dynamo.core.rebalancing.move_progress import (
+    ClusterMoveProgress,
+    MoveProgress,
+    copy_sources_of,
+    estimate_replica_bytes,
+)
 
 WAVE_BYTES_MAX: Final = 128 * 2**20
 """The most data that one node copies in one wave of a move.
@@ -34,7 +39,7 @@ next epoch.
 """
 
 
-def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
+def split_into_waves(after: Placement, survey: ClusterMoveProgress, bytes_max: int) -> Placement:
     """Queue the partition moves in `after` that exceed the current wave or must wait for chunks.
 
     Partitions that cannot be copied now have a wave of their own, and hold up no others.
@@ -46,19 +51,20 @@ def in_waves(after: Placement, survey: Survey, bytes_max: int) -> Placement:
     """
     before = survey.placement
     copies_max = max(
-        bytes_max // max(copy_bytes(before, survey.progress_by_node), 1), WAVE_COPIES_MIN
+        bytes_max // max(estimate_replica_bytes(before, survey.progress_by_node), 1),
+        WAVE_COPIES_MIN,
     )
     copies = Counter[tuple[NodeId, bool]]()
     queued, changed = set(), [*after.changed]
-    for partition in sorted(after.targets, key=lambda p: (p not in before.joint, p)):
+    for partition in sorted(after.targets, key=lambda p: (p not in before.joint_replicas, p)):
         can_end = _can_finish_move(after, partition, survey.progress_by_node)
-        waves = [(node, can_end) for node in after.newcomers(partition)]
+        waves = [(node, can_end) for node in after.incoming_replicas(partition)]
         if _awaits_chunks(after, partition, survey):
             queued.add(partition)
             changed[partition] = (
-                after.epoch if partition in before.joint else before.changed[partition]
+                after.epoch if partition in before.joint_replicas else before.changed[partition]
             )
-        elif partition in before.joint:
+        elif partition in before.joint_replicas:
             copies.update(waves)
         elif _is_urgent(after, partition) or all(copies[wave] < copies_max for wave in waves):
             copies.update(waves)
@@ -73,31 +79,31 @@ def _can_finish_move(
     placement: Placement, partition: int, told: Mapping[NodeId, MoveProgress]
 ) -> bool:
     """Whether a partition's move can finish now: each new replica reaches each old one."""
-    old = {*sources_of(placement, partition)}
+    old = {*copy_sources_of(placement, partition)}
     return old <= told.keys() and all(
         node in told and old.isdisjoint(told[node].failing) for node in placement.targets[partition]
     )
 
 
-def _awaits_chunks(after: Placement, partition: int, survey: Survey) -> bool:
+def _awaits_chunks(after: Placement, partition: int, survey: ClusterMoveProgress) -> bool:
     """Whether a partition's move should wait until its new replicas have its chunks."""
     before, told = survey.placement, survey.progress_by_node
     old, new = after.replicas[partition], after.targets[partition]
-    if partition in after.resizing or before.joint.get(partition) == new:
+    if partition in after.resizing or before.joint_replicas.get(partition) == new:
         return False
     # When a dead node is replaced, wait for the chunks only if that keeps writes working. It makes
     # no difference if the live replicas are a majority of the new replica set too (writes work
     # anyway), or are no majority of the old set (writes fail anyway).
-    live = sources_of(after, partition)
+    live = copy_sources_of(after, partition)
     if len(live) < len(old) and (
         len(live) < majority(len(old)) or len({*live} & {*new}) >= majority(len(new))
     ):
         return False
-    said = next((told[node] for node in live if node in told), None)
-    if said is None or partition not in said.chunks.held:
+    progress = next((told[node] for node in live if node in told), None)
+    if progress is None or partition not in progress.chunks.held:
         return False
-    is_current = said.epoch == before.epoch and before.targets.get(partition) == new
-    return not (is_current and partition in said.chunks.sent)
+    is_current = progress.epoch == before.epoch and before.targets.get(partition) == new
+    return not (is_current and partition in progress.chunks.sent)
 
 
 def _is_urgent(placement: Placement, partition: int) -> bool:
@@ -106,5 +112,5 @@ def _is_urgent(placement: Placement, partition: int) -> bool:
     return (
         partition in placement.resizing
         or len(old) < len(placement.targets[partition])
-        or not placement.gone.isdisjoint(old)
+        or not placement.departed_members.isdisjoint(old)
     )

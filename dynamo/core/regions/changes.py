@@ -35,7 +35,7 @@ _POLICIES: Final = {
 }
 
 
-class Naming(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class CardRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Asks for the card of this region, and names the region if it has no name yet.
 
     Attributes:
@@ -48,21 +48,21 @@ class Naming(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
     addresses: Annotated[list[str], msgspec.Meta(max_length=ADDRESSES_MAX)] = []
 
 
-class Turn(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class RegionStateChange(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Pauses, resumes or removes another region."""
 
     region: Name
     state: Literal["linked", "paused", "removed"]
 
 
-class Awaited(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class WaitRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """Waits until another region has all that was acknowledged here."""
 
     region: Name
     timeout_s: Annotated[float, msgspec.Meta(gt=0, le=3600)] = 60.0
 
 
-class Sharing(
+class ShareRequest(
     msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True
 ):
     """Shares a bucket type, or one of its buckets.
@@ -85,14 +85,14 @@ class Sharing(
     even_if_paused: bool = False
 
     @property
-    def names(self) -> Bucket:
+    def type_and_bucket(self) -> Bucket:
         """The shared bucket. An empty bucket name means the whole bucket type."""
         return Bucket(self.bucket_type.encode(), self.bucket.encode())
 
     @property
     def prefix(self) -> bytes:
         """The prefix of the shared keys in their encoded form."""
-        return prefix_of(self.names)
+        return prefix_of(self.type_and_bucket)
 
 
 def prefix_of(bucket: Bucket) -> bytes:
@@ -102,12 +102,12 @@ def prefix_of(bucket: Bucket) -> bytes:
     return encoded if bucket.bucket else type_prefix(bucket.bucket_type)
 
 
-def fixed_in(properties: Properties) -> tuple[Conflicts, str]:
+def agreed_properties_of(properties: Properties) -> tuple[Conflicts, str]:
     """The conflict policy and data type, on which regions that share a bucket must agree."""
     return properties.conflicts, properties.datatype
 
 
-def with_name(region_config: RegionConfig, name: str, identity: RegionId) -> RegionConfig:
+def with_region_name(region_config: RegionConfig, name: str, identity: RegionId) -> RegionConfig:
     """The config with this region's name and id set. A region cannot be renamed."""
     if name == EACH:
         raise BadRequest(f'"{EACH}" is no name for a region')
@@ -132,7 +132,7 @@ def with_card(
             f"{card.name} was removed for good, and may hold deleted values: export what only it"
             " has, and let it join as a new cluster with empty data directories"
         )
-    if card.name == EACH or region_config.named(card.name) not in (None, card.identity):
+    if card.name == EACH or region_config.region_named(card.name) not in (None, card.identity):
         raise BadRequest(f"another region is called {card.name}: remove it, or choose a new name")
     if card.partitions != partitions:
         raise BadRequest(
@@ -158,7 +158,7 @@ def with_card(
 
 def other_region(region_config: RegionConfig, name: str) -> RegionId:
     """The identity of another region that is not removed."""
-    identity = region_config.named(name)
+    identity = region_config.region_named(name)
     if identity is None:
         if any(one.card.name == name for one in region_config.regions.values()):
             raise BadRequest(f"{name} was removed for good")
@@ -168,7 +168,7 @@ def other_region(region_config: RegionConfig, name: str) -> RegionId:
     return identity
 
 
-def with_state(region_config: RegionConfig, name: str, state: State) -> RegionConfig:
+def with_region_state(region_config: RegionConfig, name: str, state: State) -> RegionConfig:
     """Pause, resume or remove a region."""
     region = region_config.regions[other_region(region_config, name)]
     if state == "removed":
@@ -180,7 +180,7 @@ def with_state(region_config: RegionConfig, name: str, state: State) -> RegionCo
     return region_config.with_region(replace(region, turns=region.turns + (region.state != state)))
 
 
-def without_share(region_config: RegionConfig, asked: Sharing) -> RegionConfig:
+def without_share(region_config: RegionConfig, asked: ShareRequest) -> RegionConfig:
     """Stop sharing a bucket. Data that was already replicated stays."""
     share = region_config.entries.get(asked.prefix.hex())
     if share is None or share.stage is ShareStage.ENDED:
@@ -192,7 +192,7 @@ def without_share(region_config: RegionConfig, asked: Sharing) -> RegionConfig:
 
 
 def draft_share(
-    region_config: RegionConfig, asked: Sharing, properties: Properties, origin: bytes
+    region_config: RegionConfig, asked: ShareRequest, properties: Properties, origin: bytes
 ) -> Share:
     """Build the `Share` that an operator asks for, validated only against this region's config."""
     if region_config.name not in asked.among or len(set(asked.among)) < 2:
@@ -205,8 +205,8 @@ def draft_share(
     }
     if asked.claims not in ("", EACH, *among):
         raise BadRequest(f'claims are decided by one of {", ".join(among)}, or by "{EACH}"')
-    conflicts, datatype = fixed_in(properties)
-    if asked.deletes == "win" and not (datatype or asked.names[0] == REDIS_TYPE):
+    conflicts, datatype = agreed_properties_of(properties)
+    if asked.deletes == "win" and not (datatype or asked.type_and_bucket[0] == REDIS_TYPE):
         raise BadRequest(
             "deletes can win only in Redis databases and in buckets of a data type; to extend a"
             " session that is a plain object, touch it, which undoes no delete"
@@ -281,7 +281,7 @@ def with_share(
     return region_config.with_share(share)
 
 
-def check_takeover(region_config: RegionConfig, share: Share, asked: Sharing) -> None:
+def check_takeover(region_config: RegionConfig, share: Share, asked: ShareRequest) -> None:
     """Refuse to make this region the one that decides conditional writes while another is paused.
 
     The operator can override this with `even_if_paused`.
@@ -289,8 +289,8 @@ def check_takeover(region_config: RegionConfig, share: Share, asked: Sharing) ->
     before = region_config.shares.get(share.origin)
     paused = [
         region_config.name_of(one)
-        for one in region_config.others(share)
-        if one not in region_config.linked
+        for one in region_config.other_regions_of(share)
+        if one not in region_config.linked_regions
     ]
     if (
         before
@@ -298,10 +298,10 @@ def check_takeover(region_config: RegionConfig, share: Share, asked: Sharing) ->
         and paused
         and not asked.even_if_paused
     ):
-        raise BadRequest(f"{takeover_risk(paused)} To take the claims over anyway, give --yes")
+        raise BadRequest(f"{takeover_warning(paused)} To take the claims over anyway, give --yes")
 
 
-def takeover_risk(paused: Sequence[str]) -> str:
+def takeover_warning(paused: Sequence[str]) -> str:
     """The warning for an operator who takes over conditional writes from paused regions."""
     return (
         f"{' and '.join(paused)} cannot be asked in the pause. A lock that was or still is granted"
@@ -309,7 +309,7 @@ def takeover_risk(paused: Sequence[str]) -> str:
     )
 
 
-def leaving_risk(share: str, here: str, left: Sequence[str], *, is_ended: bool) -> str:
+def unshare_warning(share: str, here: str, left: Sequence[str], *, is_ended: bool) -> str:
     """The warning for an operator who stops sharing a bucket, with all or some regions."""
     names = " and ".join(left)
     if is_ended:
@@ -320,7 +320,7 @@ def leaving_risk(share: str, here: str, left: Sequence[str], *, is_ended: bool) 
     )
 
 
-def warning_of(region_config: RegionConfig, changed: RegionConfig, prefix: bytes) -> str:
+def share_change_warning(region_config: RegionConfig, changed: RegionConfig, prefix: bytes) -> str:
     """A warning if a change of a share may be irreversible; otherwise ""."""
     before, after = (one.entries.get(prefix.hex()) for one in (region_config, changed))
     if before is None or after is None or before.stage is ShareStage.ENDED:
@@ -328,12 +328,12 @@ def warning_of(region_config: RegionConfig, changed: RegionConfig, prefix: bytes
     is_ended = after.stage is ShareStage.ENDED
     left = [
         region_config.name_of(one)
-        for one in region_config.others(before)
+        for one in region_config.other_regions_of(before)
         if is_ended or one not in after.among
     ]
     if not left:
         return ""
-    risk = leaving_risk(str(before), region_config.name, left, is_ended=is_ended)
+    risk = unshare_warning(str(before), region_config.name, left, is_ended=is_ended)
     return f"{region_config.name} has stopped sharing {before} with {' and '.join(left)}. {risk}"
 
 

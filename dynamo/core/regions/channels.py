@@ -49,7 +49,7 @@ class SharedChannels:
         self._others[prefix] = decode_as(fact.body, tuple[RegionId, ...])
         self._versions[prefix] = int.from_bytes(fact.version)
 
-    def shares(self, region_config: RegionConfig) -> dict[bytes, list[RegionId]]:
+    def regions_by_prefix(self, region_config: RegionConfig) -> dict[bytes, list[RegionId]]:
         """The prefixes that are shared, each with its other regions, linked or paused."""
         present = {region for region, one in region_config.regions.items() if not one.is_removed}
         shares = {one: sorted(present.intersection(its)) for one, its in self._others.items()}
@@ -59,9 +59,9 @@ class SharedChannels:
         """The prefixes of the channels that are shared with a region."""
         return tuple(prefix for prefix, others in self._others.items() if region in others)
 
-    def change(self, region_config: RegionConfig, asked: ChannelSharing) -> Fact:
+    def change_fact(self, region_config: RegionConfig, asked: ChannelSharing) -> Fact:
         """The fact that shares or unshares a channel prefix. Raises `BadRequest` if invalid."""
-        prefix, shares = asked.prefix.encode(), self.shares(region_config)
+        prefix, shares = asked.prefix.encode(), self.regions_by_prefix(region_config)
         if not asked.among and prefix not in shares:
             raise BadRequest("that prefix is not shared: `dynamo region status` lists the shares")
         if asked.among and (region_config.name not in asked.among or len({*asked.among}) < 2):

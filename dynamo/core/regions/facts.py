@@ -13,11 +13,11 @@ from typing import Final
 
 import msgspec
 
-from dynamo.core.cluster.facts import REGIONS, Fact, newer
+from dynamo.core.cluster.facts import REGIONS, Fact, newer_fact
 from dynamo.core.datatypes.updates import SETTLED_MS
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.regions.channels import CHANNELS, SharedChannels
-from dynamo.core.regions.fences import FENCE, Fences
+from dynamo.core.regions.fences import FENCE, FenceRegistry
 from dynamo.core.regions.region_config import (
     EACH,
     NAME,
@@ -87,7 +87,7 @@ class NodeInnerActors(msgspec.Struct, frozen=True):
         return Fact(INNER + node.encode(), self.version.to_bytes(8), msgspec.msgpack.encode(self))
 
 
-def are_inner(actors: Iterable[Actor], inner: Iterable[bytes]) -> bool:
+def are_inner_actors(actors: Iterable[Actor], inner: Iterable[bytes]) -> bool:
     """Whether each actor is in `inner`, or is the touch (TTL change) actor of one that is."""
     numbers = [int.from_bytes(one) for one in inner]
     return all(
@@ -114,7 +114,7 @@ def join_region_facts(one: Fact, other: Fact) -> Fact:
         return RollbackCounters(
             max(ours.own, theirs.own), join_entries(ours.stored, theirs.stored, max)
         ).to_fact()
-    return newer(one, other)
+    return newer_fact(one, other)
 
 
 class RegionFacts:
@@ -133,13 +133,13 @@ class RegionFacts:
         self.received_ms: dict[RegionId, int] = {}
         self.levels: dict[RegionId, int] = {}
         self.channels = SharedChannels()
-        self.fences = Fences()
+        self.fences = FenceRegistry()
         self.fenced: Mapping[bytes, str] = {}
         self._answering_regions: set[RegionId] = set()
         self._inner: dict[str, NodeInnerActors] = {}
 
     @property
-    def inner(self) -> Mapping[str, NodeInnerActors]:
+    def inner_actors(self) -> Mapping[str, NodeInnerActors]:
         """For each node, the actors that it drew while a region was paused."""
         return self._inner
 
@@ -160,14 +160,14 @@ class RegionFacts:
             self.channels.apply(fact)
         elif fact.name.startswith(FENCE):
             self.fences.apply(fact)
-        self.fenced = self.fences.reasons(self.region_config, self._answering_regions)
+        self.fenced = self.fences.reasons_by_prefix(self.region_config, self._answering_regions)
 
     def record_ping(self, region: RegionId, *, answers: bool) -> None:
         """Record whether a region answers this node's pings."""
         (self._answering_regions.add if answers else self._answering_regions.discard)(region)
-        self.fenced = self.fences.reasons(self.region_config, self._answering_regions)
+        self.fenced = self.fences.reasons_by_prefix(self.region_config, self._answering_regions)
 
-    def check_serves(self, key: bytes) -> None:
+    def check_bucket_is_served(self, key: bytes) -> None:
         """Check that clients may use a key or bucket.
 
         Raises:
@@ -176,7 +176,7 @@ class RegionFacts:
         for prefix, reason in self.fenced.items():
             if key.startswith(prefix):
                 raise NotReady(reason)
-        if key.startswith(self.region_config.closed):
+        if key.startswith(self.region_config.closed_prefixes):
             raise NotReady(
                 f"{self.region_config.name} is still being filled with"
                 f" {self.region_config.share_of(key)}: `dynamo region status` shows the progress"
@@ -204,7 +204,7 @@ class RegionFacts:
         ]
         return bool(found) and region_config.me not in found
 
-    def settled_ms(self, key: bytes, at_ms: int) -> int:
+    def expiry_settled_ms(self, key: bytes, at_ms: int) -> int:
         """The time, at most `at_ms`, up to which a key's expiries are final.
 
         For those, the TTL extensions of all other regions have arrived.
@@ -213,10 +213,11 @@ class RegionFacts:
         if not region_config.prefixes or (share := region_config.share_of(key)) is None:
             return at_ms
         received = (
-            self.received_ms.get(region, 0) - SETTLED_MS for region in region_config.others(share)
+            self.received_ms.get(region, 0) - SETTLED_MS
+            for region in region_config.other_regions_of(share)
         )
         return max(min([at_ms, *received]), 0)
 
-    def sealed_by(self, seal: bytes) -> list[bytes]:
+    def actors_sealed_during_pause(self, seal: bytes) -> list[bytes]:
         """The actors that this region's nodes drew during the pause that `seal` identifies."""
         return [a for one in self._inner.values() for a, seals in one.actors if seal in seals]

@@ -37,7 +37,7 @@ class Fence(msgspec.Struct, frozen=True):
     reason: str = ""
 
 
-class Fences:
+class FenceRegistry:
     """The fences that a node knows: which shared buckets refuse clients, and why."""
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class Fences:
         self._fences[fact.name] = decode_as(fact.body, Fence)
 
     @property
-    def restored(self) -> dict[bytes, str]:
+    def prefixes_fenced_by_restore(self) -> dict[bytes, str]:
         """The key prefixes fenced because this cluster is a backup or clone, with the reasons."""
         return {
             name.removeprefix(_RESTORED): fence.reason
@@ -64,11 +64,13 @@ class Fences:
         """Why a region refuses this one for good; "" if it does not."""
         return self._fences.get(_REFUSED + region.encode(), Fence()).reason
 
-    def reasons(self, region_config: RegionConfig, answering: Set[RegionId]) -> dict[bytes, str]:
+    def reasons_by_prefix(
+        self, region_config: RegionConfig, answering: Set[RegionId]
+    ) -> dict[bytes, str]:
         """All fenced key prefixes, each with the error message for its clients."""
-        found = self.restored
+        found = self.prefixes_fenced_by_restore
         for share in region_config.shares.values():
-            others = region_config.others(share)
+            others = region_config.other_regions_of(share)
             refusing = next(filter(self.refusal_by, others), None)
             if refusing and answering.isdisjoint(others):
                 name = region_config.name_of(refusing)
@@ -79,11 +81,11 @@ class Fences:
                 )
         return found
 
-    def after_restore(self, original: RegionConfig) -> list[Fact]:
+    def restore_facts(self, original: RegionConfig) -> list[Fact]:
         """The facts to gossip so that a backup or clone fences the buckets its original shared."""
         facts = []
         for share in original.shares.values():
-            if others := ", ".join(map(original.name_of, original.others(share))):
+            if others := ", ".join(map(original.name_of, original.other_regions_of(share))):
                 reason = (
                     f"{share} {_FENCED_MESSAGE}: this cluster is a"
                     f" backup or clone of {original.name}, which shared it with {others}. Send its"
@@ -96,7 +98,7 @@ class Fences:
         """The fact that lifts the fence that a restore has put on `prefix`."""
         return self._change_fact(_RESTORED + prefix, "")
 
-    def refused(self, region: RegionId, reason: str) -> Fact:
+    def refusal_fact(self, region: RegionId, reason: str) -> Fact:
         """The fact that a region permanently refuses this one. An empty reason lifts the fence."""
         return self._change_fact(_REFUSED + region.encode(), reason)
 

@@ -1,7 +1,8 @@
 """The config of a region: the other regions, and the buckets that it shares with them.
 
 Each region has a config of its own, which only its own operators change. So no region can make
-another one share a bucket. Two region configs agree on a share if its `terms` are equal.
+another one share a bucket. Two region configs agree on a share if its `share_settings_hash` are
+equal.
 
 The region config is one fact. Every entry only grows under the join, so a region config that was
 changed never equals an earlier one.
@@ -140,14 +141,14 @@ class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     era: Annotated[int, msgspec.Meta(ge=0, lt=2**31)] = 0
 
     @property
-    def names(self) -> tuple[str, str]:
+    def type_and_bucket(self) -> tuple[str, str]:
         """The shared (bucket type, bucket); the bucket is "" if the whole type is shared."""
         type_end = 1 + self.prefix[0]
         bucket_type, bucket = self.prefix[1:type_end], self.prefix[type_end + 2 :]
         return bucket_type.decode(errors="replace"), bucket.decode(errors="replace")
 
     def __str__(self) -> str:
-        return "/".join(filter(None, self.names))
+        return "/".join(filter(None, self.type_and_bucket))
 
 
 class RegionConfig(msgspec.Struct, frozen=True, dict=True):
@@ -177,14 +178,14 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
         return tuple(share.prefix for share in self.shares.values())
 
     @cached_property
-    def closed(self) -> tuple[bytes, ...]:
+    def closed_prefixes(self) -> tuple[bytes, ...]:
         """The key prefixes of the shared buckets that this region does not serve to clients yet."""
         return tuple(
             one.prefix for one in self.shares.values() if one.stage is not ShareStage.SERVING
         )
 
     @cached_property
-    def linked(self) -> Mapping[RegionId, Region]:
+    def linked_regions(self) -> Mapping[RegionId, Region]:
         """The regions that are neither paused nor removed."""
         return {key: one for key, one in sorted(self.regions.items()) if one.state == "linked"}
 
@@ -196,26 +197,26 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
                     return share
         return None
 
-    def others(self, share: Share) -> list[RegionId]:
+    def other_regions_of(self, share: Share) -> list[RegionId]:
         """The other regions that replicate a shared bucket, whether linked or paused."""
         return [r for r in share.among if r in self.regions and not self.regions[r].is_removed]
 
-    def shared_with(self, origin: bytes, region: RegionId) -> Share | None:
+    def share_with_region(self, origin: bytes, region: RegionId) -> Share | None:
         """The shared bucket with this `origin` id; None unless `region` shares it and is linked."""
         share = self.shares.get(origin)
-        return share if share and region in share.among and region in self.linked else None
+        return share if share and region in share.among and region in self.linked_regions else None
 
-    def may_cross(self, origin: bytes, region: RegionId, keys: Iterable[bytes]) -> bool:
+    def may_replicate_keys(self, origin: bytes, region: RegionId, keys: Iterable[bytes]) -> bool:
         """Whether these encoded keys may go to a region, or come from it.
 
         Sender and receiver both ask this, for every message that names a key or has a digest.
         """
-        share = self.shared_with(origin, region)
+        share = self.share_with_region(origin, region)
         if share is None or share.stage is ShareStage.JOINING:
             return False
         return all(key.startswith(share.prefix) for key in keys)
 
-    def named(self, name: str) -> RegionId | None:
+    def region_named(self, name: str) -> RegionId | None:
         """The region of this name that is not removed; it may be this one."""
         if name == self.name:
             return self.me
@@ -227,14 +228,14 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
         known = self.regions.get(RegionId(region))
         return known.card.name if known else self.name if region == self.me else region
 
-    def terms(self, share: Share, own_gone: tuple[str, ...]) -> bytes:
+    def share_settings_hash(self, share: Share, own_gone: tuple[str, ...]) -> bytes:
         """A hash of the settings on which all regions that share a bucket must agree.
 
         `own_gone` are the nodes that this region has removed, in order.
         """
         gone: dict[RegionId, tuple[str, ...] | None] = {self.me: own_gone}
-        for region in self.others(share):
-            gone[region] = self.regions[region].gone if region in self.linked else None
+        for region in self.other_regions_of(share):
+            gone[region] = self.regions[region].gone if region in self.linked_regions else None
         agreed = share.prefix, share.origin, share.conflicts, share.datatype, share.claims, gone
         return blake2b(_encode(agreed), digest_size=8).digest()
 

@@ -38,7 +38,7 @@ class NamedDot(Struct, frozen=True, kw_only=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Origins:
+class ActorOwners:
     """The possible owners of actors: a cluster's members, also removed ones, and other regions."""
 
     cluster: str
@@ -66,14 +66,14 @@ class Origins:
 class ActorNames:
     """Gives each actor of one key a readable name that is unique within that key."""
 
-    def __init__(self, actors: Collection[Actor], origins: Origins) -> None:
+    def __init__(self, actors: Collection[Actor], origins: ActorOwners) -> None:
         tried = sorted(actors)[: _CHECKSUM_TESTS_MAX // max(len(origins.members), 1)]
         self._nodes = {actor: origins.node_of(actor) for actor in tried}
         self._origins = origins
         self._actors_by_node = Counter(self._nodes.values())
         self._actor_counts_by_prefix = Counter(actor[:2] for actor in actors)
 
-    def dot(self, dot: Dot) -> NamedDot:
+    def name_dot(self, dot: Dot) -> NamedDot:
         """The dot with the name of its actor, which must be one of this key's actors."""
         actor, node = dot.actor, self._nodes.get(dot.actor)
         name = node or self._origins.region_of(actor)
@@ -83,6 +83,8 @@ class ActorNames:
             )
         return NamedDot(name=name, node=node, actor=actor.hex(), counter=dot.counter)
 
-    def clock(self, seen: Context) -> list[NamedDot]:
+    def name_clock(self, seen: Context) -> list[NamedDot]:
         """The entries of a vector clock as named dots, sorted by name."""
-        return sorted((self.dot(Dot(*entry)) for entry in seen.items()), key=lambda dot: dot.name)
+        return sorted(
+            (self.name_dot(Dot(*entry)) for entry in seen.items()), key=lambda dot: dot.name
+        )

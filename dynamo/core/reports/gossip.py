@@ -30,7 +30,7 @@ _KINDS: Final = {
 }
 
 
-class Belief(Struct, frozen=True, kw_only=True):
+class PeerStatusReport(Struct, frozen=True, kw_only=True):
     """The asked node's opinion of a member. It comes from heartbeats, and is not gossiped.
 
     Attributes:
@@ -58,7 +58,7 @@ class LearnedChange(Struct, kw_only=True):
     learned_from: NodeId | None = None
 
 
-class Gossip(Struct, frozen=True, kw_only=True):
+class GossipReport(Struct, frozen=True, kw_only=True):
     """The opinions of the asked node, and the last changes that it has learned since its start.
 
     Attributes:
@@ -71,7 +71,7 @@ class Gossip(Struct, frozen=True, kw_only=True):
     node: NodeId
     now_ms: Whole
     digest: Digest
-    members: Sequence[Belief]
+    members: Sequence[PeerStatusReport]
     changes: Sequence[LearnedChange]
 
 
@@ -80,7 +80,7 @@ def change_id(fact: facts.Fact) -> str:
     return blake2b(facts.encode_fact(fact), digest_size=8).hexdigest()
 
 
-def change_text(fact: facts.Fact) -> str:
+def describe_change(fact: facts.Fact) -> str:
     """What a valid fact says, in plain words."""
     match kind := fact.name[:1]:
         case facts.MEMBER:

@@ -9,10 +9,10 @@ from msgspec import Struct
 from msgspec.structs import force_setattr
 
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.node_health import Situation, Vitals
+from dynamo.core.reports.node_health import ClusterHealthInput, LocalHealthReport
 
 
-class Tone(enum.StrEnum):
+class Severity(enum.StrEnum):
     """How urgent something is."""
 
     BAD = "bad"
@@ -31,7 +31,7 @@ class Finding(Struct, frozen=True):
             what an operator reads and what wakes them cannot differ.
     """
 
-    tone: Tone
+    tone: Severity
     meaning: str
     sentence: str
     can_wait: str
@@ -42,7 +42,7 @@ class Finding(Struct, frozen=True):
         force_setattr(self, "presses", bool(re.match(r"No\b", self.can_wait)))
 
 
-class Evidence:
+class HealthSummary:
     """Figures derived from the nodes' health reports, which several health rules use.
 
     Attributes:
@@ -59,7 +59,7 @@ class Evidence:
         unit: what fails as a whole: a "machine" if some nodes share one, else a "node".
     """
 
-    def __init__(self, situation: Situation) -> None:
+    def __init__(self, situation: ClusterHealthInput) -> None:
         self.situation = situation
         self.vitals = {one.node: one.vitals for one in situation.nodes if one.vitals is not None}
         self.away = {
@@ -70,8 +70,10 @@ class Evidence:
         }
         self.refilling = self.nodes_where(lambda vitals: vitals.refills)
         self.full = self.nodes_where(lambda vitals: vitals.is_full)
-        requests = self.total(lambda vitals: vitals.present.requests)
-        self.failing_fraction = self.total(lambda vitals: vitals.present.failed) / max(requests, 1)
+        requests = self.sum_over_nodes(lambda vitals: vitals.current_counts.requests)
+        self.failing_fraction = self.sum_over_nodes(
+            lambda vitals: vitals.current_counts.failed_requests
+        ) / max(requests, 1)
         self.hints = Counter[NodeId]()
         for vitals in self.vitals.values():
             self.hints.update({kept.target: kept.hints for kept in vitals.hints if kept.hints})
@@ -89,7 +91,7 @@ class Evidence:
             for nodes in sets
         )
 
-    def as_machines(self, nodes: Set[NodeId]) -> list[str]:
+    def describe_by_machine(self, nodes: Set[NodeId]) -> list[str]:
         """Names for `nodes` in a message.
 
         If all nodes of a machine with several are included, they become one name, such as "machine
@@ -101,15 +103,17 @@ class Evidence:
             names += [f"machine {machine}"] if len(mates) > 1 and mates <= nodes else mates & nodes
         return names
 
-    def nodes_where(self, holds: Callable[[Vitals], object]) -> set[NodeId]:
+    def nodes_where(self, holds: Callable[[LocalHealthReport], object]) -> set[NodeId]:
         """The nodes whose vitals meet a condition."""
         return {node for node, vitals in self.vitals.items() if holds(vitals)}
 
-    def nodes_named(self, names: Callable[[Vitals], Iterable[NodeId]]) -> set[NodeId]:
+    def nodes_named_in_reports(
+        self, names: Callable[[LocalHealthReport], Iterable[NodeId]]
+    ) -> set[NodeId]:
         """All nodes that appear in a field of any node's report; `names` reads that field."""
         return {node for vitals in self.vitals.values() for node in names(vitals)}
 
-    def total(self, count: Callable[[Vitals], int]) -> int:
+    def sum_over_nodes(self, count: Callable[[LocalHealthReport], int]) -> int:
         """The sum of `count` over the reports of the nodes that answered."""
         return sum(map(count, self.vitals.values()))
 

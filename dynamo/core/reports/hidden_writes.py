@@ -65,7 +65,7 @@ class HiddenWrites(Struct, frozen=True, kw_only=True):
     to_do: str = ""
     silent: Sequence[NodeId] = ()
 
-    def with_keys_if(self, may_list: Callable[[Bucket], bool]) -> "HiddenWrites":
+    def with_permitted_keys(self, may_list: Callable[[Bucket], bool]) -> "HiddenWrites":
         """This report with only the keys of the buckets that the caller `may_list`."""
 
         def is_listable(one: BucketHiddenWrites) -> bool:

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from dynamo.core.encoding.codec import encode_siblings
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.reports.dots import ActorNames, NamedDot, Origins
-from dynamo.core.reports.key_copies import Sibling, excerpt_of
+from dynamo.core.reports.dots import ActorNames, ActorOwners, NamedDot
+from dynamo.core.reports.key_copies import Sibling, summarize_copy
 from dynamo.core.versioning.siblings import Siblings
 
 
@@ -35,13 +35,15 @@ class KeyClocks(Struct, frozen=True, kw_only=True):
 
 
 def siblings_and_clock_of(
-    state: Siblings, conflicts: Conflicts, origins: Origins, now_ms: int
+    state: Siblings, conflicts: Conflicts, origins: ActorOwners, now_ms: int
 ) -> tuple[list[Sibling], list[Sibling], list[NamedDot]]:
     """The fields `siblings`, `hidden` and `clock` of `KeyClocks`. Large values are truncated."""
     names = ActorNames(state.entries, origins)
     visible = {dot for dot, _ in visible_values(state, conflicts)}
-    stored = excerpt_of(encode_siblings(state), now_ms).siblings()
+    stored = summarize_copy(encode_siblings(state), now_ms).siblings()
     shown, hidden = list[Sibling](), list[Sibling]()
     for dot in sorted(stored, key=lambda dot: (stored[dot].modified_at_ms, dot)):
-        (shown if dot in visible else hidden).append(replace(stored[dot], named_dot=names.dot(dot)))
-    return shown, hidden, names.clock(state.version_vector())
+        (shown if dot in visible else hidden).append(
+            replace(stored[dot], named_dot=names.name_dot(dot))
+        )
+    return shown, hidden, names.name_clock(state.version_vector())

@@ -12,13 +12,13 @@ from typing import Annotated, Final, Literal
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from dynamo.core.chunks.workspace import ChunkSource, Forest
+from dynamo.core.chunks.workspace import ChunkSource, ChunkWorkspace
 from dynamo.core.cluster.ring import Route
-from dynamo.core.datatypes.as_objects import rendered
+from dynamo.core.datatypes.as_objects import render_value
 from dynamo.core.datatypes.content import Content, ContentNode
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.order import order_of
-from dynamo.core.datatypes.merging.overlay import as_one, shown_of
+from dynamo.core.datatypes.merging.overlay import combine_incarnations, visible_incarnations
 from dynamo.core.datatypes.versions import pack, to_version
 from dynamo.core.encoding.codec import (
     clock_of,
@@ -28,11 +28,11 @@ from dynamo.core.encoding.codec import (
     stamp_of,
     uncompressed_bytes,
 )
-from dynamo.core.expiry.expiry_times import values_of
+from dynamo.core.expiry.expiry_times import values_with_expiry
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, NodeId
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.receipts import version_tag
-from dynamo.core.reports.dots import ActorNames, NamedDot, Origins
+from dynamo.core.reports.dots import ActorNames, ActorOwners, NamedDot
 from dynamo.core.reports.fields import Whole
 from dynamo.core.values import TOUCH_TYPE, Value
 from dynamo.core.versioning.siblings import EMPTY, Encoded, Siblings
@@ -164,7 +164,7 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
     clock: Sequence[NamedDot] = ()
 
 
-def excerpt_of(
+def summarize_copy(
     encoded: bytes, now_ms: int, hint_for: NodeId | None = None, chunks: ChunkSource | None = None
 ) -> Excerpt:
     """Summarise one copy of a key for a report. Expiry is judged at the given cluster time.
@@ -174,7 +174,7 @@ def excerpt_of(
     """
     state = decode_siblings(encoded)
     bytes_max = EXCERPT_BYTES_MAX // max(len(state), 1)
-    touched = dict(values_of(state))
+    touched = dict(values_with_expiry(state))
     siblings: dict[Actor, list[Sibling]] = {actor: [] for actor in state.entries}
     for dot, data in state.dots():
         value = touched.get(dot) or decode_value(data)
@@ -190,8 +190,14 @@ def _first_members(
 ) -> Content | None:
     """A large collection cut to its first members; None if they cannot be read at once."""
     with suppress(NotReady):
-        incarnations = to_version(value, None if chunks is None else Forest(chunks)).incarnations
-        content, first = as_one(shown_of(incarnations, now_ms, now_ms)) or incarnations[-1], {}
+        incarnations = to_version(
+            value, None if chunks is None else ChunkWorkspace(chunks)
+        ).incarnations
+        content, first = (
+            combine_incarnations(visible_incarnations(incarnations, now_ms, now_ms))
+            or incarnations[-1],
+            {},
+        )
         for name, member in order_of(content.root, content.kind).members_from(0):
             first[name] = member
             if (bytes_max := bytes_max - len(name) - len(pack(member)) - _MEMBER_BYTES) < 0:
@@ -206,11 +212,14 @@ def _sibling(
     members = None
     size_bytes, datatype = uncompressed_bytes(data), ""
     if value.datatype_state and (incarnations := to_version(value).incarnations):
-        content = as_one(shown_of(incarnations, now_ms, now_ms)) or incarnations[-1]
+        content = (
+            combine_incarnations(visible_incarnations(incarnations, now_ms, now_ms))
+            or incarnations[-1]
+        )
         if is_chunked(content.root):
             members = len(content.root.children)
             content = _first_members(value, now_ms, bytes_max, chunks) or content
-        value = rendered(value, content)
+        value = render_value(value, content)
         if not is_chunked(content.root) and members == len(content.root.children):
             members = None
         size_bytes, datatype = len(value.body), content.kind.value
@@ -235,11 +244,11 @@ def _sibling(
     )
 
 
-def copies_of(
+def compare_copies(
     held: Mapping[NodeId, Sequence[Excerpt] | None],
     route: Route,
     conflicts: Conflicts,
-    origins: Origins,
+    origins: ActorOwners,
     *,
     key_hash: int,
     partition: int,
@@ -277,8 +286,8 @@ def copies_of(
             version=excerpt.version,
             values=sum(not value.deleted for value in values),
             modified_at_ms=max((value.modified_at_ms for value in values), default=None),
-            clock=names.clock(excerpt.state().version_vector()),
-            dots=[*map(names.dot, excerpt.siblings())],
+            clock=names.name_clock(excerpt.state().version_vector()),
+            dots=[*map(names.name_dot, excerpt.siblings())],
         )
 
     copies = [copy(node, target) for node, target in dict.fromkeys([*asked_slots, *excerpts])]
@@ -286,8 +295,8 @@ def copies_of(
         hash=f"{key_hash:016x}",
         partition=partition,
         copies=sorted(copies, key=lambda one: rank.get(one.stands_in_for or one.node, len(rank))),
-        siblings=[replace(known[dot], named_dot=names.dot(dot)) for _, dot in dots],
-        clock=names.clock(merged.version_vector()),
+        siblings=[replace(known[dot], named_dot=names.name_dot(dot)) for _, dot in dots],
+        clock=names.name_clock(merged.version_vector()),
         allow_mult=conflicts is Conflicts.SIBLINGS,
         context=None if merged.is_empty else encode_context(merged.context()),
     )

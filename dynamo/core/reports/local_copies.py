@@ -7,9 +7,9 @@ from typing import Any
 from msgspec import Struct
 
 from dynamo.core.encoding.codec import decode_siblings, encode_context
-from dynamo.core.expiry.expiry_times import values_of
+from dynamo.core.expiry.expiry_times import values_with_expiry
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.dots import ActorNames, NamedDot, Origins
+from dynamo.core.reports.dots import ActorNames, ActorOwners, NamedDot
 from dynamo.core.reports.fields import Amount, Digest, Whole
 
 
@@ -86,7 +86,7 @@ class HeldHint(_Copy, frozen=True, kw_only=True, rename={"target": "for"}):
     target: NodeId
 
 
-class Held(_Copy, frozen=True, kw_only=True):
+class LocalCopyReport(_Copy, frozen=True, kw_only=True):
     """The asked node's own copy of a key, and its hints for it.
 
     Attributes:
@@ -98,9 +98,9 @@ class Held(_Copy, frozen=True, kw_only=True):
     hints: Sequence[HeldHint]
 
 
-def held_of(
-    own: bytes | None, hints: Mapping[NodeId, bytes], now_ms: int, origins: Origins
-) -> Held:
+def report_local_copy(
+    own: bytes | None, hints: Mapping[NodeId, bytes], now_ms: int, origins: ActorOwners
+) -> LocalCopyReport:
     """Report a node's own copy of a key and its hints for the key, at the cluster time `now_ms`."""
     states = map(decode_siblings, [own or b"", *hints.values()])
     names = ActorNames({actor for state in states for actor in state.entries}, origins)
@@ -108,7 +108,7 @@ def held_of(
         HeldHint(target=target, **_copy_fields(state, now_ms, names))
         for target, state in hints.items()
     ]
-    return Held(hints=kept, **({} if own is None else _copy_fields(own, now_ms, names)))
+    return LocalCopyReport(hints=kept, **({} if own is None else _copy_fields(own, now_ms, names)))
 
 
 def _copy_fields(encoded: bytes, now_ms: int, names: ActorNames) -> dict[str, Any]:
@@ -117,17 +117,17 @@ def _copy_fields(encoded: bytes, now_ms: int, names: ActorNames) -> dict[str, An
         "held": True,
         "digest": hashlib.blake2b(encoded, digest_size=16).hexdigest(),
         "context": encode_context(state.context()),
-        "clock": names.clock(state.version_vector()),
+        "clock": names.name_clock(state.version_vector()),
         "values": [
             HeldValue(
                 dot=f"{dot.actor.hex()}:{dot.counter}",
-                named_dot=names.dot(dot),
+                named_dot=names.name_dot(dot),
                 deleted=value.deleted,
                 content_type=value.content_type,
                 body=value.body,
                 modified_at_ms=value.modified_at_ms,
                 expires_in_ms=value.left_ms(now_ms),
             )
-            for dot, value in values_of(state)
+            for dot, value in values_with_expiry(state)
         ],
     }

@@ -57,7 +57,7 @@ class MemberList(Struct, frozen=True, kw_only=True):
     members: Sequence[Member]
 
     @property
-    def present(self) -> list[Member]:
+    def present_members(self) -> list[Member]:
         """The members that are not removed."""
         return [member for member in self.members if member.state != "removed"]
 
@@ -101,7 +101,7 @@ class Holder(Struct, frozen=True, kw_only=True):
     opinion: OpinionName
 
 
-class Place(Struct, frozen=True, kw_only=True):
+class KeyLocation(Struct, frozen=True, kw_only=True):
     """Where a key lives.
 
     Attributes:
@@ -140,6 +140,6 @@ def ring_table_of(ring: Ring, n: int) -> RingTable:
     owned = Counter(owners)
     loads = {
         node: NodeLoad(partitions=owned[node], replicas=replicas)
-        for node, replicas in ring.loads(n).items()
+        for node, replicas in ring.partition_counts(n).items()
     }
     return RingTable(partitions=ring.partitions, n_val=n, owners=owners, loads=loads)

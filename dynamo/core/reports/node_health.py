@@ -51,7 +51,7 @@ class Counts(Struct, frozen=True, kw_only=True):
         return self.redis_errors_unsupported + self.redis_errors_noperm
 
     @property
-    def failed(self) -> int:
+    def failed_requests(self) -> int:
         """Requests that failed or were refused."""
         return self.reads_unmet + self.writes_unmet + self.http_shed
 
@@ -59,9 +59,9 @@ class Counts(Struct, frozen=True, kw_only=True):
     def requests(self) -> int:
         """The number of all requests.
 
-        It is at least `failed`, since a write can fail before it is counted as a put.
+        It is at least `failed_requests`, since a write can fail before it is counted as a put.
         """
-        return max(self.node_gets + self.node_puts + self.http_shed, self.failed)
+        return max(self.node_gets + self.node_puts + self.http_shed, self.failed_requests)
 
 
 class Latencies(Struct, frozen=True, kw_only=True):
@@ -73,7 +73,7 @@ class Latencies(Struct, frozen=True, kw_only=True):
     put_p99_ms: Amount = 0
 
 
-class Vitals(Struct, frozen=True, kw_only=True):
+class LocalHealthReport(Struct, frozen=True, kw_only=True):
     """A node's report on its own health.
 
     Attributes:
@@ -148,7 +148,7 @@ class Vitals(Struct, frozen=True, kw_only=True):
     regions: Regions = Regions()
 
     @property
-    def present(self) -> Counts:
+    def current_counts(self) -> Counts:
         """The counts that describe the present as closely as the node's release can."""
         return self.recent if self.current is None else self.current
 
@@ -186,7 +186,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
     answer_ms: float | None = None
     duplicate: str | None = None
     version: str | None = None
-    vitals: Vitals | None = None
+    vitals: LocalHealthReport | None = None
 
 
 class Moving(Struct, frozen=True, kw_only=True):
@@ -214,7 +214,7 @@ class Quorums(NamedTuple):
     write: WriteQuorum
 
 
-class Situation(Struct, frozen=True, kw_only=True):
+class ClusterHealthInput(Struct, frozen=True, kw_only=True):
     """The input of the health verdict: the nodes' reports, replica sets and quorums.
 
     Attributes:

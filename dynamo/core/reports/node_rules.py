@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.health_summary import Evidence, Finding, Tone
-from dynamo.core.reports.node_health import RECENT_MIN, NodeHealth, Vitals
+from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
+from dynamo.core.reports.node_health import RECENT_MIN, LocalHealthReport, NodeHealth
 from dynamo.core.reports.wording import list_nodes, pluralize, pronoun_for, subject_and_verb
 
 LATELY: Final = f"in the last {RECENT_MIN} min"
@@ -27,9 +27,9 @@ NOTICED_FRACTION: Final = 0.001
 ALARMING_FRACTION: Final = 0.05
 """The fractions of failed requests above which the verdict warns, and raises an alarm."""
 
-_SIGNS: Final[Mapping[str, Callable[[Vitals], object]]] = {
+_SIGNS: Final[Mapping[str, Callable[[LocalHealthReport], object]]] = {
     "full": lambda vitals: vitals.is_full,
-    "cannot store": lambda vitals: vitals.present.commits_failed,
+    "cannot store": lambda vitals: vitals.current_counts.commits_failed,
     "stalled": lambda vitals: vitals.stalled_s >= STALLED_S,
     "nearly full": lambda vitals: vitals.held_bytes > 9 * vitals.room_bytes,
     "damaged": lambda vitals: vitals.recent.corrupted_records,
@@ -38,13 +38,13 @@ _SIGNS: Final[Mapping[str, Callable[[Vitals], object]]] = {
 }
 
 
-def worst_trouble(one: NodeHealth) -> str | None:
+def worst_problem(one: NodeHealth) -> str | None:
     """A running node's worst problem in a word or two, such as "full"; None if it has none."""
     words = (word for word, shows in _SIGNS.items() if one.vitals is not None and shows(one.vitals))
     return next(words, "lagging" if one.is_lagging else "slow" if is_slow(one) else None)
 
 
-def disk_findings(seen: Evidence) -> Iterator[Finding]:
+def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Disks that are full, refuse writes, stand still, or return damaged records."""
     more_space = (
         "Add a node, delete keys, or set eviction for a cache. Or raise map_bytes_max if that is"
@@ -52,12 +52,14 @@ def disk_findings(seen: Evidence) -> Iterator[Finding]:
     )
     fewer = "No. New writes get fewer replicas, or fail."
     if full := seen.full:
-        said = f"{subject_and_verb(full, 'has', 'have')} no free space left."
-        yield Finding(Tone.BAD, "A disk is full", said, fewer, more_space)
+        message = f"{subject_and_verb(full, 'has', 'have')} no free space left."
+        yield Finding(Severity.BAD, "A disk is full", message, fewer, more_space)
     if failing := seen.nodes_where(_SIGNS["cannot store"]):
-        writes = pluralize(seen.total(lambda vitals: vitals.recent.commits_failed), "write")
+        writes = pluralize(
+            seen.sum_over_nodes(lambda vitals: vitals.recent.commits_failed), "write"
+        )
         yield Finding(
-            Tone.BAD,
+            Severity.BAD,
             "Writes were not stored",
             f"{list_nodes(failing)} could not store {writes} {LATELY}.",
             "No. These writes have fewer replicas until they are repaired.",
@@ -65,19 +67,21 @@ def disk_findings(seen: Evidence) -> Iterator[Finding]:
             f" {more_space}",
         )
     if stalled := seen.nodes_where(_SIGNS["stalled"]):
-        said = f"{subject_and_verb(stalled, 'stores', 'store')} nothing, although writes wait."
-        yield Finding(Tone.BAD, "A disk stands still", said, fewer, "Check the disk.")
+        message = f"{subject_and_verb(stalled, 'stores', 'store')} nothing, although writes wait."
+        yield Finding(Severity.BAD, "A disk stands still", message, fewer, "Check the disk.")
     if filling := seen.nodes_where(_SIGNS["nearly full"]) - full:
-        said = f"{subject_and_verb(filling, 'has', 'have')} used over 90 % of the space for data."
+        message = (
+            f"{subject_and_verb(filling, 'has', 'have')} used over 90 % of the space for data."
+        )
         wait = "No. A full disk refuses writes."
-        yield Finding(Tone.WARN, "A disk is nearly full", said, wait, more_space)
+        yield Finding(Severity.WARN, "A disk is nearly full", message, wait, more_space)
     if damaged := seen.nodes_where(_SIGNS["damaged"]):
-        said = f"{list_nodes(damaged)} found damaged records {LATELY}."
+        message = f"{list_nodes(damaged)} found damaged records {LATELY}."
         wait = "No. They are replaced from other replicas, but the disk may be failing."
-        yield Finding(Tone.WARN, "Records were damaged", said, wait, "Check the disk.")
-    if crowded := seen.nodes_where(lambda vitals: vitals.present.hints_refused):
+        yield Finding(Severity.WARN, "Records were damaged", message, wait, "Check the disk.")
+    if crowded := seen.nodes_where(lambda vitals: vitals.current_counts.hints_refused):
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             "Hints were refused",
             f"{list_nodes(crowded)} had no space for hints {LATELY}.",
             "No. Writes that need a stand-in may fail.",
@@ -85,14 +89,14 @@ def disk_findings(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def expired_keys(seen: Evidence) -> Iterator[Finding]:
+def expired_key_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Expired keys that cannot be collected, before they fill a disk."""
     if stuck := seen.nodes_where(
         lambda vitals: vitals.expired.obstacle and 4 * vitals.expired.size_bytes > vitals.room_bytes
     ):
         expired = seen.vitals[min(stuck)].expired
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             "Expired keys fill a disk",
             f"{min(stuck)} cannot collect {pluralize(expired.keys, 'expired key')}:"
             f" {expired.obstacle}.",
@@ -101,11 +105,11 @@ def expired_keys(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def duplicate_nodes(seen: Evidence) -> Iterator[Finding]:
+def duplicate_node_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report node ids that two processes use at once."""
     if twice := [one.node for one in seen.situation.nodes if one.duplicate]:
         yield Finding(
-            Tone.BAD,
+            Severity.BAD,
             "Two processes have one name",
             f"{subject_and_verb(twice, 'runs', 'run')} twice.",
             "No. Each of the two gets only a part of the writes.",
@@ -113,19 +117,19 @@ def duplicate_nodes(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def identity_findings(seen: Evidence) -> Iterator[Finding]:
+def identity_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report mutual removals in a split, nodes of other clusters, and blocked refills."""
-    if rivals := seen.nodes_named(lambda vitals: vitals.rivals):
+    if rivals := seen.nodes_named_in_reports(lambda vitals: vitals.rivals):
         yield Finding(
-            Tone.BAD,
+            Severity.BAD,
             "Nodes were removed on both sides of a split",
             f"{list_nodes(rivals)} went on apart, and may have writes that this cluster lacks.",
             "No. The smaller side stops, and its writes are only on its disks.",
             'Keep those disks, and read "Removed on both sides" in docs/operate/members.md.',
         )
-    if strangers := seen.nodes_named(lambda vitals: vitals.strangers):
+    if strangers := seen.nodes_named_in_reports(lambda vitals: vitals.strangers):
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             "A node of another cluster is in the way",
             f"A node of another cluster answers at the address of {list_nodes(strangers)}.",
             "No. Clients that use this address reach the wrong cluster.",
@@ -134,7 +138,7 @@ def identity_findings(seen: Evidence) -> Iterator[Finding]:
     if waiting := seen.nodes_where(lambda vitals: vitals.refills and vitals.awaited):
         awaited = list_nodes({node for one in waiting for node in seen.vitals[one].awaited})
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             "A node with a new disk waits",
             f"{subject_and_verb(waiting, 'is', 'are')} not refilled and cannot vote without"
             f" {awaited}.",
@@ -143,7 +147,7 @@ def identity_findings(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def link_findings(seen: Evidence) -> Iterator[Finding]:
+def link_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report partial network failures: running nodes that only some peers can reach."""
     running = {one.node for one in seen.situation.nodes} - seen.away
     cut = {node: running.intersection(vitals.unreached) for node, vitals in seen.vitals.items()}
@@ -152,7 +156,7 @@ def link_findings(seen: Evidence) -> Iterator[Finding]:
         others = broken - len(cut[worst])
         end = f"; {pluralize(others, 'more link is', 'more links are')} broken." if others else "."
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             "The network is partly broken",
             f"{worst} cannot reach {list_nodes(cut[worst])}{end}",
             "At a cost. Some writes miss replicas, and reads may miss these writes.",
@@ -160,11 +164,11 @@ def link_findings(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def slow_nodes(seen: Evidence) -> Iterator[Finding]:
+def slow_node_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Nodes that can be reached, but answer late or not at all."""
     if lagging := [one.node for one in seen.situation.nodes if one.is_lagging]:
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             "A node lags",
             f"{subject_and_verb(lagging, 'lags', 'lag')}, so other nodes coordinate the writes.",
             f"At a cost. Requests that need {pronoun_for(lagging)} take longer, or fail.",
@@ -172,7 +176,7 @@ def slow_nodes(seen: Evidence) -> Iterator[Finding]:
         )
     if slow := [one.node for one in seen.situation.nodes if is_slow(one) and not one.is_lagging]:
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             "Answers are slow",
             f"{subject_and_verb(slow, 'is', 'are')} slow: answers take more than {SLOW_MS} ms.",
             f"At a cost. Requests that need {pronoun_for(slow)} take longer.",
@@ -190,12 +194,12 @@ def is_slow(one: NodeHealth) -> bool:
     return max(times_ms) > SLOW_MS
 
 
-def silent_nodes(seen: Evidence) -> Iterator[Finding]:
+def silent_node_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report nodes that are reachable but sent no health report."""
     nodes = seen.situation.nodes
     if silent := [n.node for n in nodes if n.opinion == "up" and not n.vitals and not is_slow(n)]:
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             "Not all is known",
             f"{list_nodes(silent)} can be reached, but gave no report.",
             "That is not known.",
@@ -203,11 +207,11 @@ def silent_nodes(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def idle_nodes(seen: Evidence) -> Iterator[Finding]:
+def idle_node_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Nodes that answer their peers, but no clients."""
     if idle := seen.nodes_where(_SIGNS["not serving"]):
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             "Not all nodes serve",
             f"{subject_and_verb(idle, 'is', 'are')} starting or stopping.",
             "Yes, if clients can use other nodes.",
@@ -215,11 +219,11 @@ def idle_nodes(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def pending_level(seen: Evidence) -> Iterator[Finding]:
+def pending_level_findings(seen: HealthSummary) -> Iterator[Finding]:
     """A new cluster that has all its seeds, but still refuses features such as Redis and users."""
     if founders := seen.nodes_where(lambda vitals: vitals.is_level_due):
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             "The cluster is being set up",
             f"{list_nodes(founders)} is about to switch all features on.",
             "Yes. It takes a second or two.",
@@ -227,12 +231,12 @@ def pending_level(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def wrong_clocks(seen: Evidence) -> Iterator[Finding]:
+def clock_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Wall clocks that differ from that of the majority."""
     if wrong := seen.nodes_where(lambda vitals: vitals.clock_error_s > CLOCK_ERROR_S_MAX):
         error_s = max(seen.vitals[node].clock_error_s for node in wrong)
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             "A clock is wrong",
             f"The clock of {list_nodes(wrong)} is off by up to {error_s:,.1f} s.",
             "At a cost. Where the last write wins, an earlier one may win instead.",
@@ -240,16 +244,16 @@ def wrong_clocks(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def uncertified_nodes(seen: Evidence) -> set[NodeId]:
+def nodes_with_expired_certificate(seen: HealthSummary) -> set[NodeId]:
     """The nodes with an expired certificate."""
     return seen.nodes_where(lambda vitals: (vitals.certificate_left_s or 0) < 0)
 
 
-def expired_certificates(seen: Evidence) -> Iterator[Finding]:
+def expired_certificate_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Expired certificates. They can make running nodes look as if they were down."""
-    if expired := uncertified_nodes(seen):
+    if expired := nodes_with_expired_certificate(seen):
         yield Finding(
-            Tone.BAD,
+            Severity.BAD,
             "A certificate has expired",
             f"The certificate of {list_nodes(expired)} has expired.",
             "No. New connections with TLS fail.",
@@ -257,7 +261,7 @@ def expired_certificates(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def certificate_findings(seen: Evidence) -> Iterator[Finding]:
+def certificate_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Certificates that expire soon, and new ones that cannot be used."""
     wait = "No. With an expired certificate a node gets no new connections."
     days = {
@@ -267,41 +271,54 @@ def certificate_findings(seen: Evidence) -> Iterator[Finding]:
     }
     if due := {node: left for node, left in days.items() if 0 <= left < CERTIFICATE_DAYS_MIN}:
         left = pluralize(min(due.values()), "whole day is", "whole days are")
-        said = f"{subject_and_verb(due, 'needs', 'need')} a new certificate: {left} left."
+        message = f"{subject_and_verb(due, 'needs', 'need')} a new certificate: {left} left."
         can_wait = wait if min(due.values()) < _CERTIFICATE_DAYS_URGENT else "Yes, for some days."
-        yield Finding(Tone.WARN, "A certificate expires", said, can_wait, _RENEW)
+        yield Finding(Severity.WARN, "A certificate expires", message, can_wait, _RENEW)
     if refusing := seen.nodes_where(lambda vitals: vitals.certificate_is_refused):
-        said = f"{list_nodes(refusing)} cannot use the new certificate files, only the old ones."
+        message = f"{list_nodes(refusing)} cannot use the new certificate files, only the old ones."
         to_do = f"Read in the log of {list_nodes(refusing)} what is wrong with the files."
-        yield Finding(Tone.WARN, "A certificate is refused", said, wait, to_do)
+        yield Finding(Severity.WARN, "A certificate is refused", message, wait, to_do)
 
 
-def failed_requests(seen: Evidence) -> Iterator[Finding]:
+def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Unmet quorums, and refusals for overload, while they go on."""
     if seen.failing_fraction <= NOTICED_FRACTION:
         return
-    failed = seen.total(lambda vitals: vitals.recent.failed)
-    shed = seen.total(lambda vitals: vitals.recent.http_shed)
-    if seen.total(lambda vitals: 2 * vitals.present.http_shed - vitals.present.failed) > 0:
-        said = f"{pluralize(shed, 'request was', 'requests were')} refused for overload {LATELY}."
+    failed = seen.sum_over_nodes(lambda vitals: vitals.recent.failed_requests)
+    shed = seen.sum_over_nodes(lambda vitals: vitals.recent.http_shed)
+    if (
+        seen.sum_over_nodes(
+            lambda vitals: (
+                2 * vitals.current_counts.http_shed - vitals.current_counts.failed_requests
+            )
+        )
+        > 0
+    ):
+        message = (
+            f"{pluralize(shed, 'request was', 'requests were')} refused for overload {LATELY}."
+        )
         to_do = "Send fewer requests, or add nodes."
     else:
-        said = f"{pluralize(failed - shed, 'request')} ended without a quorum {LATELY}."
+        message = f"{pluralize(failed - shed, 'request')} ended without a quorum {LATELY}."
         to_do = "See under Traffic in the console why they failed."
     if seen.failing_fraction > ALARMING_FRACTION:
-        yield Finding(Tone.BAD, "Requests failed", said, "No. Many clients get errors.", to_do)
+        yield Finding(
+            Severity.BAD, "Requests failed", message, "No. Many clients get errors.", to_do
+        )
     else:
-        yield Finding(Tone.WARN, "Requests failed", said, "At a cost. Some get errors.", to_do)
+        yield Finding(
+            Severity.WARN, "Requests failed", message, "At a cost. Some get errors.", to_do
+        )
 
 
-def past_disk_failures(seen: Evidence) -> Iterator[Finding]:
+def past_disk_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Disks that have refused writes lately, but do not now."""
     if nodes := seen.nodes_where(
-        lambda v: v.recent.commits_failed and not v.present.commits_failed
+        lambda v: v.recent.commits_failed and not v.current_counts.commits_failed
     ):
         writes = pluralize(sum(seen.vitals[node].recent.commits_failed for node in nodes), "write")
         yield Finding(
-            Tone.OK,
+            Severity.OK,
             "Writes were not stored earlier",
             f"{list_nodes(nodes)} could not store {writes} {LATELY}, but none fails now.",
             "Yes. Replicas that have missed writes are repaired.",
@@ -309,12 +326,12 @@ def past_disk_failures(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def refused_commands(seen: Evidence) -> Iterator[Finding]:
+def refused_command_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report Redis commands refused as unsupported or forbidden; applications may hide that."""
     if nodes := seen.nodes_where(lambda vitals: vitals.recent.refused_commands):
-        count = seen.total(lambda vitals: vitals.recent.refused_commands)
+        count = seen.sum_over_nodes(lambda vitals: vitals.recent.refused_commands)
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             "Clients send commands that are refused",
             f"{list_nodes(nodes)} refused {pluralize(count, 'Redis command')} {LATELY}, as"
             " unsupported or not granted; the log says which.",

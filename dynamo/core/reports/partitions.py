@@ -11,11 +11,16 @@ from msgspec import Struct
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.cluster.placement import Placement, SeatState
-from dynamo.core.cluster.replica_counts import NVals, ReplicaCount, ReplicaCountOverrides, entry_of
+from dynamo.core.cluster.placement import Placement, PlacementRole
+from dynamo.core.cluster.replica_counts import (
+    NVals,
+    ReplicaCount,
+    ReplicaCountOverrides,
+    bucket_entry_of,
+)
 from dynamo.core.cluster.ring import PreferenceList, Ring
 from dynamo.core.ids import Bucket, NodeId
-from dynamo.core.reports.node_health import Quorums, ReplicaSets, State, Vitals
+from dynamo.core.reports.node_health import LocalHealthReport, Quorums, ReplicaSets, State
 from dynamo.errors import BadRequest
 
 _NAME_CHARS_MAX: Final = 60
@@ -40,41 +45,46 @@ def state_of(ring: Ring, node: NodeId) -> State:
     placement = ring.placement
     if placement is None or node not in placement.members:
         return "waiting"
-    if node in placement.joiners:
+    if node in placement.joining_members:
         return "joining"
-    if node in placement.staying:
+    if node in placement.staying_members:
         return "receiving" if node in _receivers(placement) else "member"
-    states: Mapping[SeatState, State] = {SeatState.STAYS: "gateway", SeatState.WAITS: "waiting"}
+    states: Mapping[PlacementRole, State] = {
+        PlacementRole.STAYS: "gateway",
+        PlacementRole.WAITS: "waiting",
+    }
     return states.get(placement.members[node].state, "leaving")
 
 
 @lru_cache(maxsize=1)
 def _receivers(placement: Placement) -> set[NodeId]:
-    return {node for partition in placement.targets for node in placement.newcomers(partition)}
+    return {
+        node for partition in placement.targets for node in placement.incoming_replicas(partition)
+    }
 
 
-def fewest_placed(
+def fewest_replicas_by_n_val(
     ring: Ring, n_vals: NVals, overrides: ReplicaCountOverrides
 ) -> dict[int, ReplicaCount]:
     """For each `n_val`, the fewest replicas with which any of its buckets is placed."""
     fewest: dict[int, ReplicaCount] = {}
     for prefix in (*n_vals.now, *(ring.placement.counts if ring.placement else ())):
-        if n := entry_of(n_vals.now, prefix):
-            count = overrides.of(prefix, n) or ReplicaCount(n, n)
+        if n := bucket_entry_of(n_vals.now, prefix):
+            count = overrides.override_for(prefix, n) or ReplicaCount(n, n)
             least = fewest.get(n, count)
             fewest[n] = ReplicaCount(min(count.n, least.n), min(count.former, least.former))
     return fewest
 
 
 def buckets_in_use(
-    registry: PropertyRegistry, vitals: Iterable[Vitals | None]
+    registry: PropertyRegistry, vitals: Iterable[LocalHealthReport | None]
 ) -> dict[Bucket, Properties]:
     """The bucket types and buckets that the health verdict covers; the Redis type only if used."""
-    found, redis = registry.in_use(), Bucket(REDIS_TYPE, b"")
-    said = {one.has_redis_use for one in vitals if one}
-    if said == {False} and registry.is_built_in(REDIS_TYPE):
+    found, redis = registry.properties_in_use(), Bucket(REDIS_TYPE, b"")
+    answers = {one.has_redis_use for one in vitals if one}
+    if answers == {False} and registry.is_built_in(REDIS_TYPE):
         return {bucket: one for bucket, one in found.items() if bucket.bucket_type != REDIS_TYPE}
-    if True in said and (properties := registry.of(redis)):
+    if True in answers and (properties := registry.properties_of(redis)):
         found[redis] = properties  # even if this node itself has no Redis port
     return found
 
@@ -112,7 +122,7 @@ def partitions_of(
         n_val=n,
         replicas=[*map(_serving_nodes, preferences)],
         stand_ins=[
-            {primary: node for node, primary in preference.slots_among(reachable) if primary}
+            {primary: node for node, primary in preference.sloppy_slots_among(reachable) if primary}
             for preference in preferences
         ],
     )

@@ -13,7 +13,7 @@ from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.reports.health_summary import Evidence, Finding, Tone
+from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
 from dynamo.core.reports.node_health import Quorums, ReplicaSets
 from dynamo.core.reports.partitions import replica_sets
 from dynamo.core.reports.wording import list_nodes
@@ -69,7 +69,7 @@ def _meets_quorum(supply: _UsableMachines, quorum: _Quorum) -> bool:
     machines += min(stand_ins, sum(one.spare > 0 for one in supply if not one.primaries))
     return (
         primaries >= primaries_min
-        and primaries + stand_ins >= quorum.needed
+        and primaries + stand_ins >= quorum.required_acks
         and machines >= quorum.node_confirms
     )
 
@@ -105,7 +105,7 @@ def _supplies(
 
 
 @lru_cache(maxsize=4)  # cached, since load balancers check health every second
-def partitions_served(
+def count_served_partitions(
     ring: Ring, count: ReplicaCount | None, quorums: Quorums, reachable: frozenset[NodeId]
 ) -> int:
     """The number of partitions whose reads and writes meet their quorums among these nodes.
@@ -114,9 +114,9 @@ def partitions_served(
     """
     if (placement := ring.placement) is None:
         return 0
-    machines = {node: site.machine for node, site in placement.sites.items()}
+    machines = {node: site.machine for node, site in placement.failure_domains.items()}
     sets = replica_sets(ring, quorums.write.n, count)
-    supplies = _supplies(sets, machines, reachable, placement.staying, refilling=set())
+    supplies = _supplies(sets, machines, reachable, placement.staying_members, refilling=set())
     return sum(
         partitions
         for supply, partitions in supplies.items()
@@ -133,7 +133,7 @@ class QuorumOutlook:
         working: the requests that work although others fail now; empty if none does.
     """
 
-    def __init__(self, seen: Evidence) -> None:
+    def __init__(self, seen: HealthSummary) -> None:
         self._evidence = seen
         # If only some links are broken, judge by the node that reaches the fewest others.
         cut_off = {node: {*vitals.unreached} - seen.away for node, vitals in seen.vitals.items()}
@@ -178,7 +178,7 @@ class QuorumOutlook:
                 if not all(met):
                     # A failure may hit only some partitions, unless too few nodes are left for any.
                     sizes = self._running_per_machine[failures:]
-                    too_few = sum(sizes) < quorum.needed or len(sizes) < quorum.node_confirms
+                    too_few = sum(sizes) < quorum.required_acks or len(sizes) < quorum.node_confirms
                     is_total[kind, quorums] = too_few or not (failures or any(met))
         return is_total
 
@@ -203,11 +203,11 @@ class QuorumOutlook:
         return f"{extent} {' and '.join(kinds)} with default quorums{where}{self._at}"
 
 
-def unmet_quorums(outlook: QuorumOutlook) -> Iterator[Finding]:
+def unmet_quorum_findings(outlook: QuorumOutlook) -> Iterator[Finding]:
     """Requests that fail for lack of nodes, whether or not a client has sent one yet."""
     if outlook.now:
         yield Finding(
-            Tone.BAD,
+            Severity.BAD,
             "Requests fail",
             f"Too few nodes can serve: {outlook.now} fail.",
             "No. Clients get 503.",
@@ -215,7 +215,7 @@ def unmet_quorums(outlook: QuorumOutlook) -> Iterator[Finding]:
         )
 
 
-def next_failure(seen: Evidence, outlook: QuorumOutlook) -> str:
+def describe_next_failure(seen: HealthSummary, outlook: QuorumOutlook) -> str:
     """What clients notice if one more machine fails."""
     effects = [f"{outlook.after_a_failure} fail"] if outlook.after_a_failure else []
     if seen.fewest_machines < 2:

@@ -126,11 +126,11 @@ class Regions(msgspec.Struct, frozen=True, kw_only=True):
     fenced: list[str] = []
     warning: str = ""
 
-    def dead_keys(self, region: str) -> int:
+    def waiting_dead_key_count(self, region: str) -> int:
         """The number of deleted or expired keys whose collection needs `region`."""
         return sum(share.dead_keys for share in self.shares if region in share.among)
 
-    def without_keys(self) -> "Regions":
+    def without_key_names(self) -> "Regions":
         """The report for somebody who may not see the names of keys."""
         regions = [
             replace(one, slow_key=one.slow_key and replace(one.slow_key, key=""))

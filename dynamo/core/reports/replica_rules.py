@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from dynamo.core.reports.health_summary import Evidence, Finding, Tone
+from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
 from dynamo.core.reports.quorum_rules import QuorumOutlook
 from dynamo.core.reports.wording import (
-    duration,
+    format_duration,
     list_nodes,
     pluralize,
     pronoun_for,
@@ -15,17 +15,17 @@ from dynamo.core.reports.wording import (
 SAFE = "Data is safe"
 
 
-def missing_replicas(seen: Evidence, outlook: QuorumOutlook) -> Iterator[Finding]:
+def missing_replica_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Iterator[Finding]:
     """Partitions with fewer live replicas than `n_val`, reported for the worst affected buckets."""
     usual = seen.situation.n_val
     short = [n for n, live in seen.live.items() if min(live) < n]
     if not short:
         if seen.away:
-            said = f"{_away_text(seen)}, but no live replica is missing."
+            message = f"{_away_text(seen)}, but no live replica is missing."
             yield Finding(
-                Tone.WARN,
+                Severity.WARN,
                 _safety_text(seen),
-                said,
+                message,
                 "Yes.",
                 _unreachable_advice(seen),
             )
@@ -36,38 +36,38 @@ def missing_replicas(seen: Evidence, outlook: QuorumOutlook) -> Iterator[Finding
     count = live[fewest] if fewest < 2 else live.total() - live[n]
     cause, to_do = _cause(seen, n)
     which = "" if n == usual else f"in buckets with n_val {n}, "
-    said = f"{cause}: {which}{count:,} of {pluralize(live.total(), 'partition')}"
-    said += " has" if count == 1 else " have"
+    message = f"{cause}: {which}{count:,} of {pluralize(live.total(), 'partition')}"
+    message += " has" if count == 1 else " have"
     hints = sum(seen.hints[node] for node in seen.away)
     end = (
         f"; {pluralize(hints, 'write waits', 'writes wait')}"
-        f" for {pronoun_for(seen.as_machines(seen.away))}."
+        f" for {pronoun_for(seen.describe_by_machine(seen.away))}."
         if hints
         else "."
     )
     if fewest == 0:
         yield Finding(
-            Tone.BAD,
+            Severity.BAD,
             "Some data is out of reach",
-            f"{said} no live replica.",
+            f"{message} no live replica.",
             "No. Keys in these partitions cannot be read, or seem to be missing, until a node that"
             " has them on its disk is back.",
             to_do,
         )
     elif fewest == 1:
         yield Finding(
-            Tone.BAD,
+            Severity.BAD,
             "Data is at risk",
-            f"{said} 1 of {n} replicas left{end}",
+            f"{message} 1 of {n} replicas left{end}",
             f"No. If one more {seen.unit} fails, some keys may be out of reach.",
             f"{to_do} Stop and remove nothing else meanwhile.",
         )
     else:
         most = max(replicas for replicas in live if replicas < n)
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             f"{SAFE}, with less in reserve",
-            f"{said} {_range_text(fewest, most)} of {n} replicas{end}",
+            f"{message} {_range_text(fewest, most)} of {n} replicas{end}",
             "No. The next failure makes requests fail."
             if outlook.after_a_failure
             else "Yes, with less in reserve.",
@@ -75,11 +75,11 @@ def missing_replicas(seen: Evidence, outlook: QuorumOutlook) -> Iterator[Finding
         )
 
 
-def shared_machines(seen: Evidence) -> Iterator[Finding]:
+def shared_machine_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Keys that have several live replicas, but all on one machine."""
     if seen.fewest_machines == 1 < seen.fewest_replicas:
         yield Finding(
-            Tone.BAD if seen.away else Tone.WARN,
+            Severity.BAD if seen.away else Severity.WARN,
             "Data is at risk" if seen.away else "Some data is on one machine",
             "Some keys have all their live replicas on one machine.",
             "No. If that machine fails, they are out of reach."
@@ -89,7 +89,7 @@ def shared_machines(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def _cause(seen: Evidence, n: int) -> tuple[str, str]:
+def _cause(seen: HealthSummary, n: int) -> tuple[str, str]:
     """Why replicas are missing, and what to do about it."""
     situation = seen.situation
     refills = seen.refilling and subject_and_verb(
@@ -109,26 +109,26 @@ def _cause(seen: Evidence, n: int) -> tuple[str, str]:
     return "Replicas have yet to be copied", "Follow the move with `dynamo cluster status`."
 
 
-def _unreachable_advice(seen: Evidence) -> str:
+def _unreachable_advice(seen: HealthSummary) -> str:
     """The advice for unreachable nodes. It covers both a stopped node and a network failure.
 
     No node can distinguish the two cases.
     """
-    away = seen.as_machines(seen.away)
+    away = seen.describe_by_machine(seen.away)
     return (
         f"Check whether {subject_and_verb(away, 'runs', 'run')}. If so, repair the network; if not,"
         f" start {pronoun_for(away)}, empty if a disk is lost."
     )
 
 
-def _away_text(seen: Evidence) -> str:
-    names = seen.as_machines(seen.away)
+def _away_text(seen: HealthSummary) -> str:
+    names = seen.describe_by_machine(seen.away)
     if all(one.opinion == "down" for one in seen.situation.nodes if one.node in seen.away):
         return subject_and_verb(names, "is down", "are down")
     return subject_and_verb(names, "does not answer", "do not answer")
 
 
-def _safety_text(seen: Evidence) -> str:
+def _safety_text(seen: HealthSummary) -> str:
     return SAFE if seen.fewest_replicas > 1 else "Some data has one copy"
 
 
@@ -136,7 +136,7 @@ def _range_text(low: int, high: int) -> str:
     return str(low) if low == high else f"{low} to {high}"
 
 
-def move_findings(seen: Evidence) -> Iterator[Finding]:
+def move_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report moving or blocked partitions, and nodes that wait to be admitted."""
     moving = seen.situation.moving
     changes = [
@@ -153,7 +153,7 @@ def move_findings(seen: Evidence) -> Iterator[Finding]:
         awaited = "a majority of the members" if lacks_majority else list_nodes(moving.waits)
         to_do = obstacles[0] if obstacles else "It goes on when enough nodes answer again."
         yield Finding(
-            Tone.WARN,
+            Severity.WARN,
             "A move waits",
             f"{change}, but the move waits for {awaited}.",
             "Yes. Until a partition has moved, its old replicas keep it.",
@@ -161,7 +161,7 @@ def move_findings(seen: Evidence) -> Iterator[Finding]:
         )
     elif moving.partitions:
         yield Finding(
-            Tone.OK,
+            Severity.OK,
             _safety_text(seen),
             f"{change}: {pluralize(moving.partitions, 'partition is', 'partitions are')} moving.",
             "Yes.",
@@ -169,7 +169,7 @@ def move_findings(seen: Evidence) -> Iterator[Finding]:
         )
     if waiting := seen.nodes_in_state("waiting"):
         yield Finding(
-            Tone.OK,
+            Severity.OK,
             _safety_text(seen),
             f"{subject_and_verb(waiting, 'waits', 'wait')} to be taken in.",
             "Yes.",
@@ -177,41 +177,45 @@ def move_findings(seen: Evidence) -> Iterator[Finding]:
         )
 
 
-def refill_rates(seen: Evidence) -> Iterator[Finding]:
+def refill_rates(seen: HealthSummary) -> Iterator[Finding]:
     """How fast the nodes that lost their disks get their data back."""
     for node in sorted(seen.nodes_where(lambda vitals: vitals.refill_bytes_per_s)):
         rate, left_s = seen.vitals[node].refill_bytes_per_s, seen.vitals[node].refill_left_s
-        said = f"{node} is being refilled at "
-        said += f"{rate / 1e6:.1f} MB/s" if rate >= 1e6 else f"{rate / 1e3:.1f} kB/s"
-        said += f", with about {duration(left_s)} left." if left_s else "."
-        yield Finding(Tone.OK, _safety_text(seen), said, "Yes. This ends by itself.", "Nothing.")
+        message = f"{node} is being refilled at "
+        message += f"{rate / 1e6:.1f} MB/s" if rate >= 1e6 else f"{rate / 1e3:.1f} kB/s"
+        message += f", with about {format_duration(left_s)} left." if left_s else "."
+        yield Finding(
+            Severity.OK, _safety_text(seen), message, "Yes. This ends by itself.", "Nothing."
+        )
 
 
-def handoff_findings(seen: Evidence) -> Iterator[Finding]:
+def handoff_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report hinted handoff to members that are reachable again."""
     if back := (seen.hints.keys() & {one.node for one in seen.situation.nodes}) - seen.away:
         writes = pluralize(
             sum(seen.hints[n] for n in back), "write is on its", "writes are on their"
         )
-        said = f"{writes} way to {list_nodes(back)}."
-        yield Finding(Tone.OK, _safety_text(seen), said, "Yes. This ends by itself.", "Nothing.")
+        message = f"{writes} way to {list_nodes(back)}."
+        yield Finding(
+            Severity.OK, _safety_text(seen), message, "Yes. This ends by itself.", "Nothing."
+        )
 
 
-def healthy_finding(seen: Evidence) -> Finding:
+def healthy_finding(seen: HealthSummary) -> Finding:
     """The finding to report when no health rule has found anything."""
     nodes, most = len(seen.situation.nodes), max(seen.live)
     if len(seen.nodes_where(lambda vitals: vitals.is_empty)) == nodes:
-        said = "No data yet: the first write can come."
-        return Finding(Tone.OK, "Ready", said, "Nothing waits.", "Store a first key.")
+        message = "No data yet: the first write can come."
+        return Finding(Severity.OK, "Ready", message, "Nothing waits.", "Store a first key.")
     if most == 1:
         what = "All data" if nodes == 1 else "Each key"
         return Finding(
-            Tone.WARN,
+            Severity.WARN,
             "One copy of everything",
             f"{what} is on one node: if its disk fails, the data is gone.",
             "For trying things out, yes. Not for data that matters.",
             "Run three nodes or more, and set n_val to 3.",
         )
     end = "." if seen.fewest_replicas == most else ", as many as its bucket asks for."
-    said = f"All data has {_range_text(seen.fewest_replicas, most)} live replicas{end}"
-    return Finding(Tone.OK, _safety_text(seen), said, "Nothing waits.", "Nothing.")
+    message = f"All data has {_range_text(seen.fewest_replicas, most)} live replicas{end}"
+    return Finding(Severity.OK, _safety_text(seen), message, "Nothing waits.", "Nothing.")

@@ -76,20 +76,20 @@ class TombstoneTally:
     counts: Counter[str] = field(default_factory=Counter)
     samples: dict[str, list[bytes]] = field(default_factory=dict)
 
-    def found(self, count: int, oldest_ms: int) -> None:
+    def add_uncollected(self, count: int, oldest_ms: int) -> None:
         """Add `count` uncollected tombstones, the oldest of which has waited since `oldest_ms`."""
         self.owned += count
         if self.oldest_ms is None or oldest_ms < self.oldest_ms:
             self.oldest_ms = oldest_ms
 
-    def wait(self, keys: Collection[bytes], reason: str) -> None:
+    def add_waiting(self, keys: Collection[bytes], reason: str) -> None:
         """Count encoded keys that wait for `reason`."""
         if keys:
             self.counts[reason] += len(keys)
             sample = self.samples.setdefault(reason, [])
             sample += islice(keys, SAMPLE_KEYS_MAX - len(sample))
 
-    def waits(self) -> list[WaitingKeys]:
+    def waiting_by_reason(self) -> list[WaitingKeys]:
         """The uncollected keys grouped by the reason for their wait, most frequent first."""
         return [
             WaitingKeys(

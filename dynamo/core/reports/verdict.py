@@ -1,7 +1,8 @@
 """The verdict: whether data is safe, whether that can wait, and what to do.
 
-The console and `dynamo status` both show what `judge` returns. Each rule looks for one kind of
-trouble. The most urgent finding is the sentence, and the others follow it, so none hides another.
+The console and `dynamo status` both show what `judge_health` returns. Each rule looks for one kind
+of trouble. The most urgent finding is the sentence, and the others follow it, so none hides
+another.
 """
 
 from collections.abc import Mapping, Sequence
@@ -10,8 +11,8 @@ from msgspec import Struct
 
 from dynamo.core.ids import NodeId
 from dynamo.core.reports import node_rules, quorum_rules, region_rules, replica_rules
-from dynamo.core.reports.health_summary import Evidence, Finding, Tone
-from dynamo.core.reports.node_health import Moving, NodeHealth, Situation
+from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
+from dynamo.core.reports.node_health import ClusterHealthInput, Moving, NodeHealth
 from dynamo.core.reports.quorum_rules import QuorumOutlook
 from dynamo.core.reports.wording import list_nodes, pluralize
 
@@ -62,39 +63,39 @@ class Health(Struct, frozen=True, kw_only=True):
     moving: Moving
 
 
-def judge(situation: Situation) -> Verdict:
+def judge_health(situation: ClusterHealthInput) -> Verdict:
     """The verdict on a cluster."""
-    seen = Evidence(situation)
+    seen = HealthSummary(situation)
     outlook = QuorumOutlook(seen)
     # Causes come before their effects; this order decides between equally urgent findings.
     findings = [
-        *node_rules.expired_certificates(seen),
-        *replica_rules.missing_replicas(seen, outlook),
-        *replica_rules.shared_machines(seen),
+        *node_rules.expired_certificate_findings(seen),
+        *replica_rules.missing_replica_findings(seen, outlook),
+        *replica_rules.shared_machine_findings(seen),
         *node_rules.disk_findings(seen),
-        *node_rules.expired_keys(seen),
-        *node_rules.duplicate_nodes(seen),
+        *node_rules.expired_key_findings(seen),
+        *node_rules.duplicate_node_findings(seen),
         *node_rules.identity_findings(seen),
         *node_rules.link_findings(seen),
-        *quorum_rules.unmet_quorums(outlook),
-        *node_rules.slow_nodes(seen),
-        *node_rules.silent_nodes(seen),
-        *node_rules.idle_nodes(seen),
-        *node_rules.wrong_clocks(seen),
+        *quorum_rules.unmet_quorum_findings(outlook),
+        *node_rules.slow_node_findings(seen),
+        *node_rules.silent_node_findings(seen),
+        *node_rules.idle_node_findings(seen),
+        *node_rules.clock_findings(seen),
         *node_rules.certificate_findings(seen),
         *region_rules.region_findings(seen),
         *replica_rules.refill_rates(seen),
         *replica_rules.move_findings(seen),
-        *node_rules.failed_requests(seen),
+        *node_rules.failed_request_findings(seen),
         *replica_rules.handoff_findings(seen),
-        *node_rules.pending_level(seen),
+        *node_rules.pending_level_findings(seen),
     ]
-    findings.sort(key=lambda finding: list(Tone).index(finding.tone))
+    findings.sort(key=lambda finding: list(Severity).index(finding.tone))
     first, *also = findings or [replica_rules.healthy_finding(seen)]
     # Refused commands are a client's mistake, and never worsen the verdict, since a rolling restart
     # waits for a good verdict.
-    also += node_rules.refused_commands(seen)
-    also += node_rules.past_disk_failures(seen)
+    also += node_rules.refused_command_findings(seen)
+    also += node_rules.past_disk_failure_findings(seen)
     pressing = next((one for one in findings if one.presses), first)
     silent = [one.node for one in situation.nodes if one.vitals is None]
     down = [one.node for one in situation.nodes if one.opinion == "down" and one.node in seen.away]
@@ -108,7 +109,7 @@ def judge(situation: Situation) -> Verdict:
         can_wait=first.can_wait if pressing is first else f"No: {pressing.sentence}",
         to_do=first.to_do,
         clients=_effect_on_clients(seen, outlook),
-        next_failure=quorum_rules.next_failure(seen, outlook),
+        next_failure=quorum_rules.describe_next_failure(seen, outlook),
         also=also,
         unknown=f"Requests, hints and disk of {list_nodes(silent)} are not known."
         if silent
@@ -116,22 +117,22 @@ def judge(situation: Situation) -> Verdict:
         live=[seen.live[situation.n_val][replicas] for replicas in range(situation.n_val + 1)],
         away=sorted(seen.away),
         troubles={
-            one.node: word for one in situation.nodes if (word := node_rules.worst_trouble(one))
+            one.node: word for one in situation.nodes if (word := node_rules.worst_problem(one))
         },
         removable=down[0] if is_removable else None,
     )
 
 
-def _effect_on_clients(seen: Evidence, outlook: QuorumOutlook) -> str:
-    requests = seen.total(lambda vitals: vitals.recent.requests)
-    failed = seen.total(lambda vitals: vitals.recent.failed)
+def _effect_on_clients(seen: HealthSummary, outlook: QuorumOutlook) -> str:
+    requests = seen.sum_over_nodes(lambda vitals: vitals.recent.requests)
+    failed = seen.sum_over_nodes(lambda vitals: vitals.recent.failed_requests)
     counted = f"{failed:,} of {pluralize(requests, 'request')} failed {node_rules.LATELY}."
-    if expired := node_rules.uncertified_nodes(seen):
+    if expired := node_rules.nodes_with_expired_certificate(seen):
         return f"Yes: {list_nodes(expired)} cannot be reached with TLS."
     missed = 'stand-in answers "not found" for a key that exists'
     if outlook.now and outlook.working:
-        said = f"Some do: {outlook.working} work, but {outlook.now} fail."
-        return said if seen.fewest_replicas else f"{said} Also, a {missed}."
+        message = f"Some do: {outlook.working} work, but {outlook.now} fail."
+        return message if seen.fewest_replicas else f"{message} Also, a {missed}."
     if outlook.now:
         return f"Yes: {outlook.now} fail."
     if seen.failing_fraction > node_rules.NOTICED_FRACTION:

@@ -52,7 +52,7 @@ def pronoun_for(nodes: Collection[str]) -> str:
     return "it" if len(nodes) == 1 else "them"
 
 
-def duration(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """A duration as rounded text, such as "45 s", "12 min" or "1.5 h"."""
     if seconds < 90:
         return f"{max(seconds, 1):.0f} s"

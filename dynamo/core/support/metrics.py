@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 
-class Count(NamedTuple):
+class CounterMetric(NamedTuple):
     """A number that only grows, from 0 at the start of the node."""
 
     name: str
@@ -61,7 +61,7 @@ class Histogram(NamedTuple):
     recent: Callable[[], Mapping[str, int]]
 
 
-Metric = Count | Gauge | Histogram
+Metric = CounterMetric | Gauge | Histogram
 
 
 def values_by_name(metrics: Iterable[Metric]) -> dict[str, float]:
@@ -71,7 +71,7 @@ def values_by_name(metrics: Iterable[Metric]) -> dict[str, float]:
         if isinstance(metric, Histogram):
             for what, value in metric.recent().items():
                 now[f"{metric.recent_name}_{what}"] = value
-        elif isinstance(metric, Count):
+        elif isinstance(metric, CounterMetric):
             now[f"{metric.name}_total"] = metric.read()
         else:
             now[metric.name] = metric.read()

@@ -13,7 +13,7 @@ They resemble too many words, so only a difference in case counts as a typo.
 """
 
 
-def suspected_name(name: str, known: Iterable[str]) -> str | None:
+def probably_meant_name(name: str, known: Iterable[str]) -> str | None:
     """The known name of which `name` is probably a typo, or None. A missing `_s` is a typo."""
     meant = {spelling: each for each in known for spelling in (each, each.removesuffix("_s"))}
     name = name.lower()

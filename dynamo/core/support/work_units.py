@@ -10,7 +10,7 @@ DECODED_BYTES_PER_STEP: Final = 32
 """Bytes of a stored value decoded per step. It may be a data type of many small members."""
 
 
-class Steps:
+class WorkCounter:
     """Counts the work done for one client, request or script, in steps of about a microsecond.
 
     Attributes:

@@ -25,7 +25,9 @@ class ChannelGrants(NamedTuple):
         own = (one for one in grants if one.permission in OF_CHANNELS)
         return cls(tuple(f"{one.permission} {one.bucket or '*'}" for one in own))
 
-    def allow(self, permission: Permission, name: bytes, *, is_prefix: bool = False) -> bool:
+    def allows_channel(
+        self, permission: Permission, name: bytes, *, is_prefix: bool = False
+    ) -> bool:
         """Whether the grants cover a channel, or with `is_prefix` all that begin with `name`."""
         asked = b"%b %b" % (permission.encode(), name)
         return any(
@@ -33,9 +35,9 @@ class ChannelGrants(NamedTuple):
             for entry in map(str.encode, self.entries)
         )
 
-    def show(self, channel: bytes) -> bool:
+    def may_see_subscribers(self, channel: bytes) -> bool:
         """Whether the user may know who has subscribed to a channel."""
-        return self == ALL_CHANNELS or any(self.allow(one, channel) for one in OF_CHANNELS)
+        return self == ALL_CHANNELS or any(self.allows_channel(one, channel) for one in OF_CHANNELS)
 
 
 ALL_CHANNELS: Final = ChannelGrants.from_grants(map(Grant, OF_CHANNELS))

@@ -7,7 +7,7 @@ from typing import Final
 
 from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX
 from dynamo.core.users.changes import UserChange
-from dynamo.core.users.permissions import OF_CHANNELS, Grant, scope_in_words
+from dynamo.core.users.permissions import OF_CHANNELS, Grant, describe_scope
 from dynamo.core.users.registry import User
 
 _TYPES_NAMED_MAX: Final = 5  # the search for a similar name is slow
@@ -20,19 +20,19 @@ def warnings_about(change: UserChange, user: User, types: Mapping[bytes, bool]) 
     """
     by_type = {grant.bucket_type: grant for grant in change.grant if grant.bucket_type}
     warnings = (one for grant in by_type.values() for one in _warnings_about_type(grant, types))
-    said = list(islice(warnings, _TYPES_NAMED_MAX))
-    said += [
+    warning_lines = list(islice(warnings, _TYPES_NAMED_MAX))
+    warning_lines += [
         f"channels belong to no database, so {grant.permission} is granted only on the channel"
         f" named {grant.bucket}; for all channels, grant it on `redis`"
         for grant in change.grant
         if grant.permission in OF_CHANNELS and grant.bucket.isdigit()
     ]
-    return said + [
-        f"{user.info.name} keeps {grant.permission} on {scope_in_words(grant.scope)} through a"
+    return warning_lines + [
+        f"{user.info.name} keeps {grant.permission} on {describe_scope(grant.scope)} through a"
         " wider grant"
         for grant in change.revoke
         if user.has_permission(grant.permission, grant.scope)
-        or user.channels.allow(grant.permission, grant.scope[1])
+        or user.channels.allows_channel(grant.permission, grant.scope[1])
     ]
 
 

@@ -80,6 +80,6 @@ def grants_of(permissions: Iterable[str], bucket_type: str = "", bucket: str = "
     return [Grant(Permission(name), bucket_type, bucket) for name in names]
 
 
-def scope_in_words(scope: Scope) -> str:
+def describe_scope(scope: Scope) -> str:
     """A scope as Riak names it: `any`, `default`, or `default/carts`."""
     return "/".join(name.decode("utf-8", "backslashreplace") for name in scope if name) or "any"

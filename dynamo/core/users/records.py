@@ -48,19 +48,19 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
     entries: tuple[tuple[Name, UserEntry], ...] = ()
 
     @property
-    def held(self) -> dict[Name, bytes]:
+    def unrevoked_values(self) -> dict[Name, bytes]:
         """The values of the entries that are not revoked."""
         return {name: entry.value for name, entry in self.entries if not entry.is_revoked}
 
-    def created(self, nonce: bytes) -> "UserRecord":
+    def as_created(self, nonce: bytes) -> "UserRecord":
         """A new user with this name."""
         return UserRecord(self.generation + 1, False, nonce)
 
-    def removed(self) -> "UserRecord":
+    def as_removed(self) -> "UserRecord":
         """This user, removed."""
         return UserRecord(self.generation)
 
-    def changed(self, values: Mapping[Name, bytes | None]) -> "UserRecord":
+    def with_values(self, values: Mapping[Name, bytes | None]) -> "UserRecord":
         """This user with other values; None revokes an entry."""
         entries = dict(self.entries)
         for name, value in values.items():

@@ -15,7 +15,7 @@ from dynamo.core.users.permissions import (
     Grant,
     Permission,
     Scope,
-    scope_in_words,
+    describe_scope,
 )
 from dynamo.core.users.records import Name, UserRecord, decode_user, user_fact
 from dynamo.errors import BadRequest, UnknownUser
@@ -48,7 +48,7 @@ class User:
     """
 
     def __init__(self, name: str, record: UserRecord) -> None:
-        held = record.held
+        held = record.unrevoked_values
         grants = [
             Grant(Permission(entry[1]), *entry[2:])
             for entry in held
@@ -109,7 +109,7 @@ class UserRegistry:
             raise UnknownUser(f"there is no user {name!r:.80}")
         return self.users[name]
 
-    def creation(self, name: str, nonce: bytes, change: UserChange, password: bytes) -> Fact:
+    def creation_fact(self, name: str, nonce: bytes, change: UserChange, password: bytes) -> Fact:
         """The fact that makes a user; `password` is in its stored form.
 
         Raises:
@@ -124,10 +124,10 @@ class UserRegistry:
             raise BadRequest(f"the user {name} exists already")
         if name not in self._records and len(self._records) >= NAMES_MAX:
             raise BadRequest(f"{NAMES_MAX} names are known: use that of a removed user again")
-        record = self._records.get(name, UserRecord()).created(nonce)
+        record = self._records.get(name, UserRecord()).as_created(nonce)
         return self._changed_user_fact(name, record, change, password)
 
-    def change(self, name: str, change: UserChange, password: bytes | None) -> Fact:
+    def change_fact(self, name: str, change: UserChange, password: bytes | None) -> Fact:
         """The fact that changes a user; `password` is the new one in its stored form.
 
         Raises:
@@ -136,20 +136,20 @@ class UserRegistry:
         self.user(name)
         return self._changed_user_fact(name, self._records[name], change, password)
 
-    def removal(self, name: str) -> Fact:
+    def removal_fact(self, name: str) -> Fact:
         """The fact that removes a user; raises as `user`."""
         self.user(name)
-        return user_fact(name, self._records[name].removed())
+        return user_fact(name, self._records[name].as_removed())
 
     def _changed_user_fact(
         self, name: str, record: UserRecord, change: UserChange, password: bytes | None
     ) -> Fact:
-        held = record.held
+        held = record.unrevoked_values
         values: dict[Name, bytes | None] = {_entry_of(grant): b"" for grant in change.grant}
         for grant in change.revoke:
             # Only an exact grant can be revoked, not a part of a wider one.
             if _entry_of(grant) not in held:
-                on = scope_in_words(grant.scope)
+                on = describe_scope(grant.scope)
                 raise BadRequest(f"{name} has no grant of {grant.permission} on exactly {on}")
             values[_entry_of(grant)] = None
         if change.keep_old_password and (password is None or change.drop_old_password):
@@ -166,7 +166,7 @@ class UserRegistry:
             values[_OLD_PASSWORD] = held.get(_PASSWORD) if change.keep_old_password else None
         if change.requests_per_s is not None:
             values[_RATE] = change.requests_per_s.to_bytes(4, "big")
-        fact = user_fact(name, record.changed(values))
+        fact = user_fact(name, record.with_values(values))
         if change.grant:  # only new grants are size-checked, so that revoking always works
             self._check_size(name, len(fact.body))
         return fact

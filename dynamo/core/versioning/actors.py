@@ -58,7 +58,7 @@ def actor_of_region(drawn: bytes, region: str) -> Actor:
     return Actor(start + blake2s(start + region.encode(), digest_size=_CHECKSUM_BYTES).digest())
 
 
-class Minter:
+class DotGenerator:
     """Mints dots for the current actor.
 
     Attributes:
@@ -77,15 +77,15 @@ class Minter:
         self.actor = Actor(b"")
         self._minted_count = 0
         self._region = ""
-        self.renew()
+        self.renew_actor()
 
     def enter_region(self, region: str) -> None:
         """From now on, mint dots only with actors that are marked with this region id."""
         if region != self._region:
             self._region = region
-            self.renew()
+            self.renew_actor()
 
-    def mint(self) -> tuple[Actor, int]:
+    def next_dot(self) -> tuple[Actor, int]:
         """Count one write.
 
         Returns the actor and its number of earlier dots, for `Siblings.write`.
@@ -96,7 +96,7 @@ class Minter:
         self._minted_count = minted_count + 1
         return self.actor, minted_count
 
-    def has_minted(self, context: Context) -> bool:
+    def has_generated(self, context: Context) -> bool:
         """Whether the current actor's counter in `context` is one that it may have issued.
 
         If not, a client forged the context. A write minted without a copy of the key could get a
@@ -104,13 +104,13 @@ class Minter:
         """
         return context.get(self.actor, 0) <= self._minted_count
 
-    def renew(self) -> None:
+    def renew_actor(self) -> None:
         """Draw a new actor. Needed when a state with dots of the current one may be lost."""
-        drawn = self.draw()
+        drawn = self.draw_extra_actor()
         self.actor = actor_of_region(drawn, self._region) if self._region else drawn
         self._minted_count = 0
 
-    def draw(self) -> Actor:
+    def draw_extra_actor(self) -> Actor:
         """Create an extra actor id for this node, as for writing a key that it has no copy of."""
         drawn = self._draw_actor()
         assert len(drawn) == ACTOR_BYTES, drawn

@@ -109,7 +109,9 @@ def _is_listed(current: ResourceState, tags: Sequence[str]) -> bool:
     return current.exists and (current.tag in tags or ANY_TAG in tags)
 
 
-def consistent_condition(given: Condition, context: Context | None, *, deletes: bool) -> Condition:
+def condition_in_consistent_bucket(
+    given: Condition, context: Context | None, *, deletes: bool
+) -> Condition:
     """The whole condition of a write in a consistent bucket.
 
     A context must be the current one. A put that has neither a context nor `If-Match` only creates.

@@ -212,7 +212,7 @@ class DottedVersionVector:
                 return False
         return True
 
-    def missing_from(self, other: "DottedVersionVector") -> int:
+    def count_unseen_by(self, other: "DottedVersionVector") -> int:
         """The number of dots that are live here and unseen by the other.
 
         Returns a count because a peer's clock may claim more dots than memory can hold.

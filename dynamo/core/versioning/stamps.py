@@ -103,14 +103,14 @@ def term_number(term: bytes) -> int:
     return int.from_bytes(term[:_NUMBER_BYTES])
 
 
-def set_ballot(cluster: bytes, instant_us: int) -> bytes:
+def ballot_of_plain_set(cluster: bytes, instant_us: int) -> bytes:
     """The ballot (lowest allowed stamp) of a plain SET at `instant_us`."""
     return cluster + instant_us.to_bytes(_INSTANT_BYTES)
 
 
 def term_ballot(cluster: bytes, floor_us: int, term: bytes) -> bytes:
     """The ballot (lowest allowed stamp) of an ordered update, above all SETs up to `floor_us`."""
-    return set_ballot(cluster, floor_us) + _LAST_SERIAL + term
+    return ballot_of_plain_set(cluster, floor_us) + _LAST_SERIAL + term
 
 
 def stamp_after(base: bytes, ballot: bytes, serial: int) -> bytes:
@@ -121,7 +121,7 @@ def stamp_after(base: bytes, ballot: bytes, serial: int) -> bytes:
     if len(ballot) > _ROOT_BYTES:
         ballot = max(base, ballot)[:_ROOT_BYTES] + ballot[_ROOT_BYTES:]
     elif base >= ballot:
-        ballot = set_ballot(cluster_of(ballot), instant_of(base) + 1)
+        ballot = ballot_of_plain_set(cluster_of(ballot), timestamp_us_of(base) + 1)
     return ballot + serial.to_bytes(_SERIAL_BYTES)
 
 
@@ -130,7 +130,7 @@ def cluster_of(stamp: bytes) -> bytes:
     return stamp[:_CLUSTER_BYTES]
 
 
-def instant_of(stamp: bytes) -> int:
+def timestamp_us_of(stamp: bytes) -> int:
     """The timestamp in a stamp or ballot, in microseconds; 0 for b""."""
     return int.from_bytes(stamp[_CLUSTER_BYTES:_INSTANT_END])
 
@@ -140,7 +140,7 @@ def term_of(stamp: bytes) -> bytes:
     return stamp[_ROOT_BYTES:_TERM_END]
 
 
-def is_own(stamp: bytes) -> bool:
+def is_own_stamp(stamp: bytes) -> bool:
     """Whether the stamp comes from the value's own write, and is not empty or inherited."""
     return len(stamp) % _INHERITED_BYTES > 0
 
@@ -152,7 +152,7 @@ def highest_stamps(stamps: Iterable[bytes]) -> dict[bytes, bytes]:
     return {cluster_of(stamp): stamp for stamp in sorted(single)}
 
 
-def latest_instant(stamps: Collection[bytes]) -> int:
+def latest_timestamp_us(stamps: Collection[bytes]) -> int:
     """The latest instant in the own and inherited stamps of some values; 0 without any."""
     if max(map(len, stamps), default=0) > _INHERITED_BYTES:
         stamps = highest_stamps(stamps).values()
@@ -164,19 +164,19 @@ def inherited_stamps(stamps: Iterable[bytes]) -> bytes:
 
     These are the highest stamp of each cluster, padded and concatenated.
     """
-    newest = sorted(highest_stamps(stamps).values(), key=instant_of)[-_INHERITED_MAX:]
+    newest = sorted(highest_stamps(stamps).values(), key=timestamp_us_of)[-_INHERITED_MAX:]
     return b"".join([stamp.ljust(_INHERITED_BYTES, b"\0") for stamp in newest])
 
 
 def winning_stamps(stamps: Collection[bytes]) -> set[bytes]:
     """The stamps of the siblings that no other sibling outranks."""
     winners = highest_stamps(stamps).values()
-    return {stamp for stamp in stamps if not is_own(stamp) or stamp in winners}
+    return {stamp for stamp in stamps if not is_own_stamp(stamp) or stamp in winners}
 
 
 def is_plausible(stamp: bytes) -> bool:
     """Whether untrusted bytes are valid stamps, low enough that later ones cannot overflow."""
-    if is_own(stamp):
+    if is_own_stamp(stamp):
         return len(stamp) in (_ROOT_BYTES, _TERM_END + _SERIAL_BYTES) and _is_far_from_overflow(
             stamp
         )
@@ -184,4 +184,4 @@ def is_plausible(stamp: bytes) -> bool:
 
 
 def _is_far_from_overflow(stamp: bytes) -> bool:
-    return instant_of(stamp) < INSTANT_US_MAX // 2 and term_of(stamp) < b"\x80"
+    return timestamp_us_of(stamp) < INSTANT_US_MAX // 2 and term_of(stamp) < b"\x80"

@@ -5,13 +5,13 @@ from io import BytesIO
 from math import inf
 
 from dynamo.errors import Overloaded
-from dynamo.http.reply import HttpReply, text
+from dynamo.http.reply import HttpReply, text_reply
 from dynamo.http.request import HttpRequest
 
 BODY_S_MAX = 120.0
 """How long a body may take to arrive: enough for 50 MiB at 3.5 Mbit/s."""
 
-_PARTIAL = text(400, "Content-Range is not supported: send the whole value in one request\n")
+_PARTIAL = text_reply(400, "Content-Range is not supported: send the whole value in one request\n")
 """Refuses partial uploads (`curl -C`), whose part would replace the value (RFC 9110, 14.5)."""
 
 
@@ -60,9 +60,9 @@ class BodyReader:
             async with asyncio.timeout(body_s_max):
                 return await self._collect(request)
         except TimeoutError:
-            return text(408, f"no whole body within {body_s_max:g} s\n")._replace(close=True)
+            return text_reply(408, f"no whole body within {body_s_max:g} s\n")._replace(close=True)
         except ConnectionError:
-            return text(400, "the body ended early\n")._replace(close=True)
+            return text_reply(400, "the body ended early\n")._replace(close=True)
 
     async def _collect(self, request: HttpRequest) -> bytes | HttpReply:
         body = BytesIO()  # a list would take over 100 bytes for each piece, however short
@@ -82,7 +82,7 @@ class BodyReader:
 
     def _too_large(self, size: int) -> HttpReply:
         sentence = f"a body has at most {self._body_bytes_max} bytes, got {size}\n"
-        return text(413, sentence)._replace(close=True)
+        return text_reply(413, sentence)._replace(close=True)
 
     def _overload_error(self) -> Overloaded:
         return Overloaded(

@@ -14,7 +14,7 @@ from contextlib import aclosing
 from typing import Final
 
 from dynamo.http.negotiation import GZIP_TAG
-from dynamo.http.reply import VARY, VARY_SIBLINGS, HttpReply, Stream
+from dynamo.http.reply import VARY, VARY_SIBLINGS, HttpReply, StreamedReply
 
 LEVEL: Final = 1
 """The zlib level, from 1 to 9.
@@ -54,12 +54,12 @@ class Compressor:
         """Start no more work in threads."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
-    async def compressed(self, reply: HttpReply | Stream) -> HttpReply | Stream:
+    async def compress_reply(self, reply: HttpReply | StreamedReply) -> HttpReply | StreamedReply:
         """The answer with gzip; or unchanged, if it is not to be compressed."""
         if _ENCODED in "\r\n" + reply.head:
             return reply
-        if isinstance(reply, Stream):
-            return Stream(_gzip_head(reply.head), self._compress_stream(reply.chunks))
+        if isinstance(reply, StreamedReply):
+            return StreamedReply(_gzip_head(reply.head), self._compress_stream(reply.chunks))
         if not reply.body or reply.status in _UNCOMPRESSED_STATUSES:
             return reply
         if len(reply.body) > LOOP_BYTES_MAX and self._waiting_count >= WAITING_MAX:

@@ -56,7 +56,8 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
 }
 
 HEADERS: Final[Mapping[str, Json]] = {
-    name: {"description": said, "schema": schema} for name, (said, schema) in _HEADERS.items()
+    name: {"description": description, "schema": schema}
+    for name, (description, schema) in _HEADERS.items()
 }
 
 RECEIPT: Final = "X-Dynamo-Replicas"
@@ -67,7 +68,7 @@ SIBLINGS: Final = ("X-Riak-Vclock", "ETag", "Last-Modified", "Vary", TTL, PRIMAR
 VERSION: Final = (*SIBLINGS, "Link", "Content-Encoding")
 
 
-def bodies(**schemas: str) -> Json:
+def content_map(**schemas: str) -> Json:
     """An OpenAPI content map, from media types (with `_` for the slash) and schema names."""
     return {
         kind.replace("_", "/", 1): {"schema": schema_ref(schema)}
@@ -75,19 +76,19 @@ def bodies(**schemas: str) -> Json:
     }
 
 
-TEXT_BODY: Final = bodies(text_plain="Text")
-PAGE_BODY: Final = bodies(text_html="Page")
+TEXT_BODY: Final = content_map(text_plain="Text")
+PAGE_BODY: Final = content_map(text_html="Page")
 JSON: Final = "application/json"
 ANY: Final[Json] = {"*/*": {}}
 """A stored value: any bytes of any media type."""
 
 
-def json_of(schema: str) -> Json:
+def json_content(schema: str) -> Json:
     """A body in JSON."""
     return {JSON: {"schema": schema_ref(schema)}}
 
 
-def answer(
+def response_object(
     description: str,
     content: Json | None = None,
     headers: Sequence[str] = (),
@@ -98,92 +99,98 @@ def answer(
     Raises:
         KeyError: there is no description of one of the headers.
     """
-    said: dict[str, object] = {"description": description}
+    response: dict[str, object] = {"description": description}
     if headers:
-        said["headers"] = {name: reference("headers", name, HEADERS) for name in headers}
+        response["headers"] = {name: reference("headers", name, HEADERS) for name in headers}
     if content is not None:
-        said["content"] = content
+        response["content"] = content
     if links is not None:
-        said["links"] = links
-    return said
+        response["links"] = links
+    return response
 
 
 def json_response(description: str, schema: str, *headers: str) -> Json:
     """A JSON response with `Vary` and these headers."""
-    return answer(description, json_of(schema), ("Vary", *headers))
+    return response_object(description, json_content(schema), ("Vary", *headers))
 
 
 def empty_response(description: str) -> Json:
     """One answer without a body."""
-    return answer(description, None, ("Vary",))
+    return response_object(description, None, ("Vary",))
 
 
 RESPONSES: Final[Mapping[str, Json]] = {
-    "BadRequest": answer(
+    "BadRequest": response_object(
         "Something in the request is wrong; the text says what, a line for each.", TEXT_BODY
     ),
-    "BadRead": answer("Something in the request is wrong; a text says what, a line for each."),
-    "BadDelete": answer(
+    "BadRead": response_object(
+        "Something in the request is wrong; a text says what, a line for each."
+    ),
+    "BadDelete": response_object(
         "Something in the request is wrong; the text says what, a line for each.",
         {**TEXT_BODY, **PAGE_BODY},
     ),
-    "Forbidden": answer(
+    "Forbidden": response_object(
         "The user lacks a grant. Or a page of another site may have made a browser send this"
         " request: `Sec-Fetch-Site`, `Origin` or `Referer` says so, or `Host` is no name of this"
         " node.",
         TEXT_BODY,
     ),
-    "NotLoggedIn": answer("The user or the password is missing or wrong.", TEXT_BODY),
-    "UriTooLong": answer("Path and query are too long.", TEXT_BODY),
-    "NeedsTls": answer("Logins from other machines need HTTPS.", TEXT_BODY),
-    "TooManyRequests": answer(
+    "NotLoggedIn": response_object("The user or the password is missing or wrong.", TEXT_BODY),
+    "UriTooLong": response_object("Path and query are too long.", TEXT_BODY),
+    "NeedsTls": response_object("Logins from other machines need HTTPS.", TEXT_BODY),
+    "TooManyRequests": response_object(
         "The user's rate limit is reached, or too many passwords were wrong.",
         TEXT_BODY,
         ("Retry-After",),
     ),
-    "NoPath": answer("No such bucket type.", PAGE_BODY),
-    "UnknownType": answer("No such bucket type.", TEXT_BODY),
-    "NotFound": answer(
+    "NoPath": response_object("No such bucket type.", PAGE_BODY),
+    "UnknownType": response_object("No such bucket type.", TEXT_BODY),
+    "NotFound": response_object(
         "No value is there, or no such bucket type; of a deleted key the tombstone is told.",
         {**TEXT_BODY, **PAGE_BODY},
         ("X-Riak-Deleted", "X-Dynamo-Expired", "X-Riak-Vclock", PRIMARIES, *OF_OBJECT),
     ),
-    "NotAcceptable": answer("`Accept` admits none of the formats.", {**TEXT_BODY, **PAGE_BODY}),
-    "BodyTooSlow": answer("The body did not arrive in time.", TEXT_BODY),
-    "LevelTooLow": answer(
+    "NotAcceptable": response_object(
+        "`Accept` admits none of the formats.", {**TEXT_BODY, **PAGE_BODY}
+    ),
+    "BodyTooSlow": response_object("The body did not arrive in time.", TEXT_BODY),
+    "LevelTooLow": response_object(
         "The request needs `dynamo cluster upgrade` first.",
         TEXT_BODY,
         ("X-Dynamo-Acks", "X-Dynamo-Definite"),
     ),
-    "NotUnmodified": answer(
+    "NotUnmodified": response_object(
         "The object is not what `X-Riak-If-Not-Modified` says, or the request needs"
         " `dynamo cluster upgrade` first.",
         {**TEXT_BODY, **PAGE_BODY},
         ("X-Dynamo-Acks", "X-Dynamo-Definite", PRIMARIES, *OF_OBJECT),
     ),
-    "ConditionFailed": answer(
+    "ConditionFailed": response_object(
         "A condition of the request does not hold, or a write in a consistent bucket has neither"
         " the current context nor the current ETag.",
         {**TEXT_BODY, **PAGE_BODY},
         (PRIMARIES, *OF_OBJECT),
     ),
-    "TooLarge": answer("The body is too large, or the object with its metadata.", TEXT_BODY),
-    "NotUnderstood": answer(
+    "TooLarge": response_object(
+        "The body is too large, or the object with its metadata.", TEXT_BODY
+    ),
+    "NotUnderstood": response_object(
         "The media type of the body is not valid, or not the one needed.", PAGE_BODY
     ),
-    "Unavailable": answer(
+    "Unavailable": response_object(
         "Too few replicas answered, the time ran out, too much is at work, or the node has not"
         " joined yet.",
         {**TEXT_BODY, **PAGE_BODY},
         ("Retry-After", RECEIPT, EPOCH),
     ),
-    "WriteUnavailable": answer(
+    "WriteUnavailable": response_object(
         "Too few replicas hold the write, the time ran out, or too much is at work; the headers"
         " say how far it came.",
         {**TEXT_BODY, **PAGE_BODY},
         ("Retry-After", "X-Dynamo-Acks", "X-Dynamo-Definite", RECEIPT, EPOCH),
     ),
-    "OutOfSpace": answer(
+    "OutOfSpace": response_object(
         "Too few replicas have free space; the text names those that have none.",
         TEXT_BODY,
         ("X-Dynamo-Acks", "X-Dynamo-Definite", RECEIPT, EPOCH),
@@ -226,11 +233,11 @@ WITH_BODY: Final[Answers] = {
 
 def without_bodies(answers: Answers) -> Answers:
     """These responses without their bodies, for HEAD."""
-    return {status: _without_body(said) for status, said in answers.items()}
+    return {status: _without_body(response) for status, response in answers.items()}
 
 
-def _without_body(said: Json) -> Json:
-    reference = said.get("$ref")
+def _without_body(response: Json) -> Json:
+    reference = response.get("$ref")
     if isinstance(reference, str):
-        said = RESPONSES[reference.rpartition("/")[2]]
-    return {name: part for name, part in said.items() if name not in ("content", "links")}
+        response = RESPONSES[reference.rpartition("/")[2]]
+    return {name: part for name, part in response.items() if name not in ("content", "links")}

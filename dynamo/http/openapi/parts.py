@@ -34,22 +34,22 @@ def schema_of(description: str, schema: Json) -> Json:
     return {**schema, "description": description}
 
 
-def array(items: Json) -> Json:
+def array_schema(items: Json) -> Json:
     """The schema of an array whose items have the schema `items`."""
     return {"type": "array", "items": items}
 
 
-def or_null(schema: Json) -> Json:
+def nullable_schema(schema: Json) -> Json:
     """The schema, or null."""
     return {"anyOf": [schema, {"type": "null"}]}
 
 
-def map_of(values: Json, keys: str) -> Json:
+def map_schema(values: Json, keys: str) -> Json:
     """The schema of a JSON object with arbitrary property names; `keys` is its description."""
     return {"type": "object", "additionalProperties": values, "description": keys}
 
 
-def record(description: str, required: Mapping[str, Json], **optional: Json) -> Json:
+def object_schema(description: str, required: Mapping[str, Json], **optional: Json) -> Json:
     """The schema of a JSON object that has only the given properties."""
     return {
         "type": "object",

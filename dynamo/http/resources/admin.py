@@ -13,7 +13,7 @@ from dynamo.core.reports.hidden_writes import HiddenWrites
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import BadRequest
 from dynamo.http.credentials import credentials_in
-from dynamo.http.negotiation import form_for
+from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import Parameters, parse_query, timeout_of
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import CHANGED, JSON, NOT_ACCEPTABLE, RETRY, VARY, HttpReply
@@ -82,13 +82,13 @@ class AdminRequests:
             return bool(logins.granted_permissions(credentials, (Permission.LIST_KEYS,), bucket))
 
         report: HiddenWrites = await self._admin.cluster_reports["hidden-writes"]()
-        return report_reply(report.with_keys_if(may_list))
+        return report_reply(report.with_permitted_keys(may_list))
 
     async def clocks(
         self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
     ) -> HttpReply:
         """GET of a key's dots and vector clock, which an ordinary quorum read finds."""
-        key, timeout_s = _key(target), wanted.within_s(self._api.config.request_timeout_s)
+        key, timeout_s = _key(target), wanted.request_timeout_s(self._api.config.request_timeout_s)
         no_members = ByName(None, ())  # of a large collection, read only the member count
         read = await self._api.objects.get(
             key, wanted.asked, timeout_s, trace, wanted.session, no_members
@@ -101,7 +101,7 @@ class AdminRequests:
         In Riak the replicas of a key lie in successive partitions. Here several nodes hold the one
         partition of the key, so all entries have the same partition.
         """
-        if form_for(request.headers, ("application/json",)) is None:
+        if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         partition, slots = self._admin.serving_nodes(_key(target))
         entries = [
@@ -128,11 +128,13 @@ def _keys_max(given: Mapping[str, str]) -> int:
 
 
 def _wait_s(query: str) -> float:
-    said = parse_query(query).get("timeout_s", str(HINTS_WAIT_S_DEFAULT))
+    timeout_text = parse_query(query).get("timeout_s", str(HINTS_WAIT_S_DEFAULT))
     try:
-        wait_s = float(said)
+        wait_s = float(timeout_text)
     except ValueError:
         wait_s = math.nan
     if not 0 <= wait_s <= HINTS_WAIT_S_MAX:
-        raise BadRequest(f"timeout_s is {said!r:.80}, but must be from 0 to {HINTS_WAIT_S_MAX:g}")
+        raise BadRequest(
+            f"timeout_s is {timeout_text!r:.80}, but must be from 0 to {HINTS_WAIT_S_MAX:g}"
+        )
     return wait_s

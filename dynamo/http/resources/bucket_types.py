@@ -12,10 +12,10 @@ from dynamo.api.api import Api
 from dynamo.core.reports.bucket_types import ListedType, TypeActivated, TypeList
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
-from dynamo.http.reply import CHANGED, HttpReply, text
+from dynamo.http.reply import CHANGED, HttpReply, text_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.admin import report_reply
-from dynamo.http.resources.buckets import as_text, changes_in
+from dynamo.http.resources.buckets import name_as_text, parse_property_changes
 
 _BAD_BODY = 'a bucket type is created by a JSON object of the form {"props":{...}}\n'
 
@@ -29,8 +29,10 @@ class BucketTypeHandlers:
 
     async def list(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of all types, the default one first."""
-        known = self._types.known()
-        types = [ListedType(name=as_text(name), active=active) for name, active in known.items()]
+        known = self._types.activity_by_type()
+        types = [
+            ListedType(name=name_as_text(name), active=active) for name, active in known.items()
+        ]
         return report_reply(TypeList(types=types))
 
     async def status(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
@@ -43,19 +45,21 @@ class BucketTypeHandlers:
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
-        given = changes_in(body)
+        given = parse_property_changes(body)
         if given is None:
-            return text(400, _BAD_BODY)
+            return text_reply(400, _BAD_BODY)
         await self._types.create(target.bucket_type, given)
         return CHANGED
 
     async def activate(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Activate a type."""
-        if target.bucket_type not in self._types.known():
+        if target.bucket_type not in self._types.activity_by_type():
             return _unknown_type_reply(target)
         is_new = await self._types.activate(target.bucket_type)
-        return report_reply(TypeActivated(name=as_text(target.bucket_type), was_active=not is_new))
+        return report_reply(
+            TypeActivated(name=name_as_text(target.bucket_type), was_active=not is_new)
+        )
 
 
 def _unknown_type_reply(target: PathNames) -> HttpReply:
-    return text(404, f"{as_text(target.bucket_type)} is not an existing bucket type\n")
+    return text_reply(404, f"{name_as_text(target.bucket_type)} is not an existing bucket type\n")

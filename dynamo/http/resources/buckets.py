@@ -14,7 +14,7 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, Overloaded, QuorumError
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.negotiation import form_for
+from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import parse_query, sloppy_quorum_of, timeout_of
 from dynamo.http.paths import PathNames, PathStyle
 from dynamo.http.reply import (
@@ -25,8 +25,8 @@ from dynamo.http.reply import (
     UNSUPPORTED_MEDIA_TYPE,
     VARY,
     HttpReply,
-    Stream,
-    text,
+    StreamedReply,
+    text_reply,
     with_stand_in_header,
 )
 from dynamo.http.request import HttpRequest
@@ -89,7 +89,7 @@ class BucketHandlers:
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply:
         """GET of the properties of a bucket, or of a type."""
-        if form_for(request.headers, ("application/json",)) is None:
+        if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         shown = self._properties(target)
         return NO_PATH if shown is None else json_reply(shown)
@@ -98,7 +98,7 @@ class BucketHandlers:
         if not self._buckets.exists(Bucket(target.bucket_type, target.bucket)):
             return None
         properties = self._buckets.properties(target.bucket_type, target.bucket)
-        name = {"name": as_text(target.bucket)} if target.bucket else {}
+        name = {"name": name_as_text(target.bucket)} if target.bucket else {}
         return {"props": {**name, **properties.everything}}
 
     async def change_properties(
@@ -108,10 +108,10 @@ class BucketHandlers:
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
-        changes = changes_in(body)
+        changes = parse_property_changes(body)
         if changes is None:
             what = "bucket" if target.bucket else "bucket type"
-            return text(400, f"{what} {_BAD_BODY}")
+            return text_reply(400, f"{what} {_BAD_BODY}")
         bucket = Bucket(target.bucket_type, target.bucket)
         if not _is_json(request):
             return UNSUPPORTED_MEDIA_TYPE
@@ -119,7 +119,7 @@ class BucketHandlers:
             return json_reply("no_default_update", 400)
         if not self._buckets.exists(bucket):
             return json_reply("no_type" if target.bucket else "not_active", 400)
-        reasons = await self._buckets.change(bucket, changes)
+        reasons = await self._buckets.change_properties(bucket, changes)
         return json_reply(reasons, 400) if reasons else CHANGED
 
     async def reset_properties(
@@ -129,7 +129,7 @@ class BucketHandlers:
         bucket = Bucket(target.bucket_type, target.bucket)
         if not self._buckets.exists(bucket):
             return NO_PATH
-        await self._buckets.reset(bucket)
+        await self._buckets.reset_properties(bucket)
         return CHANGED
 
     # -- all keys --------------------------------------------------------------------------------
@@ -150,18 +150,20 @@ class BucketHandlers:
         """GET of the number of keys in a bucket."""
         if "prefix" in parse_query(query):
             raise BadRequest("only a whole bucket is counted: list the keys with that prefix")
-        if form_for(request.headers, ("application/json",)) is None:
+        if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         if not self._buckets.exists(bucket := Bucket(target.bucket_type, target.bucket)):
             return NO_PATH
-        count = await self._buckets.count(bucket, KEYS_TIMEOUT_MS / 1000, unsure := set[int]())
+        count = await self._buckets.count_keys(bucket, KEYS_TIMEOUT_MS / 1000, unsure := set[int]())
         return with_stand_in_header(
             json_reply({"count": count, **_stand_in_fields(unsure)}), bool(unsure)
         )
 
     # -- lists -----------------------------------------------------------------------------------
 
-    async def keys(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply | Stream:
+    async def keys(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply | StreamedReply:
         """GET of the keys of a bucket; paths of the old style show its properties as well."""
         given = parse_query(query)
         wanted = given.get("keys")
@@ -169,7 +171,7 @@ class BucketHandlers:
         # `/riak/BUCKET` without `keys` reads only properties, so `timeout` is ignored.
         asks_keys = lists or target.style is not PathStyle.OLD
         timeout_s = _timeout_s(given, KEYS_TIMEOUT_MS) if asks_keys else 0.0
-        if form_for(request.headers, ("application/json",)) is None:
+        if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         bucket = Bucket(target.bucket_type, target.bucket)
         if not self._buckets.exists(bucket):
@@ -182,31 +184,31 @@ class BucketHandlers:
             return NO_PATH if lists_nothing else json_reply(first)
         asked = RequestOptions(sloppy_quorum=sloppy_quorum_of(given))
         prefix = given["prefix"].encode("utf-8", "surrogateescape") if "prefix" in given else None
-        pages = self._buckets.keys(bucket, timeout_s, asked, prefix, unsure := set[int]())
+        pages = self._buckets.list_keys(bucket, timeout_s, asked, prefix, unsure := set[int]())
         if wanted == "true":
             return await self._buffered_reply("keys", pages, unsure, first)
-        return Stream(
+        return StreamedReply(
             JSON + VARY,
             _stream_pages("keys", pages, unsure, first, old=target.style is PathStyle.OLD),
         )
 
     async def buckets(
         self, request: HttpRequest, target: PathNames, query: str
-    ) -> HttpReply | Stream:
+    ) -> HttpReply | StreamedReply:
         """GET of the buckets of a type that have keys."""
         given = parse_query(query)
         timeout_s = _timeout_s(given, BUCKETS_TIMEOUT_MS)
-        if form_for(request.headers, ("application/json",)) is None:
+        if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         if not self._buckets.exists(Bucket(target.bucket_type, b"")):
             return NO_PATH
         wanted = given.get("buckets")
         if wanted not in ("true", "stream"):
             return json_reply({"buckets": []})
-        pages = self._buckets.names(target.bucket_type, timeout_s, unsure := set[int]())
+        pages = self._buckets.list_buckets(target.bucket_type, timeout_s, unsure := set[int]())
         if wanted == "true":
             return await self._buffered_reply("buckets", pages, unsure, {})
-        return Stream(JSON + VARY, _stream_pages("buckets", pages, unsure, {}, old=False))
+        return StreamedReply(JSON + VARY, _stream_pages("buckets", pages, unsure, {}, old=False))
 
     async def _buffered_reply(
         self,
@@ -217,7 +219,7 @@ class BucketHandlers:
     ) -> HttpReply:
         try:
             listed = await self.buffered_lists.join_pages(
-                [*map(as_text, page)] async for page in pages
+                [*map(name_as_text, page)] async for page in pages
             )
         except DynamoError as error:
             return json_reply(listing_failure(error))
@@ -230,22 +232,22 @@ def _stand_in_fields(unsure: set[int]) -> dict[str, int]:
     return {"primaries": 0} if unsure else {}
 
 
-def as_text(name: bytes) -> str:
+def name_as_text(name: bytes) -> str:
     """A name for JSON. Bytes that are not UTF-8 become lone surrogates."""
     return name.decode("utf-8", "surrogateescape")
 
 
-def json_bytes(said: object) -> bytes:
+def json_bytes(document: object) -> bytes:
     """JSON in ASCII without spaces.
 
     Clients decode a stream block by block, which could cut a character of several bytes in two.
     """
-    return json.dumps(said, separators=(",", ":")).encode()
+    return json.dumps(document, separators=(",", ":")).encode()
 
 
-def json_reply(said: object, status: int = 200) -> HttpReply:
+def json_reply(document: object, status: int = 200) -> HttpReply:
     """An answer in JSON."""
-    return HttpReply(status, JSON + VARY, json_bytes(said))
+    return HttpReply(status, JSON + VARY, json_bytes(document))
 
 
 def _is_json(request: HttpRequest) -> bool:
@@ -253,13 +255,13 @@ def _is_json(request: HttpRequest) -> bool:
     return media_type.strip().lower() == "application/json"
 
 
-def changes_in(body: bytes) -> Mapping[str, object] | None:
+def parse_property_changes(body: bytes) -> Mapping[str, object] | None:
     """The properties in the body of a PUT; None if the body is not `{"props": {...}}`."""
     try:
-        said = json.loads(body)
+        document = json.loads(body)
     except (ValueError, RecursionError):
         return None
-    changes = said.get("props") if isinstance(said, dict) else None
+    changes = document.get("props") if isinstance(document, dict) else None
     return cast("Mapping[str, object]", changes) if isinstance(changes, dict) else None
 
 
@@ -280,7 +282,7 @@ async def _stream_pages(
         yield json_bytes(first)
     try:
         async for page in pages:
-            yield json_bytes({name: [as_text(entry) for entry in page]})
+            yield json_bytes({name: [name_as_text(entry) for entry in page]})
     except DynamoError as error:
         yield json_bytes(listing_failure(error))
         return
@@ -292,6 +294,6 @@ def listing_failure(error: DynamoError) -> Mapping[str, str]:
     if isinstance(error, DeadlineExceeded):
         return {"error": "timeout"}
     if isinstance(error, QuorumError):
-        said = {"error": "insufficient_vnodes_available"}
-        return {**said, "reason": error.reason} if error.reason else said
+        document = {"error": "insufficient_vnodes_available"}
+        return {**document, "reason": error.reason} if error.reason else document
     return {"error": str(error)}

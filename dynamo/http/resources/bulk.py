@@ -45,15 +45,15 @@ from dynamo.errors import (
 from dynamo.http.credentials import credentials_in
 from dynamo.http.failures import reply_to
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.negotiation import guards_write
+from dynamo.http.negotiation import has_write_conditions
 from dynamo.http.parameters import Parameters, parse_parameters
 from dynamo.http.paths import PathNames
-from dynamo.http.reply import JSON, VARY, HttpReply, text
+from dynamo.http.reply import JSON, VARY, HttpReply, text_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.object_view import with_datatype_rendered
 from dynamo.http.value_headers import IF_NOT_MODIFIED, SESSION, VCLOCK
 
-_ONLY_FOR_ONE_KEY: Final = text(
+_ONLY_FOR_ONE_KEY: Final = text_reply(
     400, "conditions, X-Riak-Vclock, sessions, trace, returnbody and vtag need a single key\n"
 )
 
@@ -119,7 +119,7 @@ class BulkRequests:
             wanted.check_without_ttl()
         if _is_for_one_key(request, wanted):
             return _ONLY_FOR_ONE_KEY
-        timeout_s = wanted.within_s(self._api.config.request_timeout_s)
+        timeout_s = wanted.request_timeout_s(self._api.config.request_timeout_s)
         deadline_s = self._clock_s() + timeout_s
         body = await self._bodies.read(request, within_s=timeout_s)
         if isinstance(body, HttpReply):
@@ -183,7 +183,7 @@ def _is_for_one_key(request: HttpRequest, wanted: Parameters) -> bool:
     headers = request.headers
     return (
         any(name in headers for name in (SESSION, VCLOCK, IF_NOT_MODIFIED))
-        or guards_write(headers)
+        or has_write_conditions(headers)
         or wanted.trace
         or wanted.return_body
         or wanted.vtag is not None

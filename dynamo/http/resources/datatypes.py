@@ -12,7 +12,7 @@ from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
 from dynamo.api.datatypes import DatatypeView
 from dynamo.api.objects import Trace
 from dynamo.core.buckets.property_rules import DATATYPES, HLL_PRECISION
-from dynamo.core.datatypes.as_objects import as_texts, to_json
+from dynamo.core.datatypes.as_objects import as_json_value, to_json
 from dynamo.core.datatypes.content import NUMBERS, ContentNode, Kind, Shown
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.datatypes.operations import AddInteger, Update
@@ -29,20 +29,20 @@ from dynamo.http.reply import (
     PLAIN,
     VARY,
     HttpReply,
-    text,
+    text_reply,
     with_stand_in_header,
 )
 from dynamo.http.request import Headers, HttpRequest
-from dynamo.http.resources.members import continuation_of, members_in, require_members
+from dynamo.http.resources.members import continuation_of, parse_member_query, require_member_limit
 from dynamo.http.resources.objects import ObjectHandlers
 
 OPERATIONS_BYTES_MAX: Final = 4 * 2**20
 """The size limit of a body with operations, since it is parsed on the event loop."""
 
 _KINDS: Final = {name: Kind(name) for name in DATATYPES}
-_NOT_JSON: Final = text(406, "an operation needs Content-Type: application/json\n")
-_NO_SIBLINGS: Final = text(409, "Counters require bucket property 'allow_mult=true'")
-_NO_AMOUNT: Final = text(
+_NOT_JSON: Final = text_reply(406, "an operation needs Content-Type: application/json\n")
+_NO_SIBLINGS: Final = text_reply(409, "Counters require bucket property 'allow_mult=true'")
+_NO_AMOUNT: Final = text_reply(
     400, "the body is the amount: a whole number of 64 bits, such as 1 or -5\n"
 )
 
@@ -90,8 +90,10 @@ class DatatypeHandlers:
             # Riak answers 403, but clients of earlier releases expect 404 if the bucket type has no
             # datatype.
             return kind._replace(status=404) if kind.status == 403 else kind
-        members = members_in(query) if kind in (Kind.SET, Kind.GSET, Kind.MAP) else EVERY_MEMBER
-        require_members(found := await self._fetch(target, wanted, trace, members))
+        members = (
+            parse_member_query(query) if kind in (Kind.SET, Kind.GSET, Kind.MAP) else EVERY_MEMBER
+        )
+        require_member_limit(found := await self._fetch(target, wanted, trace, members))
         reply = self._json_reply(target, kind, found, wanted, is_part=members is not EVERY_MEMBER)
         return with_stand_in_header(reply, found.is_from_stand_ins)
 
@@ -157,19 +159,19 @@ class DatatypeHandlers:
     ) -> HttpReply:
         if found.content is None:
             return HttpReply(404, JSON + VARY, to_json({"type": kind, "error": "notfound"}))
-        said: dict[str, object] = {"type": kind}
+        document: dict[str, object] = {"type": kind}
         selected = found.selected if found.content.kind is kind else None
         # A value that is too large is omitted, since an error would hide that the update succeeded.
         if selected is None or not selected.is_too_large:
-            said["value"] = as_texts(_value_as(kind, found))
-        if is_part or "value" not in said:
-            said["count"] = selected.size if selected else 0
+            document["value"] = as_json_value(_value_as(kind, found))
+        if is_part or "value" not in document:
+            document["count"] = selected.size if selected else 0
         if selected and (continuation := continuation_of(found)):
-            said["continuation"] = continuation
+            document["continuation"] = continuation
         if wanted.include_context and kind in (Kind.SET, Kind.MAP):
             context = self._api.datatypes.encoded_context(_key_of(target), found)
-            said["context"] = b2a_base64(context, newline=False).decode()
-        return HttpReply(200, JSON + VARY + ttl_line(found.left_ms), to_json(said))
+            document["context"] = b2a_base64(context, newline=False).decode()
+        return HttpReply(200, JSON + VARY + ttl_line(found.left_ms), to_json(document))
 
     def _bucket_property(self, target: PathNames, name: str) -> object:
         return self._api.buckets.properties(target.bucket_type, target.bucket).everything.get(name)
@@ -196,25 +198,25 @@ class DatatypeHandlers:
         returns: bool,
     ) -> Awaitable[DatatypeView]:
         key, timeout_s = _key_of(target), self._timeout_s(wanted)
-        return self._api.datatypes.change(
+        return self._api.datatypes.apply_operations(
             key, update, wanted.asked, timeout_s, trace, wanted.session, return_content=returns
         )
 
     def _timeout_s(self, wanted: Parameters) -> float:
         """The timeout. For data types, unlike objects, Riak treats 0 as "use the default"."""
         usual_s = self._api.config.request_timeout_s
-        return wanted.within_s(usual_s) if wanted.timeout_ms else usual_s
+        return wanted.request_timeout_s(usual_s) if wanted.timeout_ms else usual_s
 
 
 def _kind_in(target: PathNames, datatype: object) -> Kind | HttpReply:
     """The data type that a bucket's `datatype` names, or the error reply if there is none."""
     if target.bucket_type == DEFAULT_BUCKET_TYPE:
-        moved = text(301, "Counters in the default bucket-type should use the legacy URL\n")
+        moved = text_reply(301, "Counters in the default bucket-type should use the legacy URL\n")
         path = f"/buckets/{quote(target.bucket)}/counters/{quote(target.key)}"
         return moved._replace(head=f"Location: {path}\r\n{moved.head}")
     if isinstance(datatype, str) and datatype in _KINDS:
         return _KINDS[datatype]
-    return text(403, "Bucket datatype 'undefined' is not a supported type.\n")
+    return text_reply(403, "Bucket datatype 'undefined' is not a supported type.\n")
 
 
 def _is_json(headers: Headers) -> bool:
@@ -224,7 +226,7 @@ def _is_json(headers: Headers) -> bool:
 def _value_as(kind: Kind, found: DatatypeView) -> Shown:
     """The value as this data type. As in Riak, a key that holds anything else reads as empty."""
     content = found.content
-    return (content.root if content and content.kind is kind else ContentNode()).shown(kind)
+    return (content.root if content and content.kind is kind else ContentNode()).visible_value(kind)
 
 
 def _key_of(target: PathNames) -> Key:

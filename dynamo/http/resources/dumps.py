@@ -8,10 +8,10 @@ from typing import Final, TypeVar
 from dynamo.api.api import Api
 from dynamo.core.dumps.contents import (
     ENCODED_BYTES_MAX,
-    PageGiven,
-    PageWanted,
-    Preparation,
-    Selection,
+    DumpPageRequest,
+    KeySelection,
+    RestorePageRequest,
+    RestorePreparation,
     decode,
     encode,
 )
@@ -36,18 +36,18 @@ class DumpRequests:
 
     def __init__(self, api: Api, small_bodies: BodyReader) -> None:
         large_bodies = BodyReader(body_bytes_max=_BODY_BYTES_MAX, reading_bytes_max=_BODY_BYTES_MAX)
-        self.begin = partial(_answer, small_bodies, Selection, api.dumps.begin)
-        self.page = partial(_answer, small_bodies, PageWanted, api.dumps.page)
-        self.prepare = partial(_answer, large_bodies, Preparation, api.dumps.prepare)
-        self.restore = partial(_answer, large_bodies, PageGiven, partial(_restore, api))
+        self.begin = partial(_answer, small_bodies, KeySelection, api.dumps.begin_dump)
+        self.page = partial(_answer, small_bodies, DumpPageRequest, api.dumps.read_page)
+        self.prepare = partial(_answer, large_bodies, RestorePreparation, api.dumps.prepare_restore)
+        self.restore = partial(_answer, large_bodies, RestorePageRequest, partial(_restore, api))
 
 
-async def _restore(api: Api, given: PageGiven) -> object:
+async def _restore(api: Api, given: RestorePageRequest) -> object:
     """Restore a page, and return the outcome of each key.
 
     A `dynamo restore` before release 0.5.0 gets counts of the outcomes, or an error for a conflict.
     """
-    outcomes = await api.dumps.restore(given)
+    outcomes = await api.dumps.restore_page(given)
     if given.replace is not None:
         return outcomes
     if "conflict" in outcomes:

@@ -14,12 +14,12 @@ from dynamo.core.datatypes.members.queries import (
 )
 from dynamo.errors import BadRequest
 from dynamo.http.parameters import parse_query
-from dynamo.http.paths import decode
+from dynamo.http.paths import decode_path_part
 
 _WHOLE: Final = re.compile(r"[0-9]{1,20}")
 
 
-def members_in(query: str) -> MemberQuery:
+def parse_member_query(query: str) -> MemberQuery:
     """The members that the query of a read asks for. Raises `BadRequest`."""
     given = parse_query(query) if query else {}
     is_paged = "max_results" in given or "continuation" in given
@@ -27,7 +27,12 @@ def members_in(query: str) -> MemberQuery:
         if is_paged:
             raise BadRequest("give either member, or max_results and continuation")
         entries = (entry.partition("=") for entry in re.split(r"[&;]", query))
-        return ByName(None, tuple(decode(v) for name, _, v in entries if decode(name) == b"member"))
+        return ByName(
+            None,
+            tuple(
+                decode_path_part(v) for name, _, v in entries if decode_path_part(name) == b"member"
+            ),
+        )
     if not is_paged:
         return EVERY_MEMBER
     cursor, count = given.get("continuation", "0"), given.get("max_results", str(PAGE_MEMBERS_MAX))
@@ -38,7 +43,7 @@ def members_in(query: str) -> MemberQuery:
     return FromCursor(None, int(cursor), min(int(count), PAGE_MEMBERS_MAX))
 
 
-def require_members(found: DatatypeView) -> None:
+def require_member_limit(found: DatatypeView) -> None:
     """Raise `BadRequest` if a read selected more members than one answer may hold."""
     if found.selected is not None and found.selected.is_too_large:
         raise BadRequest(

@@ -19,9 +19,9 @@ from prometheus_client.metrics_core import (
 from prometheus_client.metrics_core import Metric as MetricFamily
 from prometheus_client.registry import Collector
 
-from dynamo.core.reports.health_summary import Tone
+from dynamo.core.reports.health_summary import Severity
 from dynamo.core.reports.verdict import Health
-from dynamo.core.support.metrics import Count, Gauge, HistogramBuckets, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, HistogramBuckets, Metric
 from dynamo.http.negotiation import quality_of
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HttpReply
@@ -29,7 +29,7 @@ from dynamo.http.request import HttpRequest
 
 PREFIX: Final = "dynamo_"
 
-_VERDICTS: Final = {Tone.OK: 0, Tone.WARN: 1, Tone.BAD: 2}
+_VERDICTS: Final = {Severity.OK: 0, Severity.WARN: 1, Severity.BAD: 2}
 _NO_VERDICT: Final = 3
 
 _TEXT_FORMAT_TYPES: Final = frozenset({"text/plain", "*/*"})
@@ -62,9 +62,9 @@ class MetricsHandler:
     async def scrape(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of all metrics, in the text format or as OpenMetrics."""
         self._metrics.health = await self._health()
-        return self.exposition(request.headers.get("Accept", ""))
+        return self.render_metrics(request.headers.get("Accept", ""))
 
-    def exposition(self, accept: str) -> HttpReply:
+    def render_metrics(self, accept: str) -> HttpReply:
         """All metrics now, in the format that `accept` prefers."""
         encode, content_type = choose_encoder(_valid_accept_header(_best_first(accept)))
         head = f"Content-Type: {content_type}\r\nVary: Accept\r\n"
@@ -117,13 +117,13 @@ def _cluster_metrics(health: Health | None) -> Iterator[MetricFamily]:
     )
     if health is None:
         return
-    for name, said, value in (
+    for name, description, value in (
         ("cannot_wait", "1 if the verdict says that it cannot wait", health.verdict.presses),
         ("members", "nodes of the cluster", len(health.nodes)),
         ("members_down", "members that no node that answers reaches", len(health.verdict.away)),
         ("upgrade_available", "1 if `dynamo cluster upgrade` is due", health.can_upgrade),
     ):
-        yield GaugeMetricFamily(PREFIX + name, said, value=value)
+        yield GaugeMetricFamily(PREFIX + name, description, value=value)
     versions = InfoMetricFamily(PREFIX + "member", "the version that each member runs")
     for one in health.nodes:
         versions.add_metric([], {"member": one.node, "version": one.version or "unknown"})
@@ -132,7 +132,7 @@ def _cluster_metrics(health: Health | None) -> Iterator[MetricFamily]:
 
 def _metric_family(metric: Metric) -> MetricFamily:
     name = PREFIX + metric.name
-    if isinstance(metric, Count):
+    if isinstance(metric, CounterMetric):
         return CounterMetricFamily(name, metric.help, value=metric.read())
     if isinstance(metric, Gauge):
         return GaugeMetricFamily(name, metric.help, value=metric.read())

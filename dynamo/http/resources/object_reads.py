@@ -14,11 +14,11 @@ from dynamo.http.negotiation import (
     GZIP_TAG,
     NOT_MODIFIED,
     accepts_anything,
+    accepts_charset,
     byte_range,
-    cached_tag,
-    charset_admitted,
-    form_for,
     has_read_conditions,
+    matching_etag,
+    negotiate_media_type,
     precondition_status,
     wanted_range,
 )
@@ -63,7 +63,7 @@ class ObjectReads:
         # As in Riak, an unknown bucket type or invalid quorum is reported before the timeout.
         if wanted.timeout_ms == 0:
             api.buckets.properties(target.bucket_type, target.bucket).read_quorum(wanted.asked)
-        timeout_s = wanted.within_s(api.config.request_timeout_s)
+        timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
         work = api.objects.get(key, wanted.asked, timeout_s, trace, wanted.session)
         return render_when_done(work, partial(self._answer, request, target, wanted))
 
@@ -100,9 +100,11 @@ class ObjectReads:
         if request.derived[_accepts_any_value]:
             return HttpReply(200, head, value.body)
         headers = request.headers
-        form = form_for(headers, (value.content_type,), has_encoding=bool(value.content_encoding))
+        form = negotiate_media_type(
+            headers, (value.content_type,), has_encoding=bool(value.content_encoding)
+        )
         charset = headers.get("Accept-Charset")
-        if form is None or not charset_admitted(charset, value.content_type):
+        if form is None or not accepts_charset(charset, value.content_type):
             return NOT_ACCEPTABLE
         if has_read_conditions(headers) and (
             refusal := self._precondition_reply(
@@ -110,7 +112,7 @@ class ObjectReads:
             )
         ):
             return refusal
-        part = byte_range(wanted_range(headers, view.as_resource().tag), len(value.body))
+        part = byte_range(wanted_range(headers, view.as_resource_state().tag), len(value.body))
         if part is None or request.method != "GET":  # `Range` applies only to GET (RFC 9110, 14.2)
             return HttpReply(200, head, value.body)
         start, end = part
@@ -122,7 +124,9 @@ class ObjectReads:
     ) -> HttpReply:
         # Prefer Riak's formats to JSON: Riak has no JSON form of siblings, so a client that accepts
         # both expects Riak's.
-        form = form_for(request.headers, _TEXT_OR_PARTS) or form_for(request.headers, _JSON)
+        form = negotiate_media_type(request.headers, _TEXT_OR_PARTS) or negotiate_media_type(
+            request.headers, _JSON
+        )
         if form is None:
             return NOT_ACCEPTABLE
         if refusal := self._precondition_reply(request, view, VARY_SIBLINGS):
@@ -132,12 +136,12 @@ class ObjectReads:
     def _precondition_reply(
         self, request: HttpRequest, view: ObjectView, vary: str
     ) -> HttpReply | None:
-        current = view.as_resource()
+        current = view.as_resource_state()
         status = precondition_status(request.headers, current, now_ms=self._api.wall_ms())
         if status is None:
             return None
         if status == NOT_MODIFIED:
-            tag = cached_tag(request.headers, current.tag) or current.tag
+            tag = matching_etag(request.headers, current.tag) or current.tag
             return HttpReply(NOT_MODIFIED, f'ETag: "{tag}"\r\n{vary}')
         return PRECONDITION_FAILED
 

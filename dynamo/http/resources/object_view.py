@@ -5,7 +5,7 @@ from binascii import b2a_base64
 from msgspec.structs import replace
 
 from dynamo.core.bulk.bulk import BYTES_MAX, sibling_of, to_json
-from dynamo.core.datatypes.as_objects import rendered
+from dynamo.core.datatypes.as_objects import render_value
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.values import value_bytes
 from dynamo.core.versioning.conditions import vtag
@@ -18,7 +18,7 @@ from dynamo.http.render import (
     ttl_line,
     value_lines,
 )
-from dynamo.http.reply import JSON, PLAIN, VARY_SIBLINGS, HttpReply, text
+from dynamo.http.reply import JSON, PLAIN, VARY_SIBLINGS, HttpReply, text_reply
 
 _INERT_TYPES = frozenset(
     {"text/plain", "application/json", "application/octet-stream", "application/pdf"}
@@ -34,7 +34,7 @@ def with_datatype_rendered(view: ObjectView) -> ObjectView:
     if content is None:
         return view
     values = [
-        (dot, rendered(value, content) if value.datatype_state else value)
+        (dot, render_value(value, content) if value.datatype_state else value)
         for dot, value in view.values
     ]
     return replace(view, values=values)
@@ -49,13 +49,15 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
         form: `text/plain` for their tags, `multipart/mixed` or `application/json` for the values.
         boundary: between the parts of `multipart/mixed`.
     """
-    current = view.as_resource()
+    current = view.as_resource_state()
     lines = version_lines(view, current.tag, current.modified_at_ms) + VARY_SIBLINGS
     if form == "text/plain":
         return HttpReply(300, PLAIN + lines, siblings_text(dot for dot, _ in view.values))
     if form == "application/json":
         if sum(value_bytes(value) for _, value in view.values) > BYTES_MAX:
-            return text(406, f"JSON holds {BYTES_MAX} bytes of siblings: accept multipart/mixed\n")
+            return text_reply(
+                406, f"JSON holds {BYTES_MAX} bytes of siblings: accept multipart/mixed\n"
+            )
         values = [sibling_of(value, value.left_ms(view.now_ms)) for _, value in view.values]
         return HttpReply(300, JSON + lines, to_json({"values": values, "context": view.context}))
     return HttpReply(

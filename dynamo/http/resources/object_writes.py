@@ -17,7 +17,12 @@ from dynamo.core.objects.views import ObjectView
 from dynamo.core.versioning.conditions import Condition
 from dynamo.core.versioning.siblings import Context
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.negotiation import choose, form_for, guards_write, parse_condition
+from dynamo.http.negotiation import (
+    choose_media_type,
+    has_write_conditions,
+    negotiate_media_type,
+    parse_condition,
+)
 from dynamo.http.parameters import NO_PARAMETERS, Parameters
 from dynamo.http.paths import PathNames
 from dynamo.http.pending import PendingReply, render_when_done
@@ -29,7 +34,7 @@ from dynamo.http.reply import (
     VARY,
     HttpReply,
     as_awaitable,
-    text,
+    text_reply,
     with_stand_in_header,
 )
 from dynamo.http.request import Headers, HttpRequest
@@ -71,7 +76,9 @@ class _PutHeaders(msgspec.Struct, frozen=True):
 def _parse_put_headers(headers: Headers) -> _PutHeaders:
     content_type = headers["Content-Type"]
     described = parse_value_headers(headers, content_type)
-    form = form_for(headers, (content_type,), has_encoding=bool(described.content_encoding))
+    form = negotiate_media_type(
+        headers, (content_type,), has_encoding=bool(described.content_encoding)
+    )
     stored = HttpReply(204, f"Content-Type: {described.content_type}\r\n{VARY}")
     return _PutHeaders(described, form is not None, is_media_type(content_type), stored)
 
@@ -118,7 +125,7 @@ class ObjectWrites:
                 return PendingReply(work, answer)
             return render_when_done(work, answer)
 
-        timeout_s = wanted.within_s(api.config.request_timeout_s)
+        timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
         has_conditions = target.key and request.derived[_has_conditions]
         condition = _condition_for(request, properties) if has_conditions else None
         if storing.has_media_type and (body := self._bodies.read_if_complete(request)) is not None:
@@ -132,7 +139,7 @@ class ObjectWrites:
                 )
             if not storing.has_media_type:
                 media_type = request.headers["Content-Type"].partition(";")[0]
-                return text(
+                return text_reply(
                     415, f'"{media_type}" is not a valid media type for the Content-type header.\n'
                 )
             return await put(*await self._read_body(request, wanted, timeout_s))
@@ -162,7 +169,7 @@ class ObjectWrites:
         """The answer to a write with `returnbody`: the same as a read would get afterwards."""
         view = with_datatype_rendered(view)
         if len(view.values) > 1:
-            form = choose(request.headers.get("Accept"), _PARTS_OR_TEXT) or "text/plain"
+            form = choose_media_type(request.headers.get("Accept"), _PARTS_OR_TEXT) or "text/plain"
             return siblings_reply(view, target, form, self._random_name())
         value = view.values[0][1]
         head = single_value_lines(view, target) + VARY
@@ -173,11 +180,11 @@ class ObjectWrites:
     ) -> HttpReply:
         """POST to the path `touch` of an object."""
         if request.content_length or request.derived[_has_conditions]:
-            return text(400, "a touch takes no body and no conditions: use PUT for those\n")
+            return text_reply(400, "a touch takes no body and no conditions: use PUT for those\n")
         api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
         if VCLOCK in request.headers and api.buckets.properties(*key[:2]).consistent:
-            return text(400, _TOUCH_WITH_CONTEXT)
-        timeout_s = wanted.within_s(api.config.request_timeout_s)
+            return text_reply(400, _TOUCH_WITH_CONTEXT)
+        timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
         touched = await api.objects.touch(key, wanted.asked, timeout_s, trace, wanted.session)
         reply = HttpReply(204, ttl_line(touched.left_ms)) if touched else NOT_FOUND
         return with_stand_in_header(reply, touched.is_from_stand_ins)
@@ -190,7 +197,7 @@ class ObjectWrites:
         api = self._api
         properties = api.buckets.properties(target.bucket_type, target.bucket)
         properties.delete_quorums(wanted.asked)
-        timeout_s = wanted.within_s(api.config.request_timeout_s)
+        timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
         has_conditions = request.derived[_has_conditions]
         condition = _condition_for(request, properties) if has_conditions else None
         key = Key(target.bucket_type, target.bucket, target.key)
@@ -228,7 +235,7 @@ def _context_for(request: HttpRequest, target: PathNames) -> Context | None:
 
 
 def _has_conditions(headers: Headers) -> bool:
-    return guards_write(headers) or IF_NOT_MODIFIED in headers
+    return has_write_conditions(headers) or IF_NOT_MODIFIED in headers
 
 
 def _condition_for(request: HttpRequest, properties: Properties) -> Condition | None:
@@ -240,4 +247,4 @@ def _condition_for(request: HttpRequest, properties: Properties) -> Condition | 
     if IF_NOT_MODIFIED in headers and (request.method == "PUT" or properties.consistent):
         expected = context_of(headers, IF_NOT_MODIFIED)
         return replace(parse_condition(headers), if_not_modified=expected)
-    return parse_condition(headers) if guards_write(headers) else None
+    return parse_condition(headers) if has_write_conditions(headers) else None

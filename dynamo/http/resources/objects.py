@@ -26,13 +26,13 @@ from dynamo.http.failures import reply_to
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import NO_PARAMETERS, Parameters, parse_parameters
 from dynamo.http.paths import PathNames
-from dynamo.http.reply import HttpReply, as_awaitable, receipt_line, text
+from dynamo.http.reply import HttpReply, as_awaitable, receipt_line, text_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.object_reads import ObjectReads
 from dynamo.http.resources.object_writes import ObjectWrites
 from dynamo.http.value_headers import REQUEST_ID, SESSION
 
-_MISSING_CONTENT_TYPE = text(400, "Missing Content-Type request header")
+_MISSING_CONTENT_TYPE = text_reply(400, "Missing Content-Type request header")
 
 Handle = Callable[[HttpRequest, PathNames, Parameters, Trace | None], Awaitable[HttpReply]]
 """Answers a request for an object; a trace, if there is one, records the answers of replicas."""
@@ -100,7 +100,7 @@ class ObjectHandlers:
             reply = await handle(request, target, replace(wanted, session=session), trace)
         except ConditionFailed as failed:  # that is a read, which advances the session
             reply = reply_to(failed, request.method)
-        return reply._replace(head=f"{reply.head}{SESSION}: {session.token()}\r\n")
+        return reply._replace(head=f"{reply.head}{SESSION}: {session.to_token()}\r\n")
 
     def _run_with_request_id(
         self,
@@ -123,14 +123,14 @@ class ObjectHandlers:
         """Call `handle`, wait for the receipt, and add it to the answer or to the error."""
         clock_s = asyncio.get_running_loop().time
         trace = self._api.objects.new_trace()
-        until_s = clock_s() + wanted.within_s(self._api.config.request_timeout_s)
+        until_s = clock_s() + wanted.request_timeout_s(self._api.config.request_timeout_s)
         try:
             reply = await handle(request, target, wanted, trace)
         except DynamoError as error:
-            await trace.whole(until_s)
+            await trace.wait_for_all_answers(until_s)
             trace.attach_to(error)
             raise
-        await trace.whole(until_s)
+        await trace.wait_for_all_answers(until_s)
         receipt = trace.receipt()
         if receipt.is_empty:
             return reply

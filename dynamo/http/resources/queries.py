@@ -9,7 +9,7 @@ from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import RangeQuery, term_query
 from dynamo.core.queries.rows import KEYS, name_in, term_in
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
-from dynamo.http.negotiation import form_for
+from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import WHOLE_NUMBER, parse_query
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import (
@@ -20,16 +20,16 @@ from dynamo.http.reply import (
     RETRY,
     VARY,
     HttpReply,
-    Stream,
-    text,
+    StreamedReply,
+    text_reply,
 )
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.buckets import (
     KEYS_TIMEOUT_MS,
     BufferedLists,
-    as_text,
     json_bytes,
     listing_failure,
+    name_as_text,
 )
 
 _BOUNDARY: Final = "PartsOfTheResultsOfAQuery"
@@ -55,8 +55,10 @@ class _ResultRenderer:
         field, self._last_row = self._query.field, rows[-1]
         self._rows_left = self._rows_left and self._rows_left - len(rows)
         if self.name == "keys":
-            return [as_text(name_in(field, row)) for row in rows]
-        return [{as_text(term_in(field, row)): as_text(name_in(field, row))} for row in rows]
+            return [name_as_text(name_in(field, row)) for row in rows]
+        return [
+            {name_as_text(term_in(field, row)): name_as_text(name_in(field, row))} for row in rows
+        ]
 
     def final_fields(self) -> dict[str, str]:
         """The fields after the results: a continuation, if `max_results` rows were returned.
@@ -79,7 +81,7 @@ class QueryHandlers:
 
     async def query(
         self, request: HttpRequest, target: PathNames, query: str
-    ) -> HttpReply | Stream:
+    ) -> HttpReply | StreamedReply:
         """GET of the keys whose index term equals a value, or lies in a range."""
         bucket, given = Bucket(target.bucket_type, target.bucket), parse_query(query)
         if not self._api.buckets.exists(bucket):
@@ -88,18 +90,18 @@ class QueryHandlers:
             wanted, with_terms = _parse_max_results(given), _parse_flag("return_terms", given)
             _parse_flag("pagination_sort", given)  # only validated: results are always sorted
         except BadRequest as error:
-            return text(400, str(error))  # Riak ends these texts without a line break
+            return text_reply(400, str(error))  # Riak ends these texts without a line break
         asked = term_query(bucket, target.field, target.key, target.last or target.key)
         if continuation := given.get("continuation"):
-            asked = asked.resumed(continuation)
+            asked = asked.resume_after(continuation)
         regex = given.get("term_regex")
         pattern = None if regex is None else regex.encode("utf-8", "surrogateescape")
-        pages = self._api.queries.rows(bucket, asked, _timeout_s(given), wanted, pattern)
+        pages = self._api.queries.find_rows(bucket, asked, _timeout_s(given), wanted, pattern)
         with_terms = with_terms and bool(target.last) and asked.field != KEYS
         results = _ResultRenderer(asked, wanted, with_terms=with_terms)
         if given.get("stream") == "true":
-            return Stream(_MULTIPART + VARY, _stream_pages(pages, results))
-        if form_for(request.headers, ("application/json",)) is None:
+            return StreamedReply(_MULTIPART + VARY, _stream_pages(pages, results))
+        if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         try:
             async with aclosing(pages):

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from dynamo.api.api import Api
-from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
+from dynamo.core.regions.changes import CardRequest, RegionStateChange, ShareRequest, WaitRequest
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import Card
 from dynamo.core.reports.fields import encode_report
@@ -27,12 +27,12 @@ class RegionRequests:
         self._regions = regions = api.regions
         self._logins = api.logins
         self._bodies = bodies
-        self.card = self._post_handler(Naming, regions.card)
-        self.add = self._post_handler(Card, regions.add)
-        self.turn = self._post_handler(Turn, regions.turn)
-        self.share = self._post_handler(Sharing, regions.share)
+        self.card = self._post_handler(CardRequest, regions.card)
+        self.add = self._post_handler(Card, regions.add_region)
+        self.turn = self._post_handler(RegionStateChange, regions.set_region_state)
+        self.share = self._post_handler(ShareRequest, regions.share)
         self.channels = self._post_handler(ChannelSharing, regions.share_channels)
-        self.wait = self._post_handler(Awaited, regions.wait)
+        self.wait = self._post_handler(WaitRequest, regions.wait_for_region)
 
     async def status(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of all regions and shares."""
@@ -43,7 +43,7 @@ class RegionRequests:
             request.derived[credentials_in], (Permission.LIST_KEYS,), ANY
         )
         if isinstance(report, Regions) and not may_list:
-            report = report.without_keys()
+            report = report.without_key_names()
         return HttpReply(200, JSON + VARY, encode_report(report))
 
     def _post_handler(

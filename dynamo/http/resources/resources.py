@@ -8,7 +8,7 @@ from dynamo.core.bulk import bulk, transfers
 from dynamo.core.support.metrics import Metric
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
-from dynamo.http.reply import HttpReply, Stream
+from dynamo.http.reply import HttpReply, StreamedReply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.admin import AdminRequests
 from dynamo.http.resources.bucket_types import BucketTypeHandlers
@@ -31,11 +31,11 @@ encoding that much JSON blocks the event loop for some milliseconds."""
 
 _PROPERTIES_AT_ONCE: Final = 64
 
-Handler = Callable[[HttpRequest, PathNames, str], Awaitable[HttpReply | Stream]]
+Handler = Callable[[HttpRequest, PathNames, str], Awaitable[HttpReply | StreamedReply]]
 """Answers a request. It gets the names in the path, and the query."""
 
 
-class Resources:
+class ResourceHandlers:
     """The handlers, by subject."""
 
     def __init__(

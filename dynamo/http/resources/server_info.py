@@ -3,10 +3,10 @@
 import json
 from collections.abc import Callable
 
-from dynamo.api.admin import Admin
-from dynamo.api.readiness import FrontEnd, Readiness
+from dynamo.api.admin import AdminReports
+from dynamo.api.readiness import FrontEnd, ReadinessCheck
 from dynamo.errors import BadRequest
-from dynamo.http.negotiation import form_for
+from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import parse_query
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HTML, JSON, NOT_ACCEPTABLE, PLAIN, VARY, HttpReply, html_page
@@ -46,7 +46,7 @@ class ServerInfo:
     """Handlers for paths about the server."""
 
     def __init__(
-        self, admin: Admin, readiness: Readiness, description: Callable[[], bytes]
+        self, admin: AdminReports, readiness: ReadinessCheck, description: Callable[[], bytes]
     ) -> None:
         """`description` makes the OpenAPI document."""
         self._admin = admin
@@ -55,7 +55,9 @@ class ServerInfo:
 
     async def description(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the description of this interface, in OpenAPI 3.1."""
-        if form_for(request.headers, ("application/json", "application/vnd.oai.openapi+json")):
+        if negotiate_media_type(
+            request.headers, ("application/json", "application/vnd.oai.openapi+json")
+        ):
             return HttpReply(200, JSON + VARY, self._description())
         return NOT_ACCEPTABLE
 
@@ -64,7 +66,7 @@ class ServerInfo:
         # `Accept` cannot identify a browser: Java's HTTP client also asks for HTML first.
         if request.headers.get("Upgrade-Insecure-Requests") is not None:
             return html_page(303, "Location: console\r\n")
-        form = form_for(request.headers, ("text/html", "application/json"))
+        form = negotiate_media_type(request.headers, ("text/html", "application/json"))
         head = _RESOURCE_LINKS + "Vary: Accept\r\n"
         if form == "text/html":
             return HttpReply(200, HTML + head, _RESOURCE_LIST)
@@ -92,7 +94,7 @@ class ServerInfo:
 
     async def stats(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of all metrics."""
-        form = form_for(request.headers, ("application/json", "text/plain"))
+        form = negotiate_media_type(request.headers, ("application/json", "text/plain"))
         if form is None:
             return NOT_ACCEPTABLE
         stats = self._admin.statistics.read()

@@ -11,8 +11,8 @@ from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.bulk import bulk
 from dynamo.core.bulk.transfers import (
     PAGE_BYTES_MAX,
-    Elements,
-    Limits,
+    BucketLimits,
+    ListElements,
     RedisEdit,
     RedisKey,
     RedisPage,
@@ -34,7 +34,7 @@ from dynamo.http.reply import CHANGED, JSON, NOT_FOUND, VARY, HttpReply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.bulk import render_failure
 from dynamo.http.resources.dumps import MEDIA_TYPE
-from dynamo.http.resources.members import continuation_of, members_in, require_members
+from dynamo.http.resources.members import continuation_of, parse_member_query, require_member_limit
 
 _HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}Cache-Control: no-store\r\n"
 
@@ -55,7 +55,7 @@ class TransferRequests:
             .sloppy
         )
         is_database = self._is_database(target)
-        limits = Limits(
+        limits = BucketLimits(
             config.object_bytes_max,
             config.siblings_max,
             config.siblings_bytes_max,
@@ -73,9 +73,9 @@ class TransferRequests:
         wanted, timeout_s = self._parse_query(target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
         found = await self._api.datatypes.read(
-            key, wanted.asked, timeout_s, query=members_in(query)
+            key, wanted.asked, timeout_s, query=parse_member_query(query)
         )
-        require_members(found)
+        require_member_limit(found)
         value = None if found.content is None else redis_value_of(found.content)
         if value is None:
             return NOT_FOUND
@@ -83,7 +83,9 @@ class TransferRequests:
             200,
             _HEAD,
             encode(
-                RedisKey(value, found.left_ms, isinstance(value, Elements), continuation_of(found))
+                RedisKey(
+                    value, found.left_ms, isinstance(value, ListElements), continuation_of(found)
+                )
             ),
         )
 
@@ -108,8 +110,8 @@ class TransferRequests:
             return api.datatypes.update(keys[at], update, wanted.asked, timeout_s)
 
         allowed, refusal = api.logins.check_rate(request.derived[credentials_in], len(keys))
-        done = await api.keys.many(keys[:allowed], work, timeout_s, admitted=1)
-        results = [bulk.BulkResult(*bulk.text_or_binary(name)) for name, _ in page]
+        done = await api.keys.run_requests(keys[:allowed], work, timeout_s, admitted=1)
+        results = [bulk.BulkResult(*bulk.encode_text_or_binary(name)) for name, _ in page]
         done += [refusal] * (len(keys) - allowed) if refusal else []
         for result, write, outcome in zip(results, writes, done, strict=True):
             if isinstance(outcome, DynamoError):
@@ -143,7 +145,7 @@ class TransferRequests:
         wanted.check_without_ttl()
         if not self._is_database(target):
             raise BadRequest("Redis clients use only the buckets 0 to 15 of the type redis")
-        return wanted, wanted.within_s(self._api.config.request_timeout_s)
+        return wanted, wanted.request_timeout_s(self._api.config.request_timeout_s)
 
     def _is_database(self, target: PathNames) -> bool:
         try:

@@ -38,11 +38,11 @@ class UserRequests:
 
     async def list(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of all users."""
-        return _reply(self._users.all())
+        return _reply(self._users.list_users())
 
     async def read(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of one user."""
-        return _reply(self._users.one(_user_name(target)))
+        return _reply(self._users.get_user(_user_name(target)))
 
     async def create(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """PUT of a new user."""

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final
 
-from dynamo.api.admin import FRESH_S, Admin
+from dynamo.api.admin import FRESH_S, AdminReports
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
     OF_OBJECT,
@@ -12,10 +12,10 @@ from dynamo.http.openapi.answers import (
     WHEN_WRITING,
     WITH_BODY,
     Answers,
-    answer,
     empty_response,
-    json_of,
+    json_content,
     json_response,
+    response_object,
     response_ref,
 )
 from dynamo.http.openapi.parameters import ANY_OBJECT, READING
@@ -47,16 +47,16 @@ _KEYS: Final = {
 _HINTS_WAITED: Final[Answers] = {
     **WHEN_WRITING,
     "200": json_response("All of them are gone.", "HintsWaited"),
-    "503": answer(
+    "503": response_object(
         "Some hints are left, or the node cannot answer now.",
-        {**json_of("HintsWaited"), **TEXT_BODY},
+        {**json_content("HintsWaited"), **TEXT_BODY},
         ("Retry-After", "X-Dynamo-Acks", "X-Dynamo-Definite", "Vary"),
     ),
 }
 
 _CLOCKS_RESPONSES: Final[Answers] = {
     **report_responses("KeyClocks"),
-    "200": answer("What the read saw.", json_of("KeyClocks"), ("Vary", *OF_OBJECT)),
+    "200": response_object("What the read saw.", json_content("KeyClocks"), ("Vary", *OF_OBJECT)),
     "400": response_ref("BadRead"),
     "409": response_ref("LevelTooLow"),
 }
@@ -72,22 +72,24 @@ def routes() -> Iterator[HttpRoute]:
 
 
 def _report_routes() -> Iterator[HttpRoute]:
-    def own(path: str, schema: str, said: str, make: Callable[[Admin], object]) -> HttpRoute:
+    def own(
+        path: str, schema: str, description: str, make: Callable[[AdminReports], object]
+    ) -> HttpRoute:
         return HttpRoute(
             "GET",
             f"/admin/{path}",
             lambda on: report_handler(partial(make, on.reports)),
             f"read{schema.removesuffix('Table')}",
-            said,
+            description,
             report_responses(schema),
             needs=_required_permissions(path),
             before_join=path != "placement",
         )
 
-    yield own("members", "Members", "Read the members of the cluster.", Admin.members)
+    yield own("members", "Members", "Read the members of the cluster.", AdminReports.members)
     yield own("gossip", "Gossip", "Read what the asked node has heard.", lambda of: of.gossip())
-    yield own("ring", "RingTable", "Read the owner of each partition.", Admin.ring)
-    yield own("placement", "Placement", "Read who serves which keys.", Admin.placement)
+    yield own("ring", "RingTable", "Read the owner of each partition.", AdminReports.ring)
+    yield own("placement", "Placement", "Read who serves which keys.", AdminReports.placement)
     yield own("hints", "Hints", "Read the hints of the asked node.", lambda of: of.hints())
     yield own(
         "tombstones",
@@ -136,15 +138,15 @@ def _required_permissions(report: str) -> tuple[Permission, ...]:
 
 
 def _cluster_report_route(name: str) -> HttpRoute:
-    schema, said = _CLUSTER_REPORTS[name]
+    schema, description = _CLUSTER_REPORTS[name]
     if name in FRESH_S:
-        said += f"; callers share an answer for up to {FRESH_S[name]:g} s"
+        description += f"; callers share an answer for up to {FRESH_S[name]:g} s"
     return HttpRoute(
         "GET",
         f"/admin/{name}",
         lambda on: report_handler(on.reports.cluster_reports[name]),
         f"poll{schema}",
-        f"{said}.",
+        f"{description}.",
         report_responses(schema),
         needs=_required_permissions(name),
     )
@@ -155,7 +157,7 @@ def _key_report_routes(form: str, key: str) -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         f"/admin/locate/{key}",
-        lambda on: key_report_handler(on.reports.locate),
+        lambda on: key_report_handler(on.reports.locate_key),
         f"locate{form}",
         "Read where a key lives: partition, primaries, stand-ins.",
         {**report_responses("Place"), **unknown},
@@ -260,7 +262,7 @@ def _cluster_change_routes() -> Iterator[HttpRoute]:
         {
             **WHEN_WRITING,
             "200": json_response("The cluster has the highest level.", "UpgradeStatus"),
-            "409": answer(
+            "409": response_object(
                 "A node is down or too old.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")
             ),
         },
@@ -269,4 +271,4 @@ def _cluster_change_routes() -> Iterator[HttpRoute]:
 
 
 def _request_body(schema: str) -> Json:
-    return {"required": True, "content": json_of(schema)}
+    return {"required": True, "content": json_content(schema)}

@@ -11,17 +11,17 @@ from dynamo.http.openapi.answers import (
     WITH_BODY,
     WITH_FORMS,
     Answers,
-    answer,
-    bodies,
+    content_map,
     empty_response,
-    json_of,
+    json_content,
     json_response,
+    response_object,
     response_ref,
 )
 from dynamo.http.openapi.parts import Json
 from dynamo.http.routes.route import BUCKETS, HttpRoute, report_responses
 
-_CHANGES: Final[Json] = {"required": True, "content": json_of("ChangedProperties")}
+_CHANGES: Final[Json] = {"required": True, "content": json_content("ChangedProperties")}
 _SHOWN: Final[Answers] = {
     **WITH_FORMS,
     "200": json_response("All properties.", "ShownProperties"),
@@ -30,8 +30,8 @@ _SHOWN: Final[Answers] = {
 _CHANGED: Final[Answers] = {
     **WITH_BODY,
     "204": empty_response("The properties are changed here, and soon on all nodes."),
-    "400": answer(
-        "What is wrong with the properties.", {**TEXT_BODY, **json_of("Reasons")}, ("Vary",)
+    "400": response_object(
+        "What is wrong with the properties.", {**TEXT_BODY, **json_content("Reasons")}, ("Vary",)
     ),
     "415": response_ref("NotUnderstood"),
 }
@@ -119,8 +119,8 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
     )
     index = f"{bucket}/index/{{field}}/{{term}}"
     yield _query_route(index, f"query{style}Term", "Find the keys that have a term in an index.")
-    said = "Find the keys by a range of terms; both ends belong to it."
-    yield _query_route(f"{index}/{{last_term}}", f"query{style}Range", said)
+    description = "Find the keys by a range of terms; both ends belong to it."
+    yield _query_route(f"{index}/{{last_term}}", f"query{style}Range", description)
     yield _read_route(f"{bucket}/props", f"read{style}BucketProperties", "a bucket")
     yield _change_route(f"{bucket}/props", f"change{style}BucketProperties")
     yield HttpRoute(
@@ -181,7 +181,7 @@ def _type_routes(types: str) -> Iterator[HttpRoute]:
 
 
 def _query_route(path: str, name: str, description: str) -> HttpRoute:
-    forms = {**json_of("QueryResults"), **bodies(multipart_mixed="Text")}
+    forms = {**json_content("QueryResults"), **content_map(multipart_mixed="Text")}
     return HttpRoute(
         "GET",
         path,
@@ -190,7 +190,7 @@ def _query_route(path: str, name: str, description: str) -> HttpRoute:
         description,
         {
             **WITH_FORMS,
-            "200": answer(
+            "200": response_object(
                 "The results; a stream has such an object in each part.", forms, ("Vary",)
             ),
             "404": response_ref("NoPath"),
@@ -206,13 +206,13 @@ def _query_route(path: str, name: str, description: str) -> HttpRoute:
 
 
 def _read_route(path: str, name: str, of: str) -> HttpRoute:
-    said = f"Read the properties of {of}."
+    description = f"Read the properties of {of}."
     return HttpRoute(
         "GET",
         path,
         lambda on: on.buckets.read_properties,
         name,
-        said,
+        description,
         _SHOWN,
         needs=(Permission.GET_BUCKET if "{bucket}" in path else Permission.GET_BUCKET_TYPE,),
         tag=BUCKETS,

@@ -5,7 +5,13 @@ from typing import Final
 
 from dynamo.core.bulk.bulk import KEYS_MAX
 from dynamo.core.users.permissions import Permission
-from dynamo.http.openapi.answers import WITH_BODY, Answers, json_of, json_response, response_ref
+from dynamo.http.openapi.answers import (
+    WITH_BODY,
+    Answers,
+    json_content,
+    json_response,
+    response_ref,
+)
 from dynamo.http.openapi.parameters import EXPIRING, READING, WRITING
 from dynamo.http.openapi.parts import Json
 from dynamo.http.routes.route import OBJECTS, HttpRoute
@@ -62,4 +68,4 @@ def routes() -> Iterator[HttpRoute]:
 
 
 def _body(schema: str) -> Json:
-    return {"description": "The keys.", "required": True, "content": json_of(schema)}
+    return {"description": "The keys.", "required": True, "content": json_content(schema)}

@@ -13,9 +13,9 @@ from dynamo.http.openapi.answers import (
     TTL,
     WITH_BODY,
     Answers,
-    answer,
-    bodies,
-    json_of,
+    content_map,
+    json_content,
+    response_object,
     response_ref,
 )
 from dynamo.http.openapi.parameters import ANY_OBJECT, EXPIRING, READING, WRITING
@@ -28,30 +28,32 @@ _HEADERS: Final = ("Vary", TTL, PRIMARIES, *OF_OBJECT)
 _READING: Final = (*READING, *ANY_OBJECT, EPOCH)
 _UPDATING: Final = (*WRITING, "r", "pr", *EXPIRING, *ANY_OBJECT, EPOCH)
 
-_VALUE: Final = answer("The value.", json_of("Datatype"), _HEADERS)
-_NUMBER: Final = answer("The value.", bodies(text_plain="CounterValue"), _HEADERS)
-_DONE: Final = answer("It is applied.", None, _HEADERS)
-_NO_KEY: Final = answer(
+_VALUE: Final = response_object("The value.", json_content("Datatype"), _HEADERS)
+_NUMBER: Final = response_object("The value.", content_map(text_plain="CounterValue"), _HEADERS)
+_DONE: Final = response_object("It is applied.", None, _HEADERS)
+_NO_KEY: Final = response_object(
     "The key is missing, deleted or expired; or its bucket type is missing or has no `datatype`.",
-    {**json_of("MissingDatatype"), **TEXT_BODY},
+    {**json_content("MissingDatatype"), **TEXT_BODY},
     _HEADERS,
 )
 _WHEN_READING: Final[Answers] = {**ALWAYS, "400": response_ref("BadRead")}
 _ANY_DATATYPE: Final[Answers] = {
-    "301": answer("The default bucket type has only counters.", TEXT_BODY, ("Location",)),
+    "301": response_object("The default bucket type has only counters.", TEXT_BODY, ("Location",)),
     "409": response_ref("LevelTooLow"),
 }
 _UPDATED: Final[Answers] = {
     **WITH_BODY,
     **_ANY_DATATYPE,
-    "403": answer("The bucket type has no `datatype`, or the request is not allowed.", TEXT_BODY),
-    "404": answer("No such bucket type.", TEXT_BODY),
-    "406": answer("`Content-Type` is not `application/json`.", TEXT_BODY),
-    "412": answer(
+    "403": response_object(
+        "The bucket type has no `datatype`, or the request is not allowed.", TEXT_BODY
+    ),
+    "404": response_object("No such bucket type.", TEXT_BODY),
+    "406": response_object("`Content-Type` is not `application/json`.", TEXT_BODY),
+    "412": response_object(
         "Without a context, something to remove is not present.", TEXT_BODY, (PRIMARIES,)
     ),
 }
-_NO_SIBLINGS: Final = answer(
+_NO_SIBLINGS: Final = response_object(
     "The bucket lacks `allow_mult`, or the cluster is at level 1.",
     TEXT_BODY,
     ("X-Dynamo-Acks", "X-Dynamo-Definite"),
@@ -59,7 +61,7 @@ _NO_SIBLINGS: Final = answer(
 _OPERATION: Final = {
     "description": "What to do; all of it is applied, or nothing.",
     "required": True,
-    "content": json_of("DatatypeOperation"),
+    "content": json_content("DatatypeOperation"),
 }
 
 
@@ -97,7 +99,9 @@ def routes() -> Iterator[HttpRoute]:
         "Make a data type under a key that the node draws.",
         {
             **_UPDATED,
-            "201": answer("It is made.", json_of("Datatype"), ("Location", *_HEADERS)),
+            "201": response_object(
+                "It is made.", json_content("Datatype"), ("Location", *_HEADERS)
+            ),
         },
         (*_UPDATING, "returnbody", "include_context"),
         needs=(Permission.PUT,),
@@ -113,7 +117,7 @@ def routes() -> Iterator[HttpRoute]:
         {
             **_WHEN_READING,
             "200": _NUMBER,
-            "404": answer("The key is missing, deleted or expired.", TEXT_BODY, _HEADERS),
+            "404": response_object("The key is missing, deleted or expired.", TEXT_BODY, _HEADERS),
             "409": response_ref("LevelTooLow"),
         },
         _READING,
@@ -133,6 +137,6 @@ def routes() -> Iterator[HttpRoute]:
         body={
             "description": "The amount.",
             "required": True,
-            "content": bodies(text_plain="CounterValue"),
+            "content": content_map(text_plain="CounterValue"),
         },
     )

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
-from dynamo.http.openapi.answers import WITH_BODY, Answers, answer, response_ref
+from dynamo.http.openapi.answers import WITH_BODY, Answers, response_object, response_ref
 from dynamo.http.openapi.parts import Json
 from dynamo.http.resources.dumps import MEDIA_TYPE
 from dynamo.http.routes.route import HttpRoute
@@ -21,7 +21,7 @@ _BODY: Final[Json] = {"required": True, "content": BINARY}
 
 
 def _answers(description: str) -> Answers:
-    done = answer(description, BINARY, ("Vary",))
+    done = response_object(description, BINARY, ("Vary",))
     return {**WITH_BODY, "200": done, "404": response_ref("UnknownType")}
 
 

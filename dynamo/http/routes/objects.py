@@ -18,9 +18,9 @@ from dynamo.http.openapi.answers import (
     WITH_BODY,
     WITH_FORMS,
     Answers,
-    answer,
-    bodies,
+    content_map,
     json_response,
+    response_object,
     response_ref,
 )
 from dynamo.http.openapi.parameters import (
@@ -32,31 +32,35 @@ from dynamo.http.openapi.parameters import (
     WRITING,
 )
 from dynamo.http.openapi.parts import Json
-from dynamo.http.routes.route import OBJECTS, HttpRoute, names_in
+from dynamo.http.routes.route import OBJECTS, HttpRoute, placeholders_in
 from dynamo.http.value_headers import IF_NOT_MODIFIED, VCLOCK
 
-_ONE: Final = answer("The one value, with what was stored along with it.", ANY, VERSION)
-_SEVERAL: Final = answer(
+_ONE: Final = response_object("The one value, with what was stored along with it.", ANY, VERSION)
+_SEVERAL: Final = response_object(
     "Concurrent values: write one that supersedes them all, with this answer's context.",
-    bodies(text_plain="SiblingTags", multipart_mixed="Siblings", application_json="SiblingValues"),
+    content_map(
+        text_plain="SiblingTags", multipart_mixed="Siblings", application_json="SiblingValues"
+    ),
     SIBLINGS,
 )
 _READ: Final[Answers] = {
     **WITH_FORMS,
     "200": _ONE,
     "400": response_ref("BadRead"),  # Riak has no fixed content type for one of these errors
-    "206": answer(
+    "206": response_object(
         "The part that was asked for.", ANY, (*VERSION, "Content-Range", "Accept-Ranges")
     ),
     "300": _SEVERAL,
-    "304": answer("The client has it already.", None, ("ETag", "Vary", TTL, PRIMARIES, *OF_OBJECT)),
+    "304": response_object(
+        "The client has it already.", None, ("ETag", "Vary", TTL, PRIMARIES, *OF_OBJECT)
+    ),
     "404": response_ref("NotFound"),
     "409": response_ref("LevelTooLow"),
     "412": response_ref("ConditionFailed"),
 }
 _DELETED: Final[Answers] = {
     **WHEN_WRITING,
-    "204": answer(
+    "204": response_object(
         "A tombstone is stored, unless a warning says `foreign-context`.",
         None,
         ("Vary", PRIMARIES, *OF_OBJECT),
@@ -69,7 +73,7 @@ _DELETED: Final[Answers] = {
 
 _TOUCHED: Final[Answers] = {
     **WHEN_WRITING,
-    "204": answer("The value has its new expiry.", None, (TTL, PRIMARIES, *OF_OBJECT)),
+    "204": response_object("The value has its new expiry.", None, (TTL, PRIMARIES, *OF_OBJECT)),
     "404": response_ref("NotFound"),
     "409": response_ref("LevelTooLow"),
 }
@@ -89,13 +93,13 @@ _WITH_VALUE: Final[Answers] = {
     "406": response_ref("NotAcceptable"),
     "409": response_ref("LevelTooLow"),
     "412": response_ref("ConditionFailed"),
-    "415": answer("`Content-Type` is no media type.", TEXT_BODY),
+    "415": response_object("`Content-Type` is no media type.", TEXT_BODY),
 }
 _CREATED_RESPONSES: Final[Answers] = {
     **_WITH_VALUE,
-    "201": answer(
+    "201": response_object(
         "It is stored; `Location` says where.",
-        {**ANY, **bodies(text_plain="Text", multipart_mixed="Siblings")},
+        {**ANY, **content_map(text_plain="Text", multipart_mixed="Siblings")},
         ("Location", *VERSION),
     ),
 }
@@ -205,7 +209,7 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
 
 
 def _write_responses(style: str, path: str) -> Answers:
-    same = {name: f"$request.path.{name}" for name in names_in(path)}
+    same = {name: f"$request.path.{name}" for name in placeholders_in(path)}
     follow = {
         "readIt": {"operationId": f"read{style}Object", "parameters": same},
         "deleteIt": {"operationId": f"delete{style}Object", "parameters": same},
@@ -213,7 +217,7 @@ def _write_responses(style: str, path: str) -> Answers:
     return {
         **_WITH_VALUE,
         "200": _ONE,
-        "204": answer(
+        "204": response_object(
             "It is stored; or `returnbody` shows a value without bytes.", None, VERSION, follow
         ),
         "300": _SEVERAL,

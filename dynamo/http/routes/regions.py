@@ -5,7 +5,13 @@ from operator import attrgetter
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
-from dynamo.http.openapi.answers import TEXT_BODY, WITH_BODY, answer, json_of, json_response
+from dynamo.http.openapi.answers import (
+    TEXT_BODY,
+    WITH_BODY,
+    json_content,
+    json_response,
+    response_object,
+)
 from dynamo.http.routes.route import HttpRoute, report_responses
 
 _POSTS: Final = {
@@ -30,7 +36,9 @@ def routes() -> Iterator[HttpRoute]:
         report_responses("Regions"),
         needs=(Permission.OBSERVE,),
     )
-    too_low = answer("The level is too low.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite"))
+    too_low = response_object(
+        "The level is too low.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")
+    )
     for end, (name, body, description) in _POSTS.items():
         done = json_response("It is done.", "Card" if end == "card" else "Regions")
         yield HttpRoute(
@@ -41,5 +49,5 @@ def routes() -> Iterator[HttpRoute]:
             description,
             {**WITH_BODY, "200": done, "409": too_low},
             needs=(Permission.OPERATE if end == "wait" else Permission.ADMIN,),
-            body={"required": True, "content": json_of(body)},
+            body={"required": True, "content": json_content(body)},
         )

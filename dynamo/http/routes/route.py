@@ -10,7 +10,7 @@ from dynamo.http.openapi.parameters import references
 from dynamo.http.openapi.parts import Json
 from dynamo.http.parameters import parse_query
 from dynamo.http.paths import DATA_PATHS
-from dynamo.http.resources.resources import Handler, Resources
+from dynamo.http.resources.resources import Handler, ResourceHandlers
 
 OBJECTS: Final = "Objects"
 DATATYPES: Final = "Data types"
@@ -64,7 +64,7 @@ class HttpRoute:
 
     method: str
     path: str
-    handler: Callable[[Resources], Handler]
+    handler: Callable[[ResourceHandlers], Handler]
     name: str
     description: str
     answers: Answers
@@ -87,7 +87,7 @@ class HttpRoute:
         """Whether its path names a bucket type, or implies the default one."""
         return "{bucket" in self.path or self.path.startswith(DATA_PATHS)
 
-    def needs_for(self, query: str) -> Sequence[Permission]:
+    def required_permissions(self, query: str) -> Sequence[Permission]:
         """The permissions that a request with this query needs."""
         needs = self.needs or ()
         if not query:
@@ -96,28 +96,28 @@ class HttpRoute:
         shown = [name for name in _EXTRA_PERMISSIONS if given.get(name, "false") != "false"]
         return [*needs, *(_EXTRA_PERMISSIONS[name] for name in shown if name in self.parameters)]
 
-    def operation(self, method: str) -> Json:
+    def openapi_operation(self, method: str) -> Json:
         """The OpenAPI operation for one of the route's methods."""
         name, description, answers = self.name, self.description, {**_REFUSED, **self.answers}
         if method == "HEAD":
             name, description = f"{name}Head", f"{description} Headers only."
             answers = {**without_bodies(answers)}
-        said: dict[str, object] = {
+        operation: dict[str, object] = {
             "tags": [self.tag],
             "operationId": name,
             "summary": description.partition(":")[0].partition(";")[0].rstrip("."),
             "description": description,
         }
-        if parameters := [*dict.fromkeys([*names_in(self.path), *self.parameters])]:
-            said["parameters"] = references(parameters)
+        if parameters := [*dict.fromkeys([*placeholders_in(self.path), *self.parameters])]:
+            operation["parameters"] = references(parameters)
         if self.body is not None:
-            said["requestBody"] = self.body
+            operation["requestBody"] = self.body
         if self.needs is not None:
-            said["x-permissions"] = [*self.needs]
-        return {**said, "responses": dict(sorted(answers.items()))}
+            operation["x-permissions"] = [*self.needs]
+        return {**operation, "responses": dict(sorted(answers.items()))}
 
 
-def names_in(path: str) -> list[str]:
+def placeholders_in(path: str) -> list[str]:
     """The placeholder names in a path template."""
     return [part[1:-1] for part in path.split("/") if part.startswith("{")]
 

@@ -10,10 +10,10 @@ from dynamo.http.openapi.answers import (
     TEXT_BODY,
     WITH_FORMS,
     Answers,
-    answer,
-    bodies,
-    json_of,
+    content_map,
+    json_content,
     json_response,
+    response_object,
 )
 from dynamo.http.openapi.parts import schema_ref
 from dynamo.http.resources.console import console_file, console_page
@@ -21,19 +21,21 @@ from dynamo.http.routes.route import SERVER, HttpRoute
 
 _RESOURCES: Final[Answers] = {
     **WITH_FORMS,
-    "200": answer("Resource to path.", {**PAGE_BODY, **json_of("Resources")}, ("Link", "Vary")),
-    "303": answer("A browser is led to `/console`.", PAGE_BODY),
+    "200": response_object(
+        "Resource to path.", {**PAGE_BODY, **json_content("Resources")}, ("Link", "Vary")
+    ),
+    "303": response_object("A browser is led to `/console`.", PAGE_BODY),
 }
-_METRICS: Final = answer(
+_METRICS: Final = response_object(
     "All metrics, in the text format or as OpenMetrics.",
     {**TEXT_BODY, "application/openmetrics-text": {"schema": schema_ref("Text")}},
     ("Vary",),
 )
 _FILE: Final[Answers] = {
     **ALWAYS,
-    "200": answer("The file.", bodies(text_javascript="Text", text_css="Text")),
-    "304": answer("The browser has it already."),
-    "404": answer("No such file.", PAGE_BODY),
+    "200": response_object("The file.", content_map(text_javascript="Text", text_css="Text")),
+    "304": response_object("The browser has it already."),
+    "404": response_object("No such file.", PAGE_BODY),
 }
 
 
@@ -56,7 +58,7 @@ def routes() -> Iterator[HttpRoute]:
         lambda on: on.info.ping,
         "ping",
         "Check that the node serves.",
-        {**ALWAYS, "200": answer("The node serves.", bodies(text_html="Text"))},
+        {**ALWAYS, "200": response_object("The node serves.", content_map(text_html="Text"))},
         needs=None,
         tag=SERVER,
     )
@@ -66,7 +68,7 @@ def routes() -> Iterator[HttpRoute]:
         lambda on: on.info.ready,
         "ready",
         "Check that the node serves and has its data: for load balancers and rolling restarts.",
-        {**ALWAYS, "200": answer("The node is ready.", bodies(text_html="Text"))},
+        {**ALWAYS, "200": response_object("The node is ready.", content_map(text_html="Text"))},
         ("quorum",),
         needs=None,
         tag=SERVER,
@@ -78,7 +80,12 @@ def routes() -> Iterator[HttpRoute]:
         lambda on: on.info.stats,
         "readStats",
         "Read what the node counts, by Riak's names and its own.",
-        {**WITH_FORMS, "200": answer("All metrics.", {**json_of("Stats"), **TEXT_BODY}, ("Vary",))},
+        {
+            **WITH_FORMS,
+            "200": response_object(
+                "All metrics.", {**json_content("Stats"), **TEXT_BODY}, ("Vary",)
+            ),
+        },
         needs=(Permission.OBSERVE,),
         tag=SERVER,
         before_join=True,
@@ -111,7 +118,7 @@ def routes() -> Iterator[HttpRoute]:
         lambda _: console_page,
         "openConsole",
         "Open the console.",
-        {**ALWAYS, "200": answer("The page.", PAGE_BODY)},
+        {**ALWAYS, "200": response_object("The page.", PAGE_BODY)},
         needs=None,
         before_join=True,
         any_site=True,

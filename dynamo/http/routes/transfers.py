@@ -9,20 +9,20 @@ from dynamo.http.openapi.answers import (
     JSON,
     TEXT_BODY,
     WITH_BODY,
-    answer,
     empty_response,
     json_response,
+    response_object,
     response_ref,
 )
 from dynamo.http.openapi.parameters import READING, WRITING
-from dynamo.http.openapi.parts import FLAG, TEXT, WHOLE, record, schema_of
+from dynamo.http.openapi.parts import FLAG, TEXT, WHOLE, object_schema, schema_of
 from dynamo.http.routes.dumps import BINARY
 from dynamo.http.routes.route import BUCKETS, DATATYPES, HttpRoute
 
 _BUCKET: Final = "/types/{bucket_type}/buckets/{bucket}"
 _ANY: Final = ("n_val", "sloppy_quorum", "timeout")
 
-_LIMITS: Final = record(
+_LIMITS: Final = object_schema(
     "The limits.",
     {
         "object_bytes_max": schema_of("The node's setting.", WHOLE),
@@ -35,7 +35,7 @@ _LIMITS: Final = record(
     },
 )
 
-_EDIT: Final = record(
+_EDIT: Final = object_schema(
     "One of these, or `field` with `set`, or `member` with `score`.",
     {},
     set=schema_of("The text of a string that exists, or of `field`.", TEXT),
@@ -60,7 +60,7 @@ def routes() -> Iterator[HttpRoute]:
             "Read what a bucket takes; an import checks its file by that.",
             {
                 **ALWAYS,
-                "200": answer(
+                "200": response_object(
                     "As the asked node has them.", {JSON: {"schema": _LIMITS}}, ("Vary",)
                 ),
                 "404": response_ref("UnknownType"),
@@ -76,9 +76,11 @@ def routes() -> Iterator[HttpRoute]:
         "Read a key of Redis clients, for an export.",
         {
             **ALWAYS,
-            "200": answer("Its value and expiry, in MessagePack.", BINARY, ("Vary",)),
+            "200": response_object("Its value and expiry, in MessagePack.", BINARY, ("Vary",)),
             "400": response_ref("BadRead"),
-            "404": answer("The key holds no value of Redis clients.", TEXT_BODY, ("Vary",)),
+            "404": response_object(
+                "The key holds no value of Redis clients.", TEXT_BODY, ("Vary",)
+            ),
         },
         (*READING, *_ANY, "max_results", "continuation"),
         needs=(Permission.GET,),
@@ -110,7 +112,7 @@ def routes() -> Iterator[HttpRoute]:
         {
             **WITH_BODY,
             "204": empty_response("It is changed."),
-            "412": answer("What was to be replaced or removed is missing.", TEXT_BODY),
+            "412": response_object("What was to be replaced or removed is missing.", TEXT_BODY),
         },
         (*WRITING, *_ANY),
         needs=(Permission.PUT,),

@@ -8,22 +8,24 @@ from dynamo.http.openapi.answers import (
     TEXT_BODY,
     WITH_BODY,
     Answers,
-    answer,
-    json_of,
+    json_content,
     json_response,
+    response_object,
 )
 from dynamo.http.openapi.parts import Json
 from dynamo.http.routes.route import HttpRoute, report_responses
 
 _NEEDS: Final = (Permission.ADMIN,)
 _ONE: Final = "/admin/users/{user}"
-_UNKNOWN: Final[Answers] = {"404": answer("No such user.", TEXT_BODY)}
-_CHANGE: Final[Json] = {"required": True, "content": json_of("UserChange")}
+_UNKNOWN: Final[Answers] = {"404": response_object("No such user.", TEXT_BODY)}
+_CHANGE: Final[Json] = {"required": True, "content": json_content("UserChange")}
 _CHANGED: Final[Answers] = {
     **WITH_BODY,
     **_UNKNOWN,
     "200": json_response("It is stored here, and sent to all nodes.", "UserChanged"),
-    "409": answer("The cluster is at level 1.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")),
+    "409": response_object(
+        "The cluster is at level 1.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")
+    ),
 }
 
 

@@ -6,7 +6,7 @@ import math
 from contextlib import suppress
 from typing import Final, Protocol
 
-from dynamo.http.server.heads import LargeHeads
+from dynamo.http.server.heads import LargeHeadBudget
 
 log = logging.getLogger(__name__)
 
@@ -42,7 +42,7 @@ class ClientConnections:
     def __init__(self, connections_max: int) -> None:
         self.open: dict[ClientConnection, None] = {}
         self.tasks: set[asyncio.Task[None]] = set()
-        self.heads = LargeHeads()
+        self.heads = LargeHeadBudget()
         self.rejected_count = 0
         self.is_draining = False
         self.is_stopped = False

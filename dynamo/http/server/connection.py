@@ -21,13 +21,13 @@ from dynamo.errors import NotReady, RequestError
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.failures import reply_to
 from dynamo.http.pending import PendingReply
-from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, Stream, text
+from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, StreamedReply, text_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.server.body import ArrivingBody
 from dynamo.http.server.clients import ClientConnections
 from dynamo.http.server.heads import UnknownMethod, UnreadableRequest
 from dynamo.http.server.reader import RequestReader
-from dynamo.http.server.sender import TLS_PIECE_BYTES, Sender
+from dynamo.http.server.sender import TLS_PIECE_BYTES, ReplySender
 from dynamo.http.server.shedding import OverloadReplies
 
 log = logging.getLogger(__name__)
@@ -62,7 +62,7 @@ class HttpConnection(asyncio.Protocol):
     """Reads requests, has them answered, and sends the answers."""
 
     _transport: asyncio.Transport
-    _sender: Sender
+    _sender: ReplySender
     _origin: ConnectionOrigin
     _timer: asyncio.TimerHandle
 
@@ -77,7 +77,7 @@ class HttpConnection(asyncio.Protocol):
         # The admitted request, until it is answered or handed to the `_serve` task.
         self._admitted_request: HttpRequest | None = None
         # The pending answer to `_admitted_request`.
-        self._pending_reply: list[Awaitable[HttpReply | Stream]] = []
+        self._pending_reply: list[Awaitable[HttpReply | StreamedReply]] = []
         self._is_idle = True  # all input is answered, and the next byte begins a request
         self._is_busy = False  # from admission until the answer is sent
         self._is_ending = False  # the connection closes after the current answer
@@ -94,7 +94,7 @@ class HttpConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        self._sender = Sender(self._transport)
+        self._sender = ReplySender(self._transport)
         self._origin = origin_of(transport)
         self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
         if not self._clients.add(self):
@@ -132,7 +132,7 @@ class HttpConnection(asyncio.Protocol):
         self._timer.cancel()
         self._reader.close()
         if self._admitted_request is not None:
-            self._dispatcher.admission.end()
+            self._dispatcher.admission.count_ended()
             self._clients.heads.release(self._admitted_request.large_head_bytes)
             if isinstance(handled := self._pending_reply.pop(), PendingReply):
                 handled.key_request.cancel()
@@ -266,7 +266,7 @@ class HttpConnection(asyncio.Protocol):
             self.advance()
             await wake
 
-    async def _send_stream(self, request: HttpRequest, stream: Stream) -> None:
+    async def _send_stream(self, request: HttpRequest, stream: StreamedReply) -> None:
         lines = self._open_answer(request, closes=request.is_http_1_0)
         chunked = not request.is_http_1_0
         await self._sender.send_stream(request.method, stream, lines, chunked=chunked)
@@ -278,7 +278,7 @@ class HttpConnection(asyncio.Protocol):
         Java 17's client would wait for ever. Other clients see the refusal after it, and stop
         sending.
         """
-        lines = self._dispatcher.common_lines(request)
+        lines = self._dispatcher.common_header_lines(request)
         reader, body = self._reader, cast("ArrivingBody", request.content)
         if body is reader.arriving_body:
             # Close if the body is malformed, or the client still waits for `100 Continue`: it is
@@ -309,7 +309,7 @@ class HttpConnection(asyncio.Protocol):
         if isinstance(error, UnknownMethod):
             return NOT_IMPLEMENTED
         if isinstance(error, UnreadableRequest):
-            return text(error.status, f"{error}\n")
+            return text_reply(error.status, f"{error}\n")
         return self._dispatcher.error_reply(error, _ANY_METHOD)
 
     # -- bodies ----------------------------------------------------------------------------------
@@ -341,7 +341,9 @@ class HttpConnection(asyncio.Protocol):
     def _end_with(self, reply: HttpReply) -> None:
         """Refuse the next request without handling it, and close."""
         cors, (method, origin, target) = self._dispatcher.cors, self._reader.next_head()
-        lines = self._dispatcher.common_lines(None) + cors.header_lines(origin, target) + _CLOSE
+        lines = (
+            self._dispatcher.common_header_lines(None) + cors.header_lines(origin, target) + _CLOSE
+        )
         self._sender.send(_ANY_METHOD, cors.preflight_reply(method, origin, target) or reply, lines)
         self._end()
 

@@ -84,7 +84,7 @@ class HeaderFields(msgspec.Struct, frozen=True):
     names_connection: bool
 
 
-def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> HeaderFields:
+def decode_header_fields(lines: tuple[Line, ...], *, is_short: bool = False) -> HeaderFields:
     """Decode lines that the parser has accepted, and join those of the same name.
 
     For a short head, the decoding of all lines but the `VARYING` ones is cached.
@@ -115,9 +115,12 @@ def fields_of(lines: tuple[Line, ...], *, is_short: bool = False) -> HeaderField
 
 
 @lru_cache(maxsize=128)
-def cached_fields_of(lines: tuple[Line, ...]) -> HeaderFields:
-    """`fields_of` for a short head. A client sends the same lines with most of its requests."""
-    return fields_of(lines, is_short=True)
+def decode_header_fields_cached(lines: tuple[Line, ...]) -> HeaderFields:
+    """`decode_header_fields` for a short head.
+
+    A client sends the same lines with most of its requests.
+    """
+    return decode_header_fields(lines, is_short=True)
 
 
 def _steady_fields(lines: tuple[Line, ...]) -> HeaderFields:
@@ -224,7 +227,7 @@ def with_host_of(target: str, lines: list[Line]) -> tuple[Line, ...]:
     return tuple((name, host if host and name.lower() == b"host" else old) for name, old in lines)
 
 
-class LargeHeads:
+class LargeHeadBudget:
     """Counts the memory of large heads, from their arrival until they are answered.
 
     Attributes:
@@ -234,7 +237,7 @@ class LargeHeads:
     def __init__(self) -> None:
         self.held_bytes = 0
 
-    def hold(self, size_bytes: int) -> None:
+    def reserve(self, size_bytes: int) -> None:
         """Reserve memory for a head.
 
         Raises:

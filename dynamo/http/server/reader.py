@@ -16,17 +16,17 @@ from dynamo.http.server.body import NO_BODY, ArrivingBody
 from dynamo.http.server.heads import (
     HEAD_BYTES_COMMON,
     LINE_BYTES,
-    LargeHeads,
+    LargeHeadBudget,
     Line,
     PartialHead,
     UnknownMethod,
     UnreadableRequest,
-    cached_fields_of,
     check_bounds,
     check_length,
     check_lines,
     check_target,
-    fields_of,
+    decode_header_fields,
+    decode_header_fields_cached,
     with_host_of,
 )
 
@@ -70,7 +70,7 @@ class RequestReader:
         "unparsed",
     )
 
-    def __init__(self, heads: LargeHeads, on_wanted: Callable[[], None]) -> None:
+    def __init__(self, heads: LargeHeadBudget, on_wanted: Callable[[], None]) -> None:
         """`on_wanted` is called when a handler needs more of the body that is arriving."""
         self.requests: list[HttpRequest] = []
         self.arriving_body: ArrivingBody | None = None
@@ -159,7 +159,7 @@ class RequestReader:
         check_bounds(self._target, self._lines, self._head_bytes)
         memory_bytes = self._head_bytes + LINE_BYTES * len(self._lines)
         if memory_bytes > HEAD_BYTES_COMMON:
-            self._heads.hold(memory_bytes - self._held_bytes)
+            self._heads.reserve(memory_bytes - self._held_bytes)
             self._held_bytes = memory_bytes
 
     def _drop_lines(self) -> None:
@@ -197,15 +197,15 @@ class RequestReader:
             lines.clear()
             return
         if self._head_bytes <= SLICE_BYTES and len(lines) <= _SHORT_LINES_MAX:
-            fields = cached_fields_of(tuple(lines))
+            fields = decode_header_fields_cached(tuple(lines))
         else:
             check_target(self._target)  # only now, so that the answer can go by `Origin`
             self._hold_head()
             check_lines(lines)
-            fields = fields_of(tuple(lines))
+            fields = decode_header_fields(tuple(lines))
         target = self._target.decode("utf-8", "surrogateescape")
         if target[0] != "/":
-            fields = fields_of(with_host_of(target, lines))
+            fields = decode_header_fields(with_host_of(target, lines))
         keeps_alive = parser.should_keep_alive()
         # `get_http_version` is slow. Keep-alive without a Connection header implies HTTP/1.1.
         may_be_old = fields.names_connection or not keeps_alive

@@ -5,7 +5,7 @@ import logging
 from contextlib import aclosing
 from typing import Final
 
-from dynamo.http.reply import STATUS_LINES, HttpReply, Stream
+from dynamo.http.reply import STATUS_LINES, HttpReply, StreamedReply
 
 log = logging.getLogger(__name__)
 
@@ -20,7 +20,7 @@ TLS_PIECE_BYTES: Final = 64 * 1024
 _BODILESS: Final = frozenset({204, 304})
 
 
-class Sender:
+class ReplySender:
     """Writes to one transport. Data sent after the transport has closed is dropped.
 
     Attributes:
@@ -79,7 +79,9 @@ class Sender:
             await self.drain(deadline_s - asyncio.get_running_loop().time())
             await asyncio.sleep(0)  # yield, so that the TLS transport can notice a failed socket
 
-    async def send_stream(self, method: str, stream: Stream, lines: str, *, chunked: bool) -> None:
+    async def send_stream(
+        self, method: str, stream: StreamedReply, lines: str, *, chunked: bool
+    ) -> None:
         """Send an answer of unknown length. If it is not `chunked`, the connection must end."""
         async with aclosing(stream.chunks):
             framing = "Transfer-Encoding: chunked\r\n" if chunked else ""

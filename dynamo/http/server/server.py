@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from dynamo.api.api import Api
-from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.server.clients import ClientConnections
 from dynamo.http.server.connection import HttpConnection
@@ -50,7 +50,7 @@ class HttpServer:
                 "most client connections; more are closed at once",
                 lambda: self._clients.connections_max,
             ),
-            Count(
+            CounterMetric(
                 "http_connections_turned_away",
                 "client connections closed at once, as there were too many",
                 lambda: self.connections.rejected_count,
@@ -72,7 +72,7 @@ class HttpServer:
         try:
             await self._listener.open(self._port.address)
         except OSError as error:
-            raise self._port.explain(error) from error
+            raise self._port.explain_listen_error(error) from error
 
     @property
     def port(self) -> int:

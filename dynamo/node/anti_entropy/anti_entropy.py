@@ -28,14 +28,14 @@ from dynamo.errors import (
     StorageError,
 )
 from dynamo.node.anti_entropy.comparison import ANY_N, Ask, Difference, TreeAnswers, TreeComparison
-from dynamo.node.calls import Send, call, checked, give, held_clock
+from dynamo.node.calls import Send, call, decode_clock_reply, raise_if_error, send_state
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.catch_up import QUIET_S
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.state_puller import StatePuller
-from dynamo.node.tasks import woken
+from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.anti_entropy import ListTreeKeys, ReadTrees, TreeDigests
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import ReplicaGet
@@ -91,7 +91,7 @@ class AntiEntropy(Part):
 
     async def step(self) -> None:
         """Exchange with the next peer. If no other is due, wait for the interval or an event."""
-        if self._answers.inflow.is_active:
+        if self._answers.catch_up_tracker.is_active:
             self._reachable.clear()  # all peers are due afterwards
             await asyncio.sleep(QUIET_S)
             return
@@ -99,10 +99,12 @@ class AntiEntropy(Part):
         self._add_returned()
         if self._is_serving():
             peer = self._next_peer()
-            if peer is not None and (await self.exchange(peer) or self._answers.inflow.is_active):
+            if peer is not None and (
+                await self.exchange(peer) or self._answers.catch_up_tracker.is_active
+            ):
                 self._due.append(peer)
         if not self._due or not self._is_serving():
-            await woken(self._wake, self._interval_s)
+            await wait_for_event(self._wake, self._interval_s)
 
     def _on_placement(self) -> None:
         if self._view.placement.targets and self._reachable:
@@ -113,7 +115,7 @@ class AntiEntropy(Part):
 
     def _add_returned(self) -> None:
         """Queue the peers that became reachable for an exchange; after a move, all peers."""
-        reachable = self._view.reachable & self._view.partners()
+        reachable = self._view.reachable & self._view.co_replicas()
         self._due += sorted(reachable - self._reachable - set(self._due))
         self._reachable = reachable
 
@@ -122,7 +124,7 @@ class AntiEntropy(Part):
             peer = self._due.pop(0)
             if peer in self._view.reachable:
                 return peer
-        peers = sorted(self._view.reachable & self._view.partners())
+        peers = sorted(self._view.reachable & self._view.co_replicas())
         later = [peer for peer in peers if peer > self._last_peer]
         self._last_peer = next(iter(later or peers), self._view.me)
         return self._last_peer if peers else None
@@ -149,13 +151,13 @@ class AntiEntropy(Part):
 
     async def _exchange(self, peer: NodeId) -> bool:
         room = KEYS_MAX
-        waiting = set(self._trees.ns()) or {ANY_N}
+        waiting = set(self._trees.n_vals()) or {ANY_N}
         compared: set[int] = set()
         while waiting:
             n = min(waiting)
             compared.add(n)
-            comparison = self.comparison(peer, n)
-            pages = comparison.differences()
+            comparison = self.new_comparison(peer, n)
+            pages = comparison.find_differences()
             async with contextlib.aclosing(pages):
                 async for page in pages:
                     current = [one for one in page if not self._objects.is_flushed(one.key)]
@@ -166,13 +168,13 @@ class AntiEntropy(Part):
             waiting = (waiting | comparison.ns) - compared
         return False
 
-    def comparison(self, peer: NodeId, n: int) -> TreeComparison:
+    def new_comparison(self, peer: NodeId, n: int) -> TreeComparison:
         """A comparison with a peer, over the keys with n replicas."""
         return TreeComparison(
             self._ask_myself,
-            self._asks(peer),
+            self._request_functions(peer),
             n,
-            self._answers.shared_with(peer, n),
+            self._answers.common_partitions_with(peer, n),
             partitions_in_all=self._view.ring.partitions,
             storage_key=self._trees.index.storage_key,
             turn=self._rng.randrange(2**32),
@@ -185,7 +187,7 @@ class AntiEntropy(Part):
             return self._answers.digests(request)
         return await self._objects.steps.run(self._answers.list_keys, request)
 
-    def _asks(self, peer: NodeId) -> Ask:
+    def _request_functions(self, peer: NodeId) -> Ask:
         async def ask(request: ReadTrees | ListTreeKeys) -> Reply:
             reply = await call(self._send, peer, request, self._call_timeout_s)
             if isinstance(reply, TreeDigests):
@@ -219,7 +221,7 @@ class AntiEntropy(Part):
             )
             for outcome in outcomes:
                 if isinstance(outcome, PeerError | Overloaded):
-                    checked(outcome)
+                    raise_if_error(outcome)
                 if isinstance(outcome, DynamoError):
                     self._counters.exchange_keys_failed += 1
                     _log_failure(peer, outcome)
@@ -257,7 +259,7 @@ class AntiEntropy(Part):
         self._trees.check_later(key, self._objects.get(key))
 
     def _clock(self, key: bytes) -> DottedVersionVector:
-        return held_clock(self._objects.clock(key) or b"")
+        return decode_clock_reply(self._objects.clock(key) or b"")
 
     async def _clock_at(self, peer: NodeId, key: bytes) -> DottedVersionVector:
         asked = ReplicaGet(key, "", True)
@@ -265,7 +267,7 @@ class AntiEntropy(Part):
             held = await call(self._send, peer, asked, self._call_timeout_s)
         except Corrupted:  # the record is damaged there, so the peer lacks everything
             return DottedVersionVector(entries={})
-        return held_clock(held.data)
+        return decode_clock_reply(held.data)
 
     async def _pull(self, peer: NodeId, keys: Sequence[bytes]) -> None:
         pulled = await self._puller.pull(peer, keys)
@@ -273,14 +275,14 @@ class AntiEntropy(Part):
 
     async def _push(self, peer: NodeId, key: bytes) -> None:
         fetcher, now_s = self._objects.fetcher, asyncio.get_running_loop().time()
-        if fetcher.would_wait(key) and not await fetcher.fetched(
+        if fetcher.would_wait(key) and not await fetcher.await_fetch(
             [key], now_s + self._call_timeout_s
         ):
             return  # the next comparison finds it again
         state = self._objects.get(key)
         if state is None:
             return
-        await give(self._send, peer, key, state, self._call_timeout_s)
+        await send_state(self._send, peer, key, state, self._call_timeout_s)
         self._counters.exchange_keys_pushed += 1
 
 

@@ -12,13 +12,13 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from dynamo.core.ids import NodeId
-from dynamo.core.merkle import ROOT, SharedTree, TreeDescent, leaves_of
+from dynamo.core.merkle import ROOT, SharedTree, TreeDescent, leaf_count_of
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.errors import BadRequest, NotReady, ProtocolError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, IncomingCall, Part, answered_by
+from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
 from dynamo.node.stats import Counters
-from dynamo.node.stores.catch_up import Inflow
+from dynamo.node.stores.catch_up import CatchUpTracker
 from dynamo.rpc.messages.anti_entropy import ListTreeKeys, ReadTrees, TreeDigests, TreeKeys
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.storage.tree_index import TreeEntry
@@ -45,26 +45,30 @@ class TreeAnswers(Part):
     """Answers requests for the digests and keys of this node's hash trees.
 
     Attributes:
-        inflow: while it is active, anti-entropy finds no partition to compare here.
+        catch_up_tracker: while it is active, anti-entropy finds no partition to compare here.
     """
 
     def __init__(
-        self, view: ClusterView, trees: MerkleTrees, counters: Counters, inflow: Inflow
+        self,
+        view: ClusterView,
+        trees: MerkleTrees,
+        counters: Counters,
+        catch_up_tracker: CatchUpTracker,
     ) -> None:
-        self.inflow = inflow
+        self.catch_up_tracker = catch_up_tracker
         self._view = view
         self._trees = trees
         self._counters = counters
 
     def handlers(self) -> Handlers:
-        return {ReadTrees: self._on_read, ListTreeKeys: answered_by(self.list_keys)}
+        return {ReadTrees: self._on_read, ListTreeKeys: immediate_handler(self.list_keys)}
 
     def _on_read(self, request: ReadTrees, asked: IncomingCall) -> None:
         """Answer a request for digests: anti-entropy at once, a report (no epoch) once durable.
 
         The hash trees include uncommitted writes, and are unloaded if such a commit fails.
         """
-        answer = self.read(request)
+        answer = self.read_digests(request)
         if request.epoch != ANY_EPOCH or not answer.digests:
             asked.respond(answer)
             return
@@ -72,12 +76,12 @@ class TreeAnswers(Part):
 
         def respond(_error: StorageError | None) -> None:
             dropped = [p for p, trees in counted.items() if self._trees.trees_of(p) is not trees]
-            absent = bits_of(dropped, self._view.ring.partitions)
+            absent = partitions_to_bits(dropped, self._view.ring.partitions)
             asked.respond(TreeDigests([], absent, answer.ns) if dropped else answer)
 
-        self._trees.barrier(respond)
+        self._trees.call_when_durable(respond)
 
-    def read(self, request: ReadTrees) -> TreeDigests:
+    def read_digests(self, request: ReadTrees) -> TreeDigests:
         """The digests that a peer asks for.
 
         Raises:
@@ -88,13 +92,17 @@ class TreeAnswers(Part):
         return answer
 
     def digests(self, request: ReadTrees) -> TreeDigests:
-        """The requested digests of this node's hash trees. Unlike `read`, it updates no metric.
+        """The requested digests of this node's hash trees.
+
+        Unlike `read_digests`, it updates no metric.
 
         Raises:
             BadRequest: the request is not valid.
         """
         partitions = self._partitions(request)
-        comparable = self._view.ring.served(self._view.me, request.n) - {*self._trees.unloaded()}
+        comparable = self._view.ring.partitions_of(self._view.me, request.n) - {
+            *self._trees.unloaded_partitions()
+        }
         if self._is_deferred(request):
             comparable = frozenset()
         absent = [] if comparable.issuperset(partitions) else sorted({*partitions} - comparable)
@@ -103,15 +111,15 @@ class TreeAnswers(Part):
             tree = self._tree(partitions, request.n)
             _check_nodes(request.nodes, NODES_MAX, tree)
             digests = [tree.digest(node) for node in request.nodes]
-        named = bits_of(absent, self._view.ring.partitions) if absent else b""
-        return TreeDigests(digests, named, self._trees.ns())
+        named = partitions_to_bits(absent, self._view.ring.partitions) if absent else b""
+        return TreeDigests(digests, named, self._trees.n_vals())
 
     def list_keys(self, request: ListTreeKeys) -> TreeKeys:
         """A page of the keys below tree nodes.
 
         Raises:
             BadRequest: the request is not valid.
-            NotReady: the index is damaged and will be repaired, or the inflow is active.
+            NotReady: the index is damaged and will be repaired, or this node is catching up.
             StorageError: the disk cannot be read.
         """
         if not 0 < request.limit <= KEYS_PAGE_MAX:
@@ -134,11 +142,11 @@ class TreeAnswers(Part):
 
         Comparisons for reports, which have no epoch, are never put off.
         """
-        return request.epoch != ANY_EPOCH and self.inflow.is_active
+        return request.epoch != ANY_EPOCH and self.catch_up_tracker.is_active
 
-    def shared_with(self, peer: NodeId, n: int) -> list[int]:
+    def common_partitions_with(self, peer: NodeId, n: int) -> list[int]:
         """The partitions of which this node and a peer are primaries, in order."""
-        return [*self._view.ring.shared(self._view.me, n).get(peer, ())]
+        return [*self._view.ring.common_partitions(self._view.me, n).get(peer, ())]
 
     def _partitions(self, request: ReadTrees | ListTreeKeys) -> Sequence[int]:
         partitions, bits = self._view.ring.partitions, request.partitions
@@ -146,11 +154,13 @@ class TreeAnswers(Part):
             raise BadRequest(f"no key has {request.n} replicas")
         if len(bits) != (partitions + 7) // 8:
             raise BadRequest(f"{len(bits)} bytes for a bit of each of {partitions} partitions")
-        named = partitions_of(bits)
+        named = partitions_from_bits(bits)
         return named[: bisect_left(named, partitions)]
 
     def _tree(self, partitions: Sequence[int], n: int) -> SharedTree:
-        return SharedTree(self._trees.of_n(partitions, n), leaves_of(self._view.ring.partitions))
+        return SharedTree(
+            self._trees.trees_for_n(partitions, n), leaf_count_of(self._view.ring.partitions)
+        )
 
 
 class _KeyPage:
@@ -167,7 +177,9 @@ class _KeyPage:
         self.is_full = False
 
     def add(self, partition: int, first: int, last: int) -> None:
-        entries, more = self._trees.index.span(partition, first, last, self._after, self._keys_left)
+        entries, more = self._trees.index.entries_in_span(
+            partition, first, last, self._after, self._keys_left
+        )
         for entry in entries:
             self._add(partition, entry)
             if self._bytes > KEYS_PAGE_BYTES_MAX:
@@ -230,7 +242,7 @@ class TreeComparison:
         admit: Callable[[int], Awaitable[None]],
         epoch: int = ANY_EPOCH,
     ) -> None:
-        """Prepare the comparison; `differences` runs it.
+        """Prepare the comparison; `find_differences` runs it.
 
         Args:
             ours: sends requests to the first side.
@@ -249,13 +261,13 @@ class TreeComparison:
         self._sides = (ours, theirs)
         self._n = n
         self._partitions_in_all = partitions_in_all
-        self._bits = bits_of(partitions, partitions_in_all)
+        self._bits = partitions_to_bits(partitions, partitions_in_all)
         self._storage_key = storage_key
         self._turn = turn
         self._admit = admit
         self._epoch = epoch
 
-    async def differences(self) -> AsyncGenerator[list[Difference], None]:
+    async def find_differences(self) -> AsyncGenerator[list[Difference], None]:
         """The keys that differ, in pages. Keys that are being written may be among them.
 
         Raises:
@@ -264,9 +276,9 @@ class TreeComparison:
         roots = await self._roots()
         nodes = self._nodes
         descent = TreeDescent(nodes, breadth_max=BREADTH_MAX, turn=self._turn)
-        descent.answer(*roots)
+        descent.compare_digests(*roots)
         while asked := descent.asked:
-            descent.answer(*await self._read(asked))
+            descent.compare_digests(*await self._read(asked))
         differing = sorted(descent.differing, key=lambda node: _first_leaf(node, nodes))
         chunks = [
             differing[start : start + LISTED_NODES_MAX]
@@ -279,18 +291,20 @@ class TreeComparison:
 
     @property
     def _nodes(self) -> int:
-        return SharedTree([None] * len(self.partitions), leaves_of(self._partitions_in_all)).nodes
+        return SharedTree(
+            [None] * len(self.partitions), leaf_count_of(self._partitions_in_all)
+        ).nodes
 
     async def _roots(self) -> tuple[list[int], list[int]]:
         """The roots of both sides, over the partitions that both can compare."""
         for _ in range(_TRIES):
             ours, theirs = await self._answers([ROOT])
             self.ns.update(n for n in (*ours.ns, *theirs.ns) if 0 < n <= N_MAX)
-            absent = {*partitions_of(ours.absent), *partitions_of(theirs.absent)}
+            absent = {*partitions_from_bits(ours.absent), *partitions_from_bits(theirs.absent)}
             if not absent:
                 return ours.digests, theirs.digests
             self.partitions = [p for p in self.partitions if p not in absent]
-            self._bits = bits_of(self.partitions, self._partitions_in_all)
+            self._bits = partitions_to_bits(self.partitions, self._partitions_in_all)
         raise NotReady("the trees are not settled")
 
     async def _read(self, nodes: Sequence[int]) -> tuple[list[int], list[int]]:
@@ -310,7 +324,7 @@ class TreeComparison:
         answers = []
         for ask in self._sides:
             request = ReadTrees(self._n, self._bits, list(nodes), self._epoch)
-            answers.append(checked_digests(await ask(request), request))
+            answers.append(validate_digests(await ask(request), request))
         return answers
 
     async def _listed(self, nodes: list[int]) -> AsyncGenerator[list[Difference], None]:
@@ -338,7 +352,7 @@ class TreeComparison:
         }
 
 
-def bits_of(partitions: Sequence[int], partitions_in_all: int) -> bytes:
+def partitions_to_bits(partitions: Sequence[int], partitions_in_all: int) -> bytes:
     """A bit field with the bits of these partitions set."""
     bits = bytearray((partitions_in_all + 7) // 8)
     for partition in partitions:
@@ -347,14 +361,14 @@ def bits_of(partitions: Sequence[int], partitions_in_all: int) -> bytes:
 
 
 @lru_cache(maxsize=8)  # all requests of one comparison name the same partitions
-def partitions_of(bits: bytes) -> tuple[int, ...]:
+def partitions_from_bits(bits: bytes) -> tuple[int, ...]:
     """The partitions whose bits are set, in order."""
     return tuple(
         8 * index + bit for index, byte in enumerate(bits) for bit in range(8) if byte >> bit & 1
     )
 
 
-def checked_digests(reply: Reply, request: ReadTrees) -> TreeDigests:
+def validate_digests(reply: Reply, request: ReadTrees) -> TreeDigests:
     """Check that a reply answers a request for digests.
 
     Raises:

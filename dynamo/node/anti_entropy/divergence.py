@@ -11,7 +11,7 @@ import contextlib
 from collections.abc import Mapping, Sequence
 
 from dynamo.core.ids import NodeId, decode_key
-from dynamo.core.merkle import SharedTree, digest_of, leaves_of
+from dynamo.core.merkle import SharedTree, digest_of, leaf_count_of
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.core.reports.divergence import ComparedPartition, DivergentKey
 from dynamo.core.reports.divergence import Divergence as DivergenceReport
@@ -23,11 +23,11 @@ from dynamo.node.anti_entropy.comparison import (
     NODES_MAX,
     Ask,
     TreeComparison,
-    bits_of,
-    checked_digests,
-    partitions_of,
+    partitions_from_bits,
+    partitions_to_bits,
+    validate_digests,
 )
-from dynamo.node.calls import Send, call, held_clock
+from dynamo.node.calls import Send, call, decode_clock_reply
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
@@ -110,7 +110,7 @@ class DivergenceChecker:
 
     async def _ns(self) -> list[int]:
         """The `n_val`s of all keys on the nodes that answer. Each has its own hash trees."""
-        nothing = ReadTrees(ANY_N, bits_of((), self._view.ring.partitions), [])
+        nothing = ReadTrees(ANY_N, partitions_to_bits((), self._view.ring.partitions), [])
         ns: set[int] = set()
         for node in self._view.ring.nodes:
             with contextlib.suppress(DynamoError):
@@ -134,14 +134,16 @@ class DivergenceChecker:
         in_all = self._view.ring.partitions
         held = [p for p in range(in_all) if node in self._primaries(p, n)]
         for _ in range(_TRIES):
-            tree = SharedTree([None] * len(held), leaves_of(in_all))
+            tree = SharedTree([None] * len(held), leaf_count_of(in_all))
             nodes = [tree.partition_node(index) for index in range(len(held))]
             roots: list[int] = []
             absent: set[int] = set()
             for start in range(0, len(nodes), NODES_MAX):
                 asked = nodes[start : start + NODES_MAX]
-                answer = await self._read(node, ReadTrees(n, bits_of(held, in_all), asked))
-                absent.update(partitions_of(answer.absent))
+                answer = await self._read(
+                    node, ReadTrees(n, partitions_to_bits(held, in_all), asked)
+                )
+                absent.update(partitions_from_bits(answer.absent))
                 roots += answer.digests
             if not absent:
                 return dict(zip(held, roots, strict=True))
@@ -150,7 +152,7 @@ class DivergenceChecker:
 
     async def _read(self, node: NodeId, request: ReadTrees) -> TreeDigests:
         answer = await call(self._send, node, request, self._call_timeout_s)
-        return checked_digests(answer, request)
+        return validate_digests(answer, request)
 
     # -- keys ------------------------------------------------------------------------------------
 
@@ -183,8 +185,8 @@ class DivergenceChecker:
     ) -> bool:
         """Add the keys that differ between two nodes. Returns whether some may be missing."""
         comparison = TreeComparison(
-            self._asks(ours),
-            self._asks(theirs),
+            self._request_functions(ours),
+            self._request_functions(theirs),
             n,
             partitions,
             partitions_in_all=self._view.ring.partitions,
@@ -192,7 +194,7 @@ class DivergenceChecker:
             turn=self._rng.randrange(2**32),
             admit=_no_pacing,
         )
-        pages = comparison.differences()
+        pages = comparison.find_differences()
         async with contextlib.aclosing(pages):
             async for page in pages:
                 for difference in page:
@@ -202,7 +204,7 @@ class DivergenceChecker:
                     return True
         return len(comparison.partitions) < len(partitions)
 
-    def _asks(self, node: NodeId) -> Ask:
+    def _request_functions(self, node: NodeId) -> Ask:
         async def ask(request: ReadTrees | ListTreeKeys) -> Reply:
             return await call(self._send, node, request, self._call_timeout_s)
 
@@ -227,8 +229,8 @@ class DivergenceChecker:
                 del roots[partition][silent]
             known = DottedVersionVector(entries={})
             for clock in before[key].values():
-                known = known.merge(held_clock(clock))
-            if not all(held_clock(clock).covers(known) for clock in now[key].values()):
+                known = known.merge(decode_clock_reply(clock))
+            if not all(decode_clock_reply(clock).covers(known) for clock in now[key].values()):
                 digests = {
                     node: f"{digest_of(key, clock):016x}" if clock != MISSING else None
                     for node, clock in now[key].items()
@@ -251,7 +253,7 @@ class DivergenceChecker:
             with contextlib.suppress(DynamoError):
                 request = ReplicaGet(key, "", True)
                 held = await call(self._send, node, request, self._call_timeout_s)
-                held_clock(held.data)
+                decode_clock_reply(held.data)
                 clocks[node] = held.data
         return clocks
 

@@ -13,8 +13,8 @@ from dynamo.errors import DynamoError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.streaming.state_puller import StatePuller
-from dynamo.node.tasks import woken
-from dynamo.rpc.messages.chunks import Pace
+from dynamo.node.tasks import wait_for_event
+from dynamo.rpc.messages.chunks import TransferKind
 from dynamo.storage.unverified_keys import UnverifiedKeys
 
 RETRY_S: Final = 0.5
@@ -44,7 +44,7 @@ class LostKeyVerifier(Part):
 
     async def _step(self) -> None:
         keys, added = self._unverified.keys, self._unverified.added
-        await (woken(added, RETRY_S) if keys else added.wait())
+        await (wait_for_event(added, RETRY_S) if keys else added.wait())
         added.clear()
         for key in [*keys] if self._is_serving() else ():
             with suppress(DynamoError):
@@ -57,6 +57,6 @@ class LostKeyVerifier(Part):
         if not (primaries and others <= view.reachable):
             return
         for node in sorted(others):
-            await self._puller.pull(node, [key], Pace.REFILL)
+            await self._puller.pull(node, [key], TransferKind.REFILL)
         if (primaries, losses) == (view.primaries(key), keys[key]):
-            self._unverified.remove(key)
+            self._unverified.mark_verified(key)

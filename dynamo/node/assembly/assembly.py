@@ -8,22 +8,22 @@ registers itself.
 from abc import ABC, abstractmethod
 from functools import partial
 
-from dynamo.core.cluster.backups import Backup, window_s
+from dynamo.core.cluster.backups import Backup, backup_window_s
 from dynamo.core.cluster.features import Feature
 from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.wording import list_nodes
 from dynamo.node.anti_entropy.divergence import DivergenceChecker
-from dynamo.node.assembly.lower_layers import Foundation
+from dynamo.node.assembly.lower_layers import LowerLayers
 from dynamo.node.assembly.maintenance import Maintenance
-from dynamo.node.assembly.rebalancing import Elasticity
+from dynamo.node.assembly.rebalancing import Rebalancing
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.blocking_pops.wait_queues import WaitQueues
-from dynamo.node.extensions.blocking_pops.waiters import Waiters
+from dynamo.node.extensions.blocking_pops.waiters import WaiterRegistry
 from dynamo.node.extensions.chunks.answers import ChunkAnswers
-from dynamo.node.extensions.chunks.dumps import DumpedChunks
+from dynamo.node.extensions.chunks.dumps import ChunkDumper
 from dynamo.node.extensions.chunks.precopier import ChunkPrecopier
 from dynamo.node.extensions.collections.member_reads import MemberReads
-from dynamo.node.extensions.collections.workspaces import KeyForests
+from dynamo.node.extensions.collections.workspaces import WorkspaceProvider
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.extensions.coverage.dump_reader import DumpReader
 from dynamo.node.extensions.coverage.dump_restorer import DumpRestorer
@@ -38,14 +38,14 @@ from dynamo.node.extensions.pubsub.broker import Broker
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.regions import RegionReplication
-from dynamo.node.extensions.regions.services import Site
+from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.extensions.space.quorum_space import QuorumSpace
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
-from dynamo.node.extensions.updates.empty_collections import EmptiedKeys
+from dynamo.node.extensions.updates.empty_collections import EmptyCollectionMerger
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder
-from dynamo.node.extensions.updates.groups import UpdateGroups
+from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.hooks import ExtensionHooks
-from dynamo.node.extensions.updates.last_winners import LastWinners
+from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.object_requests import ObjectRequests
 from dynamo.node.extensions.updates.objects import ObjectUpdater
 from dynamo.node.extensions.updates.script_runner import ScriptRunner
@@ -55,24 +55,24 @@ from dynamo.node.extensions.updates.writer import UpdateWriter
 from dynamo.node.membership.cluster_joiner import ClusterJoiner
 from dynamo.node.membership.lineage_tracker import LineageAnnouncer
 from dynamo.node.membership.restore import BackupCheck
-from dynamo.node.part import Part, merged
-from dynamo.node.peers.inbound import Inbound
+from dynamo.node.part import Part, merge_handlers
+from dynamo.node.peers.inbound import InboundRequestGate
 from dynamo.node.peers.large_states import LargeStateAnswers
 from dynamo.node.peers.senders import Senders
-from dynamo.node.placement.planner import Planner
+from dynamo.node.placement.planner import PlacementPlanner
 from dynamo.node.placement.voter import Voter
 from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
 from dynamo.node.replica.batches import BatchAnswers
 from dynamo.node.reports.hidden_write_log import HiddenWriteLog
 from dynamo.node.reports.keyspace import KeySampler
-from dynamo.node.reports.local_reports import OwnReports
-from dynamo.node.reports.recorder import Recorder
+from dynamo.node.reports.local_reports import LocalReports
+from dynamo.node.reports.recorder import MetricsRecorder
 from dynamo.node.reports.report_requests import ReportRequests
-from dynamo.node.reports.reports import Reports
+from dynamo.node.reports.reports import ClusterReports
 from dynamo.node.reports.request_log import RequestLog
 from dynamo.node.reports.statistics import Statistics
 from dynamo.node.requests.batcher import Batcher
-from dynamo.node.requests.observers import Observers
+from dynamo.node.requests.observers import RequestObservers
 from dynamo.node.requests.reads.get import Reader
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.requests.writes.context_expansion import ContextExpander
@@ -87,7 +87,7 @@ from dynamo.storage.engine import Engine
 from dynamo.storage.level_lock import LevelLock
 
 
-class Assembly(Foundation, ABC):
+class Assembly(LowerLayers, ABC):
     """The parts of a node. The subclass `Node` starts and stops them, and documents the arguments.
 
     Attributes:
@@ -105,7 +105,7 @@ class Assembly(Foundation, ABC):
         reports: builds the reports on this node and on the cluster for operators.
         request_log: logs single requests.
         plans: adds and removes cluster members.
-        elasticity: does this node's share of moving partitions between nodes.
+        rebalancing: does this node's share of moving partitions between nodes.
         maintenance: the background jobs.
         regions: the link to other regions.
         forwarded: coordinates the writes that peers forward.
@@ -122,7 +122,7 @@ class Assembly(Foundation, ABC):
         region_wire: RegionWire,
         level_max: int,
         backup: Backup | None,
-        planner: Planner,
+        planner: PlacementPlanner,
     ) -> None:
         super().__init__(ctx, engine, lineage, level_lock, wire, level_max)
         self._build_background_work(planner, backup)
@@ -135,7 +135,7 @@ class Assembly(Foundation, ABC):
 
     @property
     @abstractmethod
-    def serving(self) -> bool:
+    def is_serving(self) -> bool:
         """Whether this node accepts requests."""
 
     @property
@@ -144,20 +144,20 @@ class Assembly(Foundation, ABC):
         return self.maintenance.divergence
 
     def _is_serving(self) -> bool:
-        return self.serving
+        return self.is_serving
 
     # -- parts -----------------------------------------------------------------------------------
 
-    def _build_background_work(self, planner: Planner, backup: Backup | None) -> None:
+    def _build_background_work(self, planner: PlacementPlanner, backup: Backup | None) -> None:
         ctx, view, time, stores = self.ctx, self.view, self.time, self.stores
         send, links = self._senders.send, self.links
         self._versions = VersionGenerator(
             ctx,
             time,
             stores,
-            settled_ms=lambda key: view.regions.settled_ms(key, time.settled_ms()),
+            settled_ms=lambda key: view.regions.expiry_settled_ms(key, time.stable_passed_ms()),
         )
-        self._versions.on_detached.append(stores.watch.removed_key)
+        self._versions.on_detached.append(stores.watch.record_key_removal)
         self.tree_checkpointer = TreeCheckpointer(
             stores.engine,
             stores.trees,
@@ -180,7 +180,7 @@ class Assembly(Foundation, ABC):
             self._ask_hints,
         )
         self._chunk_precopier = ChunkPrecopier(ctx, view, stores.objects, self.chunks)
-        self.elasticity = Elasticity(
+        self.rebalancing = Rebalancing(
             ctx,
             view,
             stores,
@@ -190,20 +190,20 @@ class Assembly(Foundation, ABC):
             self.replica,
             self.maintenance.puller,
             self.maintenance.orphans,
-            fetch_promises=self.terms.acceptor.fetch,
+            fetch_promises=self.terms.acceptor.fetch_promises,
             chunk_progress=self._chunk_precopier.progress,
-            on_founding=self.upgrade.found,
+            on_founding=self.upgrade.raise_level_of_new_cluster,
             planner=planner,
         )
-        self._decommissioner = self.elasticity.decommissioner
-        self.plans = self.elasticity.plans
+        self._decommissioner = self.rebalancing.decommissioner
+        self.plans = self.rebalancing.plans
         self._restore = BackupCheck(
             view,
             stores.refill,
             links.gossip,
             backup,
-            window_s=window_s(ctx.cluster.stragglers_s_max),
-            copied=lambda: self.elasticity.incoming_moves.copied,
+            window_s=backup_window_s(ctx.cluster.stragglers_s_max),
+            copied=lambda: self.rebalancing.incoming_moves.copied_partitions,
         )
         self._joiner = ClusterJoiner(
             ctx,
@@ -213,37 +213,37 @@ class Assembly(Foundation, ABC):
             self._own,
             seeds=frozenset(links.seeds),
             callers=links.instances.nodes,
-            found=self.elasticity.found,
+            found=self.rebalancing.try_found_cluster,
         )
 
     def _build_requests(self) -> None:
         ctx, view, send = self.ctx, self.view, self._senders.send
         self._session_search = SessionSearch(ctx, view, self.stores, self.replica, send)
-        self._forests = KeyForests(self.chunks, ctx.tasks)
+        self._workspaces = WorkspaceProvider(self.chunks, ctx.tasks)
         start = self._lineage_tracker.lineage.last_start
         self.broker = Broker(view, send, start, self.links.instances.nodes)
-        self.script_runner = ScriptRunner(self.broker.audience)
-        self._build_coordinator(self._senders, self._forests)
+        self.script_runner = ScriptRunner(self.broker.cluster_subscriptions)
+        self._build_coordinator(self._senders, self._workspaces)
         self.request_log = RequestLog(ctx, view, send, self.replica)
         self.coordinator.on_notable.append(self.request_log.on_notable)
-        self.waiters = Waiters(view, self.time, send)
+        self.waiters = WaiterRegistry(view, self.time, send)
 
-    def _build_coordinator(self, senders: Senders, forests: KeyForests) -> None:
+    def _build_coordinator(self, senders: Senders, workspaces: WorkspaceProvider) -> None:
         ctx, view, time, replica = self.ctx, self.view, self.time, self.replica
         modes, terms, chunks = self.modes, self.terms, self.chunks
-        self._member_reads = MemberReads(ctx, view, time, senders.send, chunks, forests)
+        self._member_reads = MemberReads(ctx, view, time, senders.send, chunks, workspaces)
         reader = Reader(ctx, view, time, senders, self._session_search, self._member_reads)
         self._space = QuorumSpace(view, self.stores.objects, senders.send)
         hooks = ExtensionHooks(self._space, terms, chunks)
         writer = Writer(ctx, view, replica, senders, self._versions, hooks)
-        observers = Observers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s)
+        observers = RequestObservers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s)
         batcher = Batcher(ctx, view, time, replica, senders, reader, writer, observers)
-        contexts = ContextExpander(ctx.me, self.stores.known, senders.send)
+        contexts = ContextExpander(ctx.me, self.stores.merged_copy_and_hints, senders.send)
         self._hidden_writes = HiddenWriteLog(view, ctx.clock_s, time.now_ms)
         self.stores.objects.on_concurrent = self._hidden_writes.on_merge
         puts = PutSteps(ctx, view, batcher, writer, contexts, self._hidden_writes.count)
-        groups = UpdateGroups(ctx, view, batcher, observers)
-        winners = LastWinners(ctx, self._session_search)
+        groups = UpdateGrouper(ctx, view, batcher, observers)
+        winners = LastConditionalWrites(ctx, self._session_search)
         objects = ObjectUpdater(self._versions, winners, ctx.config.siblings_bytes_max)
         updates = UpdateSteps(
             view,
@@ -254,9 +254,11 @@ class Assembly(Foundation, ABC):
             groups,
             UpdateForwarder(ctx, view, senders, terms, batcher.forwarder),
             reader,
-            Updater(ctx, view, time, replica, modes, terms, forests, self.script_runner, objects),
+            Updater(
+                ctx, view, time, replica, modes, terms, workspaces, self.script_runner, objects
+            ),
             writer,
-            UpdateWriter(ctx, writer, forests, chunks, self._space),
+            UpdateWriter(ctx, writer, workspaces, chunks, self._space),
             winners,
             self._hidden_writes.count,
         )
@@ -271,7 +273,7 @@ class Assembly(Foundation, ABC):
         self.key_lister = KeyLister(ctx, view, time, send, self.coordinator.get)
         self.key_counter = KeyCounter(ctx, view, time, self.stores, send, self.key_lister)
         replicas = BulkReplicaClient(ctx.me, send, replica_timeout_s=ctx.config.replica_timeout_s)
-        chunks = DumpedChunks(view, self.chunks)
+        chunks = ChunkDumper(view, self.chunks)
         self.dump_reader = DumpReader(view, time, replicas, chunks, self._ask_hints)
         self.dump_restorer = DumpRestorer(
             ctx, view, time, replicas, self.modes, self.coordinator.update
@@ -279,22 +281,22 @@ class Assembly(Foundation, ABC):
 
     def _build_regions(self, wire: RegionWire) -> None:
         def unfit() -> str:
-            if not self.serving:
+            if not self.is_serving:
                 return f"{ctx.me} is starting or stopping"
             # Without witnesses, this node's disk may have been rolled back.
             if self.witnesses.are_enough:
                 return ""
-            awaited = list_nodes(self.witnesses.awaited or ["its cluster"])
+            awaited = list_nodes(self.witnesses.unconfirmed_voters or ["its cluster"])
             return f"{ctx.me} has not reached {awaited} since its start: start or remove those"
 
         ctx, view, stores, send = self.ctx, self.view, self.stores, self._senders.send
-        link = RegionLink(ctx, view, wire, self.upgrade.program, unfit)
+        link = RegionLink(ctx, view, wire, self.upgrade.own_release, unfit)
         self.flusher = Flusher(view, FlushQuorum(view, send, self.links.gossip), link.call)
         local = LocalRegion(ctx, view, stores.objects, send, self._publisher, link)
         self.upgrade.on_prepared.append(link.reconnect)
         self.regions = RegionReplication(
             ctx,
-            Site(view, stores, send, self.chunks, local, link),
+            RegionServices(view, stores, send, self.chunks, local, link),
             self.time,
             self._facts,
             self._publisher,
@@ -303,7 +305,7 @@ class Assembly(Foundation, ABC):
             self._session_search,
             self.broker,
         )
-        self._versions.on_detached.append(self.regions.channels.enqueue_detached)
+        self._versions.on_detached.append(self.regions.channels.request_comparison_for_key)
 
     def _all_parts(self) -> list[Part]:
         """List all parts, and build those that no other part refers to."""
@@ -325,19 +327,19 @@ class Assembly(Foundation, ABC):
                 stores.objects,
                 ctx.counters,
                 state_bytes_max=ctx.config.siblings_bytes_max,
-                on_backlog=stores.inflow.note_hints,
+                on_backlog=stores.catch_up_tracker.note_hints,
             ),
             ChunkAnswers(ctx, self.replica),
             self.chunks,
-            self._forests,
+            self._workspaces,
             self._space,
-            emptied := EmptiedKeys(ctx, view, self.coordinator),
+            emptied := EmptyCollectionMerger(ctx, view, self.coordinator),
             self._member_reads,
             self.terms,
             self.terms.acceptor,
             self.links,
             self._senders.epochs,
-            *self.elasticity.parts,
+            *self.rebalancing.parts,
             self._chunk_precopier,
             self.upgrade,
             self._session_search,
@@ -361,16 +363,16 @@ class Assembly(Foundation, ABC):
             *self.maintenance.parts,
             *self.regions.parts,
         ]
-        self.maintenance.scrubber.on_object += index_builder.check, emptied.check
+        self.maintenance.scrubber.on_object += index_builder.check, emptied.queue_if_needed
         return parts
 
     def _build_reports(self) -> None:
         ctx, view, time, stores = self.ctx, self.view, self.time, self.stores
-        recorder = Recorder(ctx.stats, ctx.clock_s, ctx.wall_ms)
+        recorder = MetricsRecorder(ctx.stats, ctx.clock_s, ctx.wall_ms)
         self.statistics = Statistics(ctx, view, self.links, recorder)
         self.statistics.add([*ctx.stats.metrics, *(m for p in self._parts for m in p.metrics())])
         self.metrics = self.statistics.metrics
-        own = OwnReports(
+        own = LocalReports(
             ctx,
             view,
             time,
@@ -385,14 +387,14 @@ class Assembly(Foundation, ABC):
             self._hidden_writes,
             regions=self.regions.report,
         )
-        self.reports = Reports(
+        self.reports = ClusterReports(
             ctx,
             view,
             self._report_requests,
             KeySampler(ctx, view, time, stores),
             own,
             self.coordinator,
-            programs=self.upgrade.programs,
+            programs=self.upgrade.member_releases,
             move_status=self.plans.status,
         )
         self._report_requests.offers |= {
@@ -403,12 +405,12 @@ class Assembly(Foundation, ABC):
 
     def _serve(self) -> None:
         """Register all parts' handlers. Only the handlers for peers split large key states."""
-        self._handlers |= merged(self._parts)
+        self._handlers |= merge_handlers(self._parts)
         large = LargeStateAnswers(
             self.replica.get, self.replica.put, part_bytes_max=self.config.siblings_bytes_max
         )
         for_peers = {**self._handlers, **large.handlers()}
-        inbound = Inbound(
+        inbound = InboundRequestGate(
             self.view,
             self.stores.objects,
             self._senders.epochs,
@@ -416,7 +418,7 @@ class Assembly(Foundation, ABC):
             self._own,
             self._restore,
             for_peers,
-            delays_read=self.terms.acceptor.holds_back,
-            guard_reply=self._guard.guarded,
+            delays_read=self.terms.acceptor.must_delay_read,
+            guard_reply=self._guard.guard_reply,
         )
         self.links.served |= dict.fromkeys(for_peers, inbound.handle)

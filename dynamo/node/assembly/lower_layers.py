@@ -11,10 +11,10 @@ from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.extensions.flush.guard import GenerationGuard
 from dynamo.node.extensions.paxos.acceptor import Acceptor
 from dynamo.node.extensions.paxos.modes import UpdateModes
-from dynamo.node.extensions.paxos.terms import Terms
+from dynamo.node.extensions.paxos.terms import TermRegistry
 from dynamo.node.extensions.redis_addresses import RedisAddresses
 from dynamo.node.membership.bucket_properties import BucketProperties
-from dynamo.node.membership.bucket_types import BucketTypes
+from dynamo.node.membership.bucket_types import BucketTypeManager
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
@@ -22,28 +22,28 @@ from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.lag_monitor import LagMonitor
 from dynamo.node.membership.lineage_tracker import LineageTracker
 from dynamo.node.membership.own_record import OwnRecord
-from dynamo.node.membership.publisher import Publisher
-from dynamo.node.membership.removal import Removal
-from dynamo.node.membership.rollback_check import Witnesses
-from dynamo.node.membership.upgrade import Upgrade, own_release_info
+from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.membership.removal import NodeRemover
+from dynamo.node.membership.rollback_check import RollbackCheck
+from dynamo.node.membership.upgrade import LevelUpgrader, own_release_info
 from dynamo.node.membership.users import UserPublisher
 from dynamo.node.part import HandlerTable
-from dynamo.node.peers.dispatch import Dispatch
-from dynamo.node.peers.epochs import Epochs
+from dynamo.node.peers.dispatch import RequestDispatcher
+from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.node.peers.large_states import LargeStateTransfer
-from dynamo.node.peers.links import Links
+from dynamo.node.peers.links import PeerLinks
 from dynamo.node.peers.put_batches import PutBatches
 from dynamo.node.peers.senders import Senders
 from dynamo.node.placement.voter import VoteRecord
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.wire import Wire
-from dynamo.storage.disk.lineage import LineageStore, begin
+from dynamo.storage.disk.lineage import LineageStore, store_new_start
 from dynamo.storage.engine import Engine
 from dynamo.storage.level_lock import LevelLock
 
 
-class Foundation:
+class LowerLayers:
     """The lower layers of a node. `Assembly` adds request handling and background jobs.
 
     Attributes:
@@ -112,7 +112,7 @@ class Foundation:
 
     def _build_stores(self, engine: Engine, lineage: LineageStore) -> None:
         ctx = self.ctx
-        started = begin(lineage, ctx.rng.randbytes(START_BYTES))
+        started = store_new_start(lineage, ctx.rng.randbytes(START_BYTES))
         properties = PropertyRegistry(
             ctx.cluster.types,
             ctx.cluster.bucket_defaults,
@@ -135,20 +135,22 @@ class Foundation:
             ctx, view, stores.refill, stores.engine, lock, tracker, disk=lambda: votes.disk_id
         )
         program = partial(own_release_info, lock, level_max)
-        self.witnesses = Witnesses(view, stores.refill, self.gate)
-        self.links = Links(ctx, view, self.gate, wire, tracker.lineage, program)
-        self._publisher = Publisher(view, self._facts, self.links.gossip)
+        self.witnesses = RollbackCheck(view, stores.refill, self.gate)
+        self.links = PeerLinks(ctx, view, self.gate, wire, tracker.lineage, program)
+        self._publisher = FactPublisher(view, self._facts, self.links.gossip)
 
     def _build_senders(self) -> None:
         """Build the layers that an outgoing request passes, as listed in `peers/dispatch.py`."""
         ctx, view, objects = self.ctx, self.view, self.stores.objects
         state_bytes_max = ctx.config.siblings_bytes_max
-        epochs = Epochs(view, self._facts, self.links.peers)
+        epochs = EpochSynchroniser(view, self._facts, self.links.peers)
         large = LargeStateTransfer(
             epochs.send, part_bytes_max=state_bytes_max, timeout_s_max=ctx.cluster.stragglers_s_max
         )
         self._handlers: HandlerTable = {}
-        self.dispatch = Dispatch(view, objects, epochs, self.witnesses, large.send, self._handlers)
+        self.dispatch = RequestDispatcher(
+            view, objects, epochs, self.witnesses, large.send, self._handlers
+        )
         self.chunks = ChunkCopier(ctx, view, objects, self.dispatch.send)
         chunked = ChunkedPuts(ctx, objects, self.dispatch.send, self.chunks)
         batches = PutBatches(ctx.me, chunked.send, state_bytes_max=state_bytes_max)
@@ -159,7 +161,7 @@ class Foundation:
         self.time = ClusterTime(view, send, ctx.stopwatch_s, ctx.wall_ms)
         self.cluster_ms = self.time.now_ms
         acceptor = Acceptor(view, stores, self._level_lock, send)
-        self.terms = Terms(ctx, view, self.time, stores.objects, send, acceptor)
+        self.terms = TermRegistry(ctx, view, self.time, stores.objects, send, acceptor)
         self.replica = Replica(ctx, self.time, stores, acceptor)
         self._guard = GenerationGuard(ctx, view, self._facts, stores.refill, self.links.gossip)
 
@@ -175,7 +177,7 @@ class Foundation:
             start=self._lineage_tracker.lineage.last_start,
             refused_s_max=self._name_taken_s_max,
         )
-        self.upgrade = Upgrade(
+        self.upgrade = LevelUpgrader(
             view,
             self._level_lock,
             send,
@@ -185,12 +187,12 @@ class Foundation:
             level_max=level_max,
         )
         self.bucket_properties = BucketProperties(view, publisher)
-        self.bucket_types = BucketTypes(
+        self.bucket_types = BucketTypeManager(
             ctx, view, self._facts, links.peers, links.gossip, publisher
         )
         self.user_publisher = UserPublisher(view, send, publisher)
         self._lag_monitor = LagMonitor(
             ctx, view, self.stores.engine, links.heartbeats, links.peers.send
         )
-        self.removal = Removal(view, links.peers, publisher, self.gate)
+        self.removal = NodeRemover(view, links.peers, publisher, self.gate)
         self.redis_addresses = RedisAddresses(ctx, view, send)

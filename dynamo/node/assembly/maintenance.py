@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
 
-from dynamo.core.cluster.backups import window_s
+from dynamo.core.cluster.backups import backup_window_s
 from dynamo.node.anti_entropy.anti_entropy import AntiEntropy
 from dynamo.node.anti_entropy.comparison import TreeAnswers
 from dynamo.node.anti_entropy.divergence import DivergenceChecker
@@ -17,15 +17,15 @@ from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.extensions.chunks.head_hints import CollectionHints
-from dynamo.node.extensions.chunks.pulled_heads import PulledHeads
+from dynamo.node.extensions.chunks.pulled_heads import PulledHeadMerger
 from dynamo.node.extensions.chunks.upkeep import ChunkUpkeep
 from dynamo.node.extensions.space.evictor import Evictor
 from dynamo.node.extensions.space.reclaimer import SpaceReclaimer
 from dynamo.node.extensions.space.replica_survey import AskHints, ReplicaSurvey
-from dynamo.node.extensions.space.victims import Victims
+from dynamo.node.extensions.space.victims import VictimSelector
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Allowance
+from dynamo.node.pacing import MinimumRate
 from dynamo.node.part import Part
 from dynamo.node.peers.put_batches import PutBatches
 from dynamo.node.repair.handoff import Handoff
@@ -34,16 +34,16 @@ from dynamo.node.repair.scrubber import Scrubber
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.stores.stores import Stores
-from dynamo.node.streaming.orphans import Orphans
+from dynamo.node.streaming.orphans import OrphanCleaner
 from dynamo.node.streaming.state_puller import StatePuller
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired_keys import ExpiredKeyCollector
 from dynamo.node.tombstones.hidden_values import drop_hidden_values
 from dynamo.node.tombstones.questions import TombstoneQuestions
-from dynamo.node.tombstones.rounds import ClockRounds
+from dynamo.node.tombstones.rounds import ClockPoller
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
-from dynamo.storage.tombstones import KeyList
+from dynamo.storage.tombstones import DeadKeyList
 
 _Collector = TypeVar("_Collector", bound=TombstoneCollector)
 
@@ -83,11 +83,11 @@ class Maintenance:
         (*detached* writes), which tombstone collection must allow for.
         """
         config = ctx.config
-        keep_moved_s = window_s(ctx.cluster.stragglers_s_max)
+        keep_moved_s = backup_window_s(ctx.cluster.stragglers_s_max)
         # After this time, no earlier request or message can still take effect.
         settle_s = 3 * ctx.cluster.stragglers_s_max + HANDSHAKE_S_MAX
         self.pacer = ctx.pacer
-        heads = PulledHeads(ctx, stores.objects, chunks, send)
+        heads = PulledHeadMerger(ctx, stores.objects, chunks, send)
         self.puller = StatePuller(ctx, stores.objects, send, heads.merge)
         chunks.on_pulled = self.puller.count_chunks
         head_hints = CollectionHints(ctx, view, stores, replica, chunks, send)
@@ -100,11 +100,11 @@ class Maintenance:
             head_hints.deliver,
         )
         hint_expiry = HintExpiry(ctx, view, stores, send)
-        tree_answers = TreeAnswers(view, stores.trees, ctx.counters, stores.inflow)
+        tree_answers = TreeAnswers(view, stores.trees, ctx.counters, stores.catch_up_tracker)
         self.anti_entropy = AntiEntropy(
             ctx, view, stores, send, is_serving, tree_answers, self.puller
         )
-        self.orphans = Orphans(
+        self.orphans = OrphanCleaner(
             ctx, view, stores, send, keep_s=keep_moved_s, page_bytes_max=self.puller.page_bytes_max
         )
         self.scrubber = Scrubber(
@@ -113,15 +113,17 @@ class Maintenance:
         upkeep = ChunkUpkeep(ctx, view, stores, send)
         drop_hidden = partial(drop_hidden_values, view, time, stores.objects)
         self.scrubber.on_object += [upkeep.check, drop_hidden]
-        rounds = ClockRounds(
+        rounds = ClockPoller(
             ctx,
             view,
             send,
-            is_needed=lambda: stores.deleted.held > 0 or stores.deleted.expiring.held > 0,
+            is_needed=lambda: (
+                stores.deleted.entry_count > 0 or stores.deleted.expiring.entry_count > 0
+            ),
             settle_s=settle_s,
         )
 
-        def collector(kind: type[_Collector], listed: KeyList) -> _Collector:
+        def collector(kind: type[_Collector], listed: DeadKeyList) -> _Collector:
             return kind(
                 ctx,
                 view,
@@ -130,7 +132,7 @@ class Maintenance:
                 listed,
                 rounds,
                 partial(TombstoneQuestions, view, send, call_timeout_s=config.replica_timeout_s),
-                Allowance(
+                MinimumRate(
                     ctx.clock_s, lambda: listed.stored, units_each=2.0, spread_s=3 * settle_s
                 ),
             )
@@ -139,9 +141,13 @@ class Maintenance:
         self.expired = collector(ExpiredKeyCollector, stores.deleted.expiring)
         self.divergence = DivergenceChecker(ctx, view, stores, send)
         tombstone_answers = TombstoneAnswers(
-            view, time, stores, forget_detached=versions.forget, has_detached=versions.has_detached
+            view,
+            time,
+            stores,
+            forget_detached=versions.forget,
+            has_detached=versions.has_writes_without_local_copy,
         )
-        victims = Victims(ctx, view, time, stores)
+        victims = VictimSelector(ctx, view, time, stores)
         survey = ReplicaSurvey(ctx, view, stores, send, ask_hints)
         replacing = Evictor(ctx, view, time, stores, send, victims, survey)
         self.parts: list[Part] = [

@@ -13,20 +13,20 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from dynamo.core.cluster.placement import NAME, Seat, SeatState
+from dynamo.core.cluster.placement import NAME, PlacementMember, PlacementRole
 from dynamo.core.rebalancing.move_progress import OBSTACLE_CHARS_MAX, ChunkProgress, MoveProgress
-from dynamo.core.rebalancing.transitions import found_cluster
+from dynamo.core.rebalancing.transitions import founding_placement
 from dynamo.errors import OutcomeUnknown
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import Publisher
+from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.part import Part
 from dynamo.node.placement.decommissioner import Decommissioner
 from dynamo.node.placement.move_driver import MoveDriver
-from dynamo.node.placement.planner import Planner
-from dynamo.node.placement.plans import Plans
-from dynamo.node.placement.progress_poller import Surveys
+from dynamo.node.placement.planner import PlacementPlanner
+from dynamo.node.placement.plans import MembershipPlanner
+from dynamo.node.placement.progress_poller import MoveProgressPoller
 from dynamo.node.placement.proposer import Proposer
 from dynamo.node.placement.voter import Voter
 from dynamo.node.replica.replica import Replica
@@ -34,9 +34,9 @@ from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.copy_budget import CopyBudget
 from dynamo.node.streaming.copy_rate import MoveMeter, RefillMeter
 from dynamo.node.streaming.new_replicas import IncomingMoves
-from dynamo.node.streaming.orphans import Orphans
+from dynamo.node.streaming.orphans import OrphanCleaner
 from dynamo.node.streaming.partition_copier import FetchPromises, PartitionCopier
-from dynamo.node.streaming.partition_inventory import Inventory
+from dynamo.node.streaming.partition_inventory import PartitionInventory
 from dynamo.node.streaming.range_streamer import RangeStreamer
 from dynamo.node.streaming.refiller import Refiller
 from dynamo.node.streaming.state_puller import StatePuller
@@ -47,7 +47,7 @@ FOUNDING_TRIES: Final = 20
 """How often the founder polls nodes that are not ready, before it goes ahead without them."""
 
 
-class Elasticity:
+class Rebalancing:
     """Builds the parts that add and remove nodes, and move partitions.
 
     Attributes:
@@ -55,7 +55,7 @@ class Elasticity:
         voter: votes on placements.
         incoming_moves: copies partitions to this node.
         decommissioner: empties this node.
-        surveys: asks all nodes for their progress.
+        progress_poller: asks all nodes for their progress.
         plans: plans and commits changes of the membership.
     """
 
@@ -65,16 +65,16 @@ class Elasticity:
         view: ClusterView,
         stores: Stores,
         send: Send,
-        publisher: Publisher,
+        publisher: FactPublisher,
         voter: Voter,
         replica: Replica,
         puller: StatePuller,
-        orphans: Orphans,
+        orphans: OrphanCleaner,
         *,
         fetch_promises: FetchPromises,
         chunk_progress: Callable[[], ChunkProgress],
         on_founding: Callable[[int, bool], Awaitable[None]],
-        planner: Planner,
+        planner: PlacementPlanner,
     ) -> None:
         self._view = view
         self._engine = stores.engine
@@ -85,8 +85,8 @@ class Elasticity:
         self._on_founding = on_founding
         self._founding_tries = 0
         self._planner = planner
-        state = SeatState.WAITS if ctx.config.join == "ask" else SeatState.STAYS
-        self._seat = Seat(
+        state = PlacementRole.WAITS if ctx.config.join == "ask" else PlacementRole.STAYS
+        self._seat = PlacementMember(
             ctx.config.weight, ctx.config.zone, state=state, machine=ctx.config.machine
         )
         self.voter = voter
@@ -99,46 +99,46 @@ class Elasticity:
         self._pace = MoveMeter(stores.engine, ctx.clock_s)
         self.incoming_moves = IncomingMoves(view, copier, self._pace)
         self.decommissioner = Decommissioner(ctx, view, stores, send, replica)
-        self.surveys = Surveys(
+        self.progress_poller = MoveProgressPoller(
             view, send, self._progress, {seed.node_id for seed in ctx.config.seeds}
         )
         proposer = Proposer(ctx, view, send, publisher, self.voter)
-        self.plans = Plans(ctx, view, self.surveys, proposer, planner)
-        self._move_driver = MoveDriver(ctx, view, self.surveys, proposer, planner)
+        self.plans = MembershipPlanner(ctx, view, self.progress_poller, proposer, planner)
+        self._move_driver = MoveDriver(ctx, view, self.progress_poller, proposer, planner)
         self._orphans = orphans
         self.parts: list[Part] = [
             self.voter,
             self.incoming_moves,
             self.decommissioner,
-            self.surveys,
+            self.progress_poller,
             self.plans,
             self._move_driver,
             streaming,
             refiller,
-            Inventory(ctx, stores, budget, page_bytes_max=puller.page_bytes_max),
+            PartitionInventory(ctx, stores, budget, page_bytes_max=puller.page_bytes_max),
         ]
 
     @property
     def _awaits_level(self) -> bool:
         """Whether this node's machine or weight of 0 needs a higher level than the cluster has."""
-        return self._view.level < self._seat.level
+        return self._view.level < self._seat.required_level
 
     def _progress(self) -> MoveProgress:
-        self.voter.store_id()
+        self.voter.store_disk_id()
         seat, copying, size = self._seat, self.incoming_moves, self._engine.size
         if self._awaits_level:
-            seat = Seat(max(seat.weight, 1), seat.zone, state=SeatState.WAITS)
+            seat = PlacementMember(max(seat.weight, 1), seat.zone, state=PlacementRole.WAITS)
         return MoveProgress(
             epoch=self._view.ring.epoch,
-            seat=seat._replace(voter=self.voter.id),
+            seat=seat._replace(voter=self.voter.disk_id),
             awaits_level=self._awaits_level,
             born_ms=placement.born_ms if (placement := self._view.ring.placement) else None,
-            copied=frozenset(copying.copied),
+            copied=frozenset(copying.copied_partitions),
             chunks=self._chunk_progress(),
             copy_s=self._pace.copy_s,
             copy_bytes_per_s=self._pace.bytes_per_s,
             obstacle=self._obstacle()[:OBSTACLE_CHARS_MAX],
-            failing=copying.failing,
+            failing=copying.failing_sources,
             is_empty=self.decommissioner.is_empty,
             is_undecided=self.voter.is_undecided,
             refills=self._refill.nodes_left > 0,
@@ -153,32 +153,41 @@ class Elasticity:
             return self._orphans.obstacle or self.decommissioner.obstacle
         if self._awaits_level and self._view.me not in self._view.ring.nodes:
             setting = "machine" if self._seat.machine else "weight of 0"
-            return f"needs level {self._seat.level} for its {setting}: run `dynamo cluster upgrade`"
+            level = self._seat.required_level
+            return f"needs level {level} for its {setting}: run `dynamo cluster upgrade`"
         return self.incoming_moves.obstacle or self._move_driver.obstacle
 
-    async def found(self) -> None:
+    async def try_found_cluster(self) -> None:
         """Try to make the first placement, of the nodes that are present.
 
         `membership/cluster_joiner.py` calls this. The placement is in use once it is on disk. If
         the disk refuses it now, it is stored later.
         """
-        view, told = self._view, await self.surveys.ask_all()
-        if view.ring.placement or view.facts.get(NAME) or any(said.epoch for said in told.values()):
+        view, told = self._view, await self.progress_poller.ask_progress()
+        if (
+            view.ring.placement
+            or view.facts.get(NAME)
+            or any(progress.epoch for progress in told.values())
+        ):
             return
-        ready = {node: said for node, said in told.items() if said.seat.voter or node == view.me}
+        ready = {
+            node: progress
+            for node, progress in told.items()
+            if progress.seat.voter or node == view.me
+        }
         self._founding_tries += 1
         is_late = self._founding_tries > FOUNDING_TRIES
-        is_complete = self.voter.id and view.peers() <= ready.keys()
+        is_complete = self.voter.disk_id and view.peers() <= ready.keys()
         if view.me not in ready or not (is_complete or is_late):
             return
-        if self.surveys.lacks_seeds(ready):
+        if self.progress_poller.lacks_seeds(ready):
             ready = {view.me: ready[view.me]}
         born_ms = max(self._wall_ms(), 1)
-        awaiting = {node for node, said in ready.items() if said.awaits_level}
+        awaiting = {node for node, progress in ready.items() if progress.awaits_level}
         await self._on_founding(born_ms, bool(awaiting))
         members = {
-            node: said.seat._replace(state=SeatState.STAYS)
-            for node, said in ready.items()
+            node: progress.seat._replace(state=PlacementRole.STAYS)
+            for node, progress in ready.items()
             if node not in awaiting
         }
         # A node whose machine or weight needs a higher cluster level reports these settings only
@@ -192,7 +201,7 @@ class Elasticity:
                     " level 2, one has a weight above 0, and a second seed answers"
                 )
             return
-        deal = partial(found_cluster, members, view.ring.partitions, view.n_vals.now, born_ms)
+        deal = partial(founding_placement, members, view.ring.partitions, view.n_vals.now, born_ms)
         placement = await self._planner.run(deal)
         if not (view.ring.placement or view.facts.get(NAME)):
             with suppress(OutcomeUnknown):

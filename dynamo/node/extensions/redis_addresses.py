@@ -12,13 +12,13 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from dynamo.core.cluster.features import Feature
-from dynamo.core.cluster.placement import SeatState
+from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import DONE, Send, call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, IncomingCall, Job, Part, answered_by
+from dynamo.node.part import Handlers, IncomingCall, Job, Part, immediate_handler
 from dynamo.process.ticks import until_tick_s
 from dynamo.rpc.messages.membership import AskRedisAddress, RedisAddress, WithdrawRedisAddress
 
@@ -57,14 +57,14 @@ class RedisAddresses(Part):
 
     def handlers(self) -> Handlers:
         return {
-            AskRedisAddress: answered_by(self._answer),
+            AskRedisAddress: immediate_handler(self._answer),
             WithdrawRedisAddress: self._on_address_withdrawn,
         }
 
     def jobs(self) -> Mapping[str, Job]:
         return {"Redis addresses": self._step} if self.own else {}
 
-    def ready(self) -> dict[NodeId, Address]:
+    def ready_addresses(self) -> dict[NodeId, Address]:
         """This node and the peers that it reaches, if they take Redis clients."""
         view = self._view
         found = {node: at for node, at in self._peer_addresses.items() if node in view.reachable}
@@ -96,7 +96,9 @@ class RedisAddresses(Part):
     def _is_steady(self, node: NodeId) -> bool:
         placement = self._view.ring.placement
         seat = placement.members.get(node) if placement else None
-        return node in self._peer_addresses and seat is not None and seat.state is SeatState.STAYS
+        return (
+            node in self._peer_addresses and seat is not None and seat.state is PlacementRole.STAYS
+        )
 
     async def _ask_next(self) -> None:
         peers = self._view.reachable - {self._view.me}

@@ -7,17 +7,17 @@ from dynamo.core.buckets.property_rules import coerce_properties
 from dynamo.core.cluster.features import Feature
 from dynamo.core.expiry.ttl import lifetime_of
 from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket
-from dynamo.core.regions.changes import fixed_in, prefix_of
+from dynamo.core.regions.changes import agreed_properties_of, prefix_of
 from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.errors import BadRequest
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.publisher import Publisher
+from dynamo.node.membership.publisher import FactPublisher
 
 
 class BucketProperties:
     """Changes the properties of buckets, and publishes the changes."""
 
-    def __init__(self, view: ClusterView, publisher: Publisher) -> None:
+    def __init__(self, view: ClusterView, publisher: FactPublisher) -> None:
         self._view = view
         self._publisher = publisher
 
@@ -33,14 +33,17 @@ class BucketProperties:
             raise BadRequest(
                 f"a bucket has 1 to {BUCKET_BYTES_MAX} bytes, got {len(bucket.bucket)}"
             )
-        fact = self._view.properties.changed(bucket, changes, self._view.me)
-        current = self._view.properties.of(bucket)
-        if current is not None and lifetime_of(changes).ttl_s not in (0, current.lifetime.ttl_s):
-            self._view.require(Feature.EXPIRY)
+        fact = self._view.properties.change_fact(bucket, changes, self._view.me)
+        current = self._view.properties.properties_of(bucket)
+        if current is not None and lifetime_of(changes).ttl_s not in (
+            0,
+            current.default_lifetime.ttl_s,
+        ):
+            self._view.require_feature(Feature.EXPIRY)
         if current is not None:
             self._check_shared(
                 bucket,
-                Properties.of(
+                Properties.from_checked(
                     {**current.everything, **coerce_properties(changes)[0]}, rw_is_set=False
                 ),
             )
@@ -52,9 +55,11 @@ class BucketProperties:
         Raises:
             OutcomeUnknown: as for `change`.
         """
-        fact = self._view.properties.reset(bucket, self._view.me)
+        fact = self._view.properties.reset_fact(bucket, self._view.me)
         if fact is not None:
-            if (of_type := self._view.properties.of((bucket.bucket_type, b""))) is not None:
+            if (
+                of_type := self._view.properties.properties_of((bucket.bucket_type, b""))
+            ) is not None:
                 self._check_shared(bucket, of_type)
             await self._publisher.publish(fact)
 
@@ -63,8 +68,12 @@ class BucketProperties:
         prefix = prefix_of(bucket)
         for shared in self._view.regions.region_config.shares.values():
             overlaps = prefixes_overlap(prefix, shared.prefix)
-            before = self._view.properties.of(bucket)
-            if overlaps and before is not None and fixed_in(after) != fixed_in(before):
+            before = self._view.properties.properties_of(bucket)
+            if (
+                overlaps
+                and before is not None
+                and agreed_properties_of(after) != agreed_properties_of(before)
+            ):
                 raise BadRequest(
                     f"{shared} is shared with other regions, so its conflict policy and data type"
                     " cannot change"

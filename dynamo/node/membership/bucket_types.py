@@ -23,7 +23,7 @@ from collections.abc import Mapping
 from dynamo.core.buckets.bucket_types import decode_type
 from dynamo.core.cluster.facts import TYPE, Fact, decode_fact, encode_fact
 from dynamo.core.cluster.features import Feature
-from dynamo.core.cluster.membership import member_name
+from dynamo.core.cluster.membership import member_fact_name
 from dynamo.core.expiry.ttl import lifetime_of
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.reports.bucket_types import TypeStatus
@@ -32,9 +32,9 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.membership.publisher import Publisher
+from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.part import Handlers, Part
-from dynamo.rpc.messages.membership import ConfirmType, TypeHeld
+from dynamo.rpc.messages.membership import BucketTypeReply, ConfirmType
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Respond
 
@@ -47,7 +47,7 @@ ASK_S_MAX = 8.0
 """Time limit for all confirmations, including those of nodes that become known meanwhile."""
 
 
-class BucketTypes(Part):
+class BucketTypeManager(Part):
     """Creates and activates bucket types, and confirms types of other nodes."""
 
     def __init__(
@@ -57,7 +57,7 @@ class BucketTypes(Part):
         facts: FactStore,
         peers: Peers,
         gossip: Gossip,
-        publisher: Publisher,
+        publisher: FactPublisher,
     ) -> None:
         self._type_defaults = ctx.cluster.type_defaults
         self._view = view
@@ -75,9 +75,9 @@ class BucketTypes(Part):
             )
         }
 
-    def known(self) -> Mapping[bytes, bool]:
+    def activity_by_type(self) -> Mapping[bytes, bool]:
         """All types by name, and whether each is active. The default type is first."""
-        return self._view.properties.types()
+        return self._view.properties.activity_by_type()
 
     async def create(self, name: bytes, given: Mapping[str, object]) -> None:
         """Create a type, or create one again that is not active yet.
@@ -94,9 +94,9 @@ class BucketTypes(Part):
         is_anew = registry.is_created(name)
         fact = registry.creation_fact(name, {**self._type_defaults, **given}, self._view.me)
         if lifetime_of(given).ttl_s:
-            self._view.require(Feature.EXPIRY)
+            self._view.require_feature(Feature.EXPIRY)
         if decode_type(fact).given.get("consistent"):
-            self._view.require(Feature.CONSISTENT_BUCKETS)
+            self._view.require_feature(Feature.CONSISTENT_BUCKETS)
         self._check_not_activating(fact)
         await self._publisher.publish(fact)
         if is_anew:
@@ -123,7 +123,7 @@ class BucketTypes(Part):
         registry = self._view.properties
         if self._is_active(name):
             return False
-        fact = registry.awaits_activation(name)
+        fact = registry.inactive_type_fact(name)
         await self._fact_store.save_durably(fact.name)
         unconfirmed = await self._unconfirmed(fact)
         if self._is_activated_meanwhile(fact):
@@ -168,8 +168,8 @@ class BucketTypes(Part):
         registry = self._view.properties
         unconfirmed: Mapping[NodeId, str] = {}
         if not self._is_active(name) and registry.is_created(name):
-            unconfirmed = await self._unconfirmed(registry.awaits_activation(name))
-        properties = registry.known(Bucket(name, b""))
+            unconfirmed = await self._unconfirmed(registry.inactive_type_fact(name))
+        properties = registry.known_properties_of(Bucket(name, b""))
         if properties is None:
             return None
         return TypeStatus(
@@ -181,7 +181,7 @@ class BucketTypes(Part):
         )
 
     def _is_active(self, name: bytes) -> bool:
-        return self._view.properties.of(Bucket(name, b"")) is not None
+        return self._view.properties.properties_of(Bucket(name, b"")) is not None
 
     # -- confirmations ---------------------------------------------------------------------------
 
@@ -208,7 +208,7 @@ class BucketTypes(Part):
                 raise ProtocolError(f"{node} names more than {FACTS_MAX} members")
             newest = decode_fact(held.fact)
             if newest.name == fact.name:
-                self._view.learn(newest)
+                self._view.merge_fact(newest)
             if not self._knows_members(held.members):
                 await self._gossip.exchange(node, timeout_s)
             if not self._knows_members(held.members):
@@ -230,16 +230,16 @@ class BucketTypes(Part):
             respond(OutcomeUnknown(f"{self._view.me} failed at confirming a type"))
             raise
 
-    async def _store_and_confirm(self, fact: Fact) -> TypeHeld:
+    async def _store_and_confirm(self, fact: Fact) -> BucketTypeReply:
         if fact.name[:1] != TYPE:
             raise BadRequest("not a bucket type")
         self._check_not_activating(fact)
-        self._view.learn(fact)
+        self._view.merge_fact(fact)
         await self._fact_store.save_durably(fact.name)
         newest = self._view.facts.get(fact.name)
         assert newest is not None, "the fact is not learnt"
         present = sorted(self._view.peers() | {self._view.me})
-        return TypeHeld(encode_fact(newest), [member_name(node) for node in present])
+        return BucketTypeReply(encode_fact(newest), [member_fact_name(node) for node in present])
 
     def _check_not_activating(self, fact: Fact) -> None:
         """Refuse a fact that would replace an activation which is being stored."""

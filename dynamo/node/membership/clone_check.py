@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from dynamo.core.cluster.facts import MEMBER, REGIONS, Fact
-from dynamo.core.cluster.lineage import forget_start
+from dynamo.core.cluster.lineage import without_start_number
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.ids import Address
 from dynamo.core.regions.facts import RegionFacts
@@ -23,7 +23,7 @@ from dynamo.rpc.peers import Peers
 CHECK_S = 0.5
 
 
-async def forget_originals(tracker: LineageTracker, fact_store: FactStore) -> None:
+async def forget_original_starts(tracker: LineageTracker, fact_store: FactStore) -> None:
     """Remove the original cluster's start numbers from the disk of a detached clone.
 
     The clone is linked to no region. The buckets that its original shared are fenced
@@ -46,7 +46,7 @@ def _fences(facts: Iterable[Fact]) -> list[Fact]:
     for fact in (one for one in facts if one.name[:1] == REGIONS):
         with suppress(CodecError):
             known.apply(fact)
-    return known.fences.after_restore(known.region_config)
+    return known.fences.restore_facts(known.region_config)
 
 
 def _without_starts(facts: Iterable[Fact]) -> Iterable[Fact]:
@@ -54,7 +54,7 @@ def _without_starts(facts: Iterable[Fact]) -> Iterable[Fact]:
         with suppress(CodecError):  # the node ignores such a fact at its start, too
             if fact.name[:1] == MEMBER:
                 record = decode_member(fact)
-                yield replace(record, start=forget_start(record.start)).to_fact()
+                yield replace(record, start=without_start_number(record.start)).to_fact()
             # otherwise other regions mistake the clone for its original
             elif fact.name == REGION_CONFIG:
                 yield RegionConfig().to_fact()
@@ -80,7 +80,7 @@ async def check_old_address(
     until_s = clock_s() + taken_s_max
     while (refusal := await _refusal_at(record.rpc, view, peers)) is not None:
         if refusal.outdated or clock_s() >= until_s:
-            raise StartupError(explain_copy(str(refusal), data_dir))
+            raise StartupError(explain_clone_refusal(str(refusal), data_dir))
         await asyncio.sleep(CHECK_S)
 
 
@@ -96,7 +96,7 @@ async def _refusal_at(address: Address, view: ClusterView, peers: Peers) -> Hand
     return None
 
 
-def explain_copy(refusal: str, data_dir: Path) -> str:
+def explain_clone_refusal(refusal: str, data_dir: Path) -> str:
     """Add the remedies to the reason why a data directory is refused."""
     command = f"dynamo detach --data-dir {shlex.quote(str(data_dir))}"
     return (

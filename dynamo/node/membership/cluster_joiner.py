@@ -17,7 +17,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Set
 
-from dynamo.core.cluster.membership import MemberState, member_name
+from dynamo.core.cluster.membership import MemberState, member_fact_name
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, StartupError
 from dynamo.node.context import NodeContext
@@ -87,13 +87,13 @@ class ClusterJoiner:
         Raises:
             StartupError: the others refuse this node's settings, version, name or data.
         """
-        is_new = self._own.now.state is MemberState.JOINING
+        is_new = self._own.current_record.state is MemberState.JOINING
         await self._until_founded()
         await self._push_own_record()
         if is_new:
             await self._exchange_again()
         await self._contact_all()
-        while self._peers.name_taken():
+        while self._peers.name_taken_refusals():
             await self._pause()
         self._check_accepted()
         self._own.has_joined = True
@@ -109,7 +109,7 @@ class ClusterJoiner:
             if there != known:
                 known, quiet_since_s = there, self._clock_s()
             if self._may_found(self._clock_s() - started_s):
-                is_complete = known == self._seeds - {self._view.me} <= self._peers.connected
+                is_complete = known == self._seeds - {self._view.me} <= self._peers.connected_peers
                 if is_complete or self._clock_s() - quiet_since_s >= QUIET_S:
                     await self._found()
             await self._pause()
@@ -129,7 +129,7 @@ class ClusterJoiner:
             StartupError: all of them refuse it.
         """
         self._check_name()
-        if not self._peers.connected and (refusals := self._peers.incompatible()):
+        if not self._peers.connected_peers and (refusals := self._peers.incompatible_peers()):
             raise StartupError("; ".join(refusals.values()))
 
     async def _pause(self) -> None:
@@ -148,12 +148,12 @@ class ClusterJoiner:
                 "it was removed from the cluster; to serve again, it needs a new [node] node_id and"
                 " an empty data_dir"
             )
-        if self._own.displaced:
-            raise StartupError(self._own.displaced)
+        if self._own.why_displaced:
+            raise StartupError(self._own.why_displaced)
 
     def _may_found(self, waited_s: float) -> bool:
         """Whether this node may make the first placement now."""
-        if self._peers.name_taken() or self._view.membership.holders():
+        if self._peers.name_taken_refusals() or self._view.membership.partition_holders():
             return False
         if self._view.me != min(self._seeds, default=self._view.me):
             return False
@@ -166,11 +166,13 @@ class ClusterJoiner:
         # not exchange facts may be in a cluster that this node has forgotten.
         unheard = self._seeds - {self._view.me} - self._gossip.heard
         wait_s = FOUNDER_WAIT_S * math.ceil(len(self._seeds) / REDIALS_AT_ONCE)
-        return not unheard or (waited_s >= wait_s and unheard.isdisjoint(self._peers.connected))
+        return not unheard or (
+            waited_s >= wait_s and unheard.isdisjoint(self._peers.connected_peers)
+        )
 
     async def _ask_seeds(self) -> None:
         for node in sorted(self._seeds - {self._view.me} - self._gossip.heard):
-            if node in self._peers.connected:
+            if node in self._peers.connected_peers:
                 await self._ask(node)
         if not self._has_all_facts():
             await self._ask_one_of(self._informed_peers())
@@ -178,15 +180,19 @@ class ClusterJoiner:
     def _has_all_facts(self) -> bool:
         """Whether a full gossip exchange has succeeded: with a member, if any is connected."""
         heard, holders = self._gossip.heard, self._other_holders()
-        return bool(heard & holders) or (bool(heard) and holders.isdisjoint(self._peers.connected))
+        return bool(heard & holders) or (
+            bool(heard) and holders.isdisjoint(self._peers.connected_peers)
+        )
 
     def _informed_peers(self) -> Set[NodeId]:
         """The connected peers to ask: members if any, as joiners may know little."""
-        there = self._view.peers() & self._peers.connected
+        there = self._view.peers() & self._peers.connected_peers
         return there & self._other_holders() or there
 
     def _other_holders(self) -> set[NodeId]:
-        return {record.node_id for record in self._view.membership.holders()} - {self._view.me}
+        return {record.node_id for record in self._view.membership.partition_holders()} - {
+            self._view.me
+        }
 
     async def _ask_one_of(self, nodes: Set[NodeId]) -> bool:
         for node in sorted(nodes):
@@ -223,7 +229,7 @@ class ClusterJoiner:
         no_peer_s = 0.0
         logged_s = -math.inf
         while no_peer_s < NO_PEER_S:
-            connected = nodes() & self._peers.connected
+            connected = nodes() & self._peers.connected_peers
             if await self._ask_one_of(connected):
                 return
             if connected and self._clock_s() - logged_s >= LOG_PAUSE_S:
@@ -250,7 +256,7 @@ class ClusterJoiner:
         met = False
         for _ in range(round(CONTACT_S / CHECK_S)):
             peers = self._view.peers()
-            connected = peers & self._peers.connected
+            connected = peers & self._peers.connected_peers
             met = met or bool(connected)
             if not self._has_all_facts():
                 await self._ask_one_of(self._informed_peers())
@@ -261,6 +267,6 @@ class ClusterJoiner:
         return met
 
     async def _push_own_record(self) -> None:
-        fact = self._view.facts.get(member_name(self._view.me))
+        fact = self._view.facts.get(member_fact_name(self._view.me))
         assert fact is not None, "announce comes first"
         await self._gossip.push(fact, peers_max=PUSH_PEERS_MAX)

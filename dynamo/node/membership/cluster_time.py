@@ -11,15 +11,15 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from dynamo.core.cluster.cluster_time import ClockAgreement, ClockOffset, agreement
+from dynamo.core.cluster.cluster_time import ClockAgreement, ClockOffset, compute_clock_agreement
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import majority
 from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.calls import Send, call
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Job, Part, answered_by
-from dynamo.node.tasks import woken
+from dynamo.node.part import Handlers, Job, Part, immediate_handler
+from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.membership import AskTime, WallClock
 
 CHECK_S: Final = 1.0
@@ -80,7 +80,7 @@ class ClusterTime(Part):
         view.on_placement.insert(0, self._recount_and_wake)
 
     def handlers(self) -> Handlers:
-        return {AskTime: answered_by(lambda _: WallClock(self._wall_ms()))}
+        return {AskTime: immediate_handler(lambda _: WallClock(self._wall_ms()))}
 
     def jobs(self) -> Mapping[str, Job]:
         return {"cluster time": self.step}
@@ -105,17 +105,19 @@ class ClusterTime(Part):
         clock_ms = 1000 * self._stopwatch_s()
         return int(min(max(self._wall_ms(), clock_ms + low_ms), clock_ms + high_ms))
 
-    def passed_ms(self) -> int:
+    def majority_passed_ms(self) -> int:
         """An instant that the clocks of a majority of machines have passed; 0 if too few answer."""
         if self._is_alone:
             return self._wall_ms()
         return int(max(1000 * self._stopwatch_s() + self._agreement.passed_ms, 0))
 
-    def settled_ms(self) -> int:
-        """`passed_ms` if all members have been in reach for so long that repair is done; else 0."""
+    def stable_passed_ms(self) -> int:
+        """`majority_passed_ms` if all members have been in reach until repair was done; else 0."""
         view = self._view
         is_calm = self._stopwatch_s() >= self._returned_s + REPAIR_S
-        return self.passed_ms() if is_calm and view.reachable.issuperset(view.peers()) else 0
+        return (
+            self.majority_passed_ms() if is_calm and view.reachable.issuperset(view.peers()) else 0
+        )
 
     @property
     def why_unsynchronised(self) -> str:
@@ -125,7 +127,7 @@ class ClusterTime(Part):
             return "its clock has jumped, and no other node has confirmed the time yet"
         return self._why_unsynchronised
 
-    def sure_ms(self) -> int:
+    def synchronised_now_ms(self) -> int:
         """The time for setting a client's expiry, or for checking whether a value has expired.
 
         Raises:
@@ -143,11 +145,11 @@ class ClusterTime(Part):
 
         A returning node, a new placement or a jump of the wall clock ends the sleep early.
         """
-        await self.compare()
+        await self.compare_clocks()
         self._wake.clear()
-        await woken(self._wake, CHECK_S)
+        await wait_for_event(self._wake, CHECK_S)
 
-    async def compare(self) -> None:
+    async def compare_clocks(self) -> None:
         """Ask the peers that are due for their time, stalest first, and update the cluster time."""
         asked: set[NodeId] = set()
         while len(asked) < PEERS_AT_ONCE and (due := self._due(asked)):
@@ -197,9 +199,10 @@ class ClusterTime(Part):
         elif has_moved:
             self._ask_again = self._peer_offsets.keys() - {node}
         elif before is not None:
-            offset = offset.narrowed(before.offset, _DRIFT_MS_PER_S * (came_s - before.at_s))
+            offset = offset.intersect_with(before.offset, _DRIFT_MS_PER_S * (came_s - before.at_s))
         self._own_ms, self._peer_offsets[node] = own_ms, _OffsetSample(offset, came_s)
-        # Recount now if something has changed. Otherwise `compare` does it after all answers.
+        # Recount now if something has changed. Otherwise `compare_clocks` does it after all
+        # answers.
         if before is None or has_moved or has_jumped or self._why_unsynchronised:
             self._count_votes()
 
@@ -218,7 +221,9 @@ class ClusterTime(Part):
         machines = len(set(voters.values()))
         self._is_alone = machines == 1 and view.me in voters
         is_compared = bool(self._peer_offsets) and not self._is_alone
-        self._agreement = agreement(votes.values(), machines) if is_compared else ClockAgreement()
+        self._agreement = (
+            compute_clock_agreement(votes.values(), machines) if is_compared else ClockAgreement()
+        )
         self._why_unsynchronised = ""
         if self._agreement.tie_ms > TIE_MS_MAX:
             self._why_unsynchronised = (

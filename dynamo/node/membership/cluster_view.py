@@ -30,14 +30,14 @@ from dynamo.core.cluster.membership import (
     Membership,
     MemberState,
     decode_member,
-    member_name,
+    member_fact_name,
 )
 from dynamo.core.cluster.placement import Placement, decode_placement
 from dynamo.core.cluster.replica_counts import NVals, ReplicaCountOverrides
 from dynamo.core.cluster.ring import PreferenceList, Ring, Route, ring_of
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Bucket, NodeId, decode_key
-from dynamo.core.objects.generations import FLUSHED_BUCKETS_MAX, Generations
+from dynamo.core.objects.generations import FLUSHED_BUCKETS_MAX, GenerationRegistry
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.core.regions.facts import RegionFacts, join_region_facts
 from dynamo.core.regions.region_config import NAME as REGION_CONFIG
@@ -93,7 +93,7 @@ class ClusterView:
         self.properties = properties
         self.users = UserRegistry()
         self.regions = RegionFacts()
-        self.generations = Generations(self.regions)
+        self.generations = GenerationRegistry(self.regions)
         self.level = 1
         self.ring = Ring(partitions)
         self.reachable: set[NodeId] = {me}
@@ -106,14 +106,14 @@ class ClusterView:
         self._n_vals: NVals | None = None
         self._overrides: ReplicaCountOverrides | None = None
 
-    def learn(self, fact: Fact) -> bool:
+    def merge_fact(self, fact: Fact) -> bool:
         """Merge a fact into the known ones. Returns whether it was new.
 
         Raises:
             CodecError: the fact does not decode.
             Overloaded: it exceeds the limits for all facts.
         """
-        fact = self.facts.joined(fact)
+        fact = self.facts.join_with_known(fact)
         if fact == self.facts.get(fact.name):
             return False
         kind = fact.name[:1]
@@ -141,8 +141,8 @@ class ClusterView:
             self.regions.apply(fact)
             self.facts.replace(fact)
             self._members_hash = b""
-            for restart in self.generations.restarts() if fact.name == REGION_CONFIG else ():
-                self.learn(restart)
+            for restart in self.generations.restart_facts() if fact.name == REGION_CONFIG else ():
+                self.merge_fact(restart)
         elif kind == GENERATION:
             self.facts.replace(fact := self.generations.apply(fact))
         elif kind == LEVEL:
@@ -161,7 +161,7 @@ class ClusterView:
                 log.exception("a callback for a new fact failed", extra={"fact": repr(fact.name)})
         return True
 
-    def require(self, feature: Feature, title: str = "") -> None:
+    def require_feature(self, feature: Feature, title: str = "") -> None:
         """Raise `LevelTooLow` unless the cluster's level allows a feature.
 
         `title` replaces the feature's name in the error.
@@ -220,14 +220,14 @@ class ClusterView:
     def _follow_tokens(self) -> None:
         """Derive the placement from the tokens in old-format member records, until one is voted."""
         now = self.ring.placement
-        if now is not None and not now.born_ms and not now.is_of_tokens:
+        if now is not None and not now.born_ms and not now.is_from_token_ring:
             return
-        old = placement_of_tokens(self.membership.all(), self.ring.partitions)
+        old = placement_of_tokens(self.membership.all_members(), self.ring.partitions)
         if old is None or (now is not None and old.to_fact() == now.to_fact()):
             return
         if (
             now is None
-            or now.is_of_tokens
+            or now.is_from_token_ring
             or (old.to_fact() > now.to_fact() and not now.is_foreign(old))
         ):
             self._apply(old)
@@ -235,7 +235,9 @@ class ClusterView:
     def placement_is_stored(self, placement: Placement) -> None:
         """Use a placement that is on disk now, if it is newer than the one in use."""
         now = self.ring.placement
-        if now is None or (not placement.is_of_tokens and placement.to_fact() > now.to_fact()):
+        if now is None or (
+            not placement.is_from_token_ring and placement.to_fact() > now.to_fact()
+        ):
             self._apply(placement)
             log.info(
                 "the placement changed",
@@ -247,10 +249,10 @@ class ClusterView:
         self._overrides = None
         for changed in self.on_placement:
             changed()
-        for node in sorted(placement.gone):
+        for node in sorted(placement.departed_members):
             record = self.membership.get(node)
             if record is not None and record.state is not MemberState.REMOVED:
-                self.say(record.removed())
+                self.publish_own_record(record.as_removed())
 
     @property
     def placement(self) -> Placement:
@@ -271,7 +273,7 @@ class ClusterView:
         return self._n_vals
 
     @property
-    def overrides(self) -> ReplicaCountOverrides:
+    def replica_count_overrides(self) -> ReplicaCountOverrides:
         """The buckets that are placed with another number of replicas than their `n_val`."""
         if self._overrides is None:
             placement = self.ring.placement
@@ -284,16 +286,16 @@ class ClusterView:
                 )
         return self._overrides
 
-    def reached(self, node: NodeId) -> None:
+    def mark_reachable(self, node: NodeId) -> None:
         """A member can be reached; call `on_return` if it could not be before."""
         if node not in self.reachable:
             self.reachable.add(node)
             for returned in self.on_return:
                 returned()
 
-    def say(self, record: MemberRecord) -> None:
+    def publish_own_record(self, record: MemberRecord) -> None:
         """Apply a member record that this node has made. Gossip then spreads it."""
-        self.learn(record.to_fact())
+        self.merge_fact(record.to_fact())
 
     @property
     def my_record(self) -> MemberRecord | None:
@@ -308,8 +310,8 @@ class ClusterView:
         """
         if not self._members_hash:
             known = hashlib.blake2b(self.facts.fingerprint(REGION_CONFIG) or b"", digest_size=16)
-            for record in self.membership.all():
-                name = member_name(record.node_id)
+            for record in self.membership.all_members():
+                name = member_fact_name(record.node_id)
                 known.update(name + (self.facts.fingerprint(name) or b""))
             self._members_hash = known.digest()
         return self._members_hash
@@ -321,44 +323,50 @@ class ClusterView:
     def removed_members(self) -> frozenset[NodeId]:
         """The members of the placement that have left or were removed."""
         placement = self.placement
-        return placement.gone.union(filter(self.is_removed, placement.members))
+        return placement.departed_members.union(filter(self.is_removed, placement.members))
 
     def peers(self) -> frozenset[NodeId]:
         """All other nodes that are not removed."""
         if self._peers is None:
-            present = {record.node_id for record in self.membership.present()}
+            present = {record.node_id for record in self.membership.present_members()}
             self._peers = frozenset(present - {self.me})
         return self._peers
 
-    def partners(self) -> set[NodeId]:
+    def co_replicas(self) -> set[NodeId]:
         """The nodes that may hold keys in common with this one."""
-        return {node for node in self.ring.shared(self.me, N_MAX) if not self.is_removed(node)}
+        return {
+            node
+            for node in self.ring.common_partitions(self.me, N_MAX)
+            if not self.is_removed(node)
+        }
 
     def preference_list(self, key: bytes, n: int) -> PreferenceList:
         """The preference list of an encoded key, regardless of which nodes can be reached."""
         ring = self.ring
-        return ring.preference_list(ring.partition_of(key), n, self.overrides.of(key, n))
+        return ring.preference_list(
+            ring.partition_of(key), n, self.replica_count_overrides.override_for(key, n)
+        )
 
     def primaries(self, key: bytes) -> tuple[NodeId, ...]:
         """The primaries of an encoded key; none while its bucket type is unknown here."""
         bucket_type, bucket, _ = decode_key(key)
-        properties = self.properties.of(Bucket(bucket_type, bucket))
+        properties = self.properties.properties_of(Bucket(bucket_type, bucket))
         if properties is None:
             return ()
         return self.preference_list(key, properties.n_val).primaries
 
-    def storing_in_reach(self) -> set[NodeId]:
+    def reachable_storage_nodes(self) -> set[NodeId]:
         """The reachable nodes that hold partitions, as gateways do not."""
         return self.reachable.intersection(self.ring.nodes)
 
-    def avoided(self) -> set[NodeId]:
+    def avoided_nodes(self) -> set[NodeId]:
         """The nodes that lag, unless most storing nodes in reach do. Clients should use others."""
         if not self.lagging:
             return set()
-        storing = self.storing_in_reach()
+        storing = self.reachable_storage_nodes()
         return self.lagging if 2 * len(storing - self.lagging) >= len(storing) else set()
 
-    def ranked(self, nodes: Iterable[NodeId]) -> list[NodeId]:
+    def lagging_last(self, nodes: Iterable[NodeId]) -> list[NodeId]:
         """The nodes in the given order, except that lagging nodes come last."""
         return sorted(nodes, key=self.lagging.__contains__)
 
@@ -374,11 +382,11 @@ class ClusterView:
         Strict: the primaries that can be reached. Sloppy: also a stand-in for each other primary.
         Nodes that lag come last, so they coordinate only if no other primary can.
         """
-        ring, overrides = self.ring, self._overrides or self.overrides
-        preference = ring.preference_list(ring.partition_of(key), n, overrides.of(key, n))
+        ring, overrides = self.ring, self._overrides or self.replica_count_overrides
+        preference = ring.preference_list(ring.partition_of(key), n, overrides.override_for(key, n))
         slots = preference.slots
         if not self.reachable.issuperset(preference.primaries):
-            slots = preference.slots_among(self.reachable)
+            slots = preference.sloppy_slots_among(self.reachable)
             if not sloppy:
                 slots = tuple(slot for slot in slots if slot.stands_in_for is None)
         if self.lagging and not self.lagging.isdisjoint(preference.primaries):

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 
 from dynamo.core.cluster.facts import NAME_BYTES_MAX, Fact, FactRegistry, decode_fact, encode_fact
 from dynamo.errors import CodecError, DynamoError, Overloaded, StorageError
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from dynamo.node.part import Job, Part
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine, OnCommit, PutRow
 from dynamo.storage.tables import Table
@@ -96,7 +96,7 @@ class FactStore(Part):
             StorageError: it could not be stored.
             Overloaded: too many writes wait for the disk.
         """
-        await committed(lambda on_commit: self._commit(fact, on_commit))
+        await await_commit(lambda on_commit: self._commit(fact, on_commit))
 
     def _newest(self, name: bytes) -> Fact:
         fact = self._registry.get(name)

@@ -20,10 +20,10 @@ from dynamo.core.cluster.facts import LEVEL, MEMBER, PLACEMENT, Fact
 from dynamo.core.cluster.lineage import LineagePoint
 from dynamo.core.cluster.peer_admission import (
     MembershipStatement,
-    Relation,
+    PeerRelation,
     encode_names,
     is_replaced,
-    must_yield,
+    must_stop_after_split,
     relation_of,
 )
 from dynamo.core.cluster.placement import NAME, Placement, decode_placement
@@ -105,27 +105,27 @@ class MembershipGate(Part):
             Gauge(
                 "stranger_nodes",
                 "members at whose address a node of another cluster answers",
-                lambda: len(self.strangers),
+                lambda: len(self.foreign_nodes),
             ),
             Gauge(
                 "rival_nodes",
                 "nodes of a side that removed nodes of this side, and the reverse; for an hour",
-                lambda: len(self.rivals),
+                lambda: len(self.split_brain_nodes),
             ),
         ]
 
     @property
-    def shut_out(self) -> str:
+    def why_shut_out(self) -> str:
         """Why this node must stop and stay stopped; "" if it may serve."""
         return self._tracker.lineage.shut_out
 
     @property
-    def strangers(self) -> list[NodeId]:
+    def foreign_nodes(self) -> list[NodeId]:
         """The members and seeds at whose address a node of another cluster answers."""
         return self._recent(self._strangers_s, STRANGER_SHOWN_S)
 
     @property
-    def rivals(self) -> list[NodeId]:
+    def split_brain_nodes(self) -> list[NodeId]:
         """The nodes met recently on the other side of a split in which both sides removed nodes."""
         return self._recent(self._rivals_s, RIVAL_SHOWN_S)
 
@@ -134,10 +134,12 @@ class MembershipGate(Part):
 
     # -- this node -------------------------------------------------------------------------------
 
-    def standing(self, peer: NodeId) -> MembershipStatement:
+    def membership_statement(self, peer: NodeId) -> MembershipStatement:
         """What this node states about itself and a peer in their handshake."""
         view, placement = self._view, self._placement()
-        removed = [one.node_id for one in view.membership.all() if view.is_removed(one.node_id)]
+        removed = [
+            one.node_id for one in view.membership.all_members() if view.is_removed(one.node_id)
+        ]
         seat = placement.members.get(peer) if placement else None
         record = view.membership.get(peer)
         points = (LineagePoint(record.start) if record else None, self._tracker.seen.get(peer))
@@ -195,7 +197,7 @@ class MembershipGate(Part):
                 self._shut_out(f"{self._view.me} has run on another disk since it used this one")
 
     def _shut_out(self, reason: str) -> None:
-        if self.shut_out:
+        if self.why_shut_out:
             return
         try:
             self._tracker.rewrite(replace(self._tracker.lineage, shut_out=reason))
@@ -215,19 +217,21 @@ class MembershipGate(Part):
         A node of release 0.1.0 sends no statement. It stays connected, because only gossip can tell
         it of its removal.
         """
-        if self.shut_out or theirs is None:
-            return bool(self.shut_out)
+        if self.why_shut_out or theirs is None:
+            return bool(self.why_shut_out)
         if self._view.is_removed(peer):
             return True
         return theirs.born_ms is not None and self._born_ms() not in (None, theirs.born_ms)
 
-    def judge(self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool) -> str:
+    def why_refused(
+        self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool
+    ) -> str:
         """Why this node does not talk to a peer; "" if it does. May shut this node out."""
-        if self.shut_out or theirs is None:
-            return self.shut_out
-        me, mine = self._view.me, self.standing(peer)
+        if self.why_shut_out or theirs is None:
+            return self.why_shut_out
+        me, mine = self._view.me, self.membership_statement(peer)
         relation = relation_of(mine, theirs)
-        if relation is Relation.STRANGERS:
+        if relation is PeerRelation.STRANGERS:
             # An incoming hello is trusted only by a node that belongs to no cluster yet, since that
             # node has nothing to lose.
             return self._refuse_stranger(peer, is_believed=is_answer or mine.born_ms is None)
@@ -237,15 +241,15 @@ class MembershipGate(Part):
                 self._shut_out(f"{refusal}, so the data here is older, or a clone")
             return refusal
         match relation:
-            case Relation.RIVALS:
+            case PeerRelation.RIVALS:
                 if is_answer:
-                    self._yield_if_smaller(peer, is_smaller=must_yield(mine, theirs))
+                    self._yield_if_smaller(peer, is_smaller=must_stop_after_split(mine, theirs))
                 return self._refuse_rival(peer)
-            case Relation.REMOVED:
+            case PeerRelation.REMOVED:
                 if is_answer and (record := self._view.my_record):
-                    self._view.say(record.removed())
+                    self._view.publish_own_record(record.as_removed())
                 return f"{peer} knows that {me} was removed from the cluster"
-            case Relation.REMOVER:
+            case PeerRelation.REMOVER:
                 return f"{me} knows that {peer} was removed from the cluster"
         if is_answer:
             self.answers[peer] = theirs
@@ -260,7 +264,7 @@ class MembershipGate(Part):
         """
         lineage = self._tracker.lineage
         has_met_nobody = bool(lineage.originals) and not self._tracker.seen
-        if has_met_nobody and any(map(lineage.is_other, theirs.your_marks[1:])):
+        if has_met_nobody and any(map(lineage.is_other_directory, theirs.your_marks[1:])):
             return True
         return any(map(lineage.is_behind, theirs.your_marks))
 
@@ -269,19 +273,19 @@ class MembershipGate(Part):
 
         That disk may have taken writes, but no tombstone was collected meanwhile.
         """
-        return any(map(self._tracker.lineage.is_other, theirs.your_marks[:1]))
+        return any(map(self._tracker.lineage.is_other_directory, theirs.your_marks[:1]))
 
     def _refuse_stranger(self, peer: NodeId, *, is_believed: bool) -> str:
         refusal = f"{self._view.me} and {peer} are of two clusters that were founded apart"
         if is_believed and not self._view.is_removed(peer):
-            self._strangers_s = {node: self._strangers_s[node] for node in self.strangers}
+            self._strangers_s = {node: self._strangers_s[node] for node in self.foreign_nodes}
             self._strangers_s[peer] = self._clock_s()
         return refusal
 
     def _refuse_rival(self, peer: NodeId) -> str:
         refusal = _RIVALS_MESSAGE.format(me=self._view.me, peer=peer)
         if self._view.membership.get(peer) is not None:
-            if not self.rivals:
+            if not self.split_brain_nodes:
                 log.warning("nodes were removed on both sides", extra={"reason": refusal})
             self._rivals_s[peer] = self._clock_s()
         return refusal

@@ -19,10 +19,10 @@ from dynamo.core.cluster.facts import (
     FactExchange,
     decode_fact,
     encode_fact,
-    first_piece,
-    is_piece,
+    encode_first_batch,
+    fits_one_batch,
 )
-from dynamo.core.cluster.membership import can_be_superseded, member_name
+from dynamo.core.cluster.membership import can_be_superseded, member_fact_name
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, CodecError, DynamoError, Overloaded, ProtocolError
 from dynamo.node.context import NodeContext
@@ -82,15 +82,15 @@ class Gossip(Part):
         """One round, and the pause after it."""
         had_news = self._has_new_facts.is_set()
         self._has_new_facts.clear()
-        await self.round(FANOUT if had_news else 1)
+        await self.run_round(FANOUT if had_news else 1)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._interval_s * self._rng.uniform(0.8, 1.2)):
                 await self._has_new_facts.wait()
                 await asyncio.sleep(NEWS_PAUSE_S)
 
-    async def round(self, fanout: int) -> None:
+    async def run_round(self, fanout: int) -> None:
         """Exchange facts with `fanout` random peers that are connected."""
-        connected = sorted(set(self._candidates()) & set(self._peers.connected))
+        connected = sorted(set(self._candidates()) & set(self._peers.connected_peers))
         for node in self._rng.sample(connected, min(fanout, len(connected))):
             try:
                 await self.exchange(node)
@@ -124,9 +124,9 @@ class Gossip(Part):
         """
         trade = FactExchange(self._view.facts, digest.names, digest.versions)
         overflow: Overloaded | None = None
-        while any(piece := trade.next_piece()):
+        while any(piece := trade.next_batch()):
             reply = await self._ask(node, GossipExchange(*piece), PIECE_S_MAX, deadline_s)
-            if not is_piece(reply.facts):
+            if not fits_one_batch(reply.facts):
                 raise _unexpected(node, reply)
             names, refused = self._learn(reply.facts, node)
             overflow = refused or overflow
@@ -157,14 +157,14 @@ class Gossip(Part):
         Raises:
             BadRequest: the piece is too large.
         """
-        if not is_piece(exchange.facts) or len(exchange.wanted) > PIECE_FACTS_MAX:
+        if not fits_one_batch(exchange.facts) or len(exchange.wanted) > PIECE_FACTS_MAX:
             raise BadRequest(
                 f"facts are exchanged in pieces of {PIECE_FACTS_MAX} and {PIECE_BYTES_MAX} bytes"
             )
         self._learn(exchange.facts, peer)
         facts = self._view.facts
         known = (facts.get(name) for name in exchange.wanted)
-        return GossipFacts(first_piece(fact for fact in known if fact is not None))
+        return GossipFacts(encode_first_batch(fact for fact in known if fact is not None))
 
     def _learn(self, facts: list[bytes], peer: NodeId) -> tuple[list[bytes], Overloaded | None]:
         """Learn all valid facts, unless the peer was removed.
@@ -179,7 +179,7 @@ class Gossip(Part):
                 fact = decode_fact(encoded)
                 names.append(fact.name)
                 self._check_incarnation(fact, peer)
-                if not self._view.is_removed(peer) and self._view.learn(fact):
+                if not self._view.is_removed(peer) and self._view.merge_fact(fact):
                     for learned in self.on_learned:
                         learned(fact, peer)
             except CodecError as error:
@@ -206,7 +206,7 @@ class Gossip(Part):
         """
         if fact.name[:1] != MEMBER or can_be_superseded(fact):
             return
-        if fact.name != member_name(peer) or peer == self._view.me:
+        if fact.name != member_fact_name(peer) or peer == self._view.me:
             raise CodecError(f"{fact.name[1:]!r} cannot correct a record with this incarnation")
 
     async def push(self, fact: Fact, *, peers_max: int) -> None:
@@ -214,7 +214,7 @@ class Gossip(Part):
 
         Gossip brings the fact to all nodes anyway. This only makes it faster.
         """
-        connected = sorted(self._peers.connected)
+        connected = sorted(self._peers.connected_peers)
         targets = self._rng.sample(connected, min(peers_max, len(connected)))
         message = GossipExchange([encode_fact(fact)], [])
         await asyncio.gather(

@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping
 from statistics import median_low
 
 from dynamo.core.cluster.facts import Fact
-from dynamo.core.cluster.failure_detector import Detector, Opinion
+from dynamo.core.cluster.failure_detector import FailureDetector, PeerStatus
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
@@ -45,16 +45,16 @@ class Heartbeats(Part):
     """
 
     def __init__(
-        self, ctx: NodeContext, view: ClusterView, peers: Peers, detector: Detector
+        self, ctx: NodeContext, view: ClusterView, peers: Peers, detector: FailureDetector
     ) -> None:
         self.changes = 0
-        self.on_opinion: list[Callable[[NodeId, Opinion], None]] = []
+        self.on_opinion: list[Callable[[NodeId, PeerStatus], None]] = []
         self._view = view
         self._peers = peers
         self._detector = detector
         self._clock_s = ctx.clock_s
         self._interval_s = ctx.config.heartbeat_interval_s
-        self._opinions: dict[NodeId, Opinion] = {}
+        self._opinions: dict[NodeId, PeerStatus] = {}
         # Peers that have answered their last heartbeat, and get none until their next turn.
         self._idle_peers: set[NodeId] = set()
         self._intervals = 0
@@ -66,28 +66,28 @@ class Heartbeats(Part):
         return {"heartbeats": self.step}
 
     @property
-    def turn_intervals(self) -> int:
+    def intervals_per_rotation(self) -> int:
         """The number of intervals in which each peer gets one heartbeat."""
         return min(math.ceil(len(self._view.peers()) / PEERS_PER_INTERVAL), TURN_INTERVALS_MAX) or 1
 
-    def watch(self, node: NodeId) -> None:
+    def probe_until_answered(self, node: NodeId) -> None:
         """Send a peer heartbeats until it answers. The failure detector times it from now."""
         if node in self._idle_peers:
             self._idle_peers.remove(node)
-            self._detector.heard(node, self._clock_s())
+            self._detector.on_sign_of_life(node, self._clock_s())
 
     async def step(self) -> None:
         """Send the heartbeats that are due, and check several times which were answered."""
         self._intervals += 1
-        peers, turn = self._view.peers(), self.turn_intervals
+        peers, turn = self._view.peers(), self.intervals_per_rotation
         for node in sorted(peers)[self._intervals % turn :: turn]:
-            self.watch(node)
+            self.probe_until_answered(node)
         for node in sorted(peers - self._idle_peers):
             self._sent_at_s[node].append(self._clock_s())
             self._peers.send(node, Heartbeat(), self._interval_s * 4, self._answered)
         checks_left = CHECKS_PER_INTERVAL
         while checks_left:
-            self.check()
+            self.update_peer_statuses()
             checks = 1 if self._may_suspect_peer_soon() else checks_left
             checks_left -= checks
             pause_s = checks * self._interval_s / CHECKS_PER_INTERVAL
@@ -96,7 +96,7 @@ class Heartbeats(Part):
             overslept_s = self._clock_s() - began_s - pause_s
             if overslept_s > self._interval_s:
                 log.warning("this node was paused", extra={"for_s": round(overslept_s, 2)})
-                self._detector.paused(overslept_s)
+                self._detector.on_local_pause(overslept_s)
 
     def _may_suspect_peer_soon(self) -> bool:
         """Whether a peer would become suspected if it stayed silent for this interval and the next.
@@ -119,14 +119,14 @@ class Heartbeats(Part):
     def _answered(self, node: NodeId, reply: Reply | DynamoError) -> None:
         self._round_trips_s[node] = self._clock_s() - self._sent_at_s[node].popleft()
         if not isinstance(reply, DynamoError):
-            self._detector.heartbeat(node, self._clock_s())
+            self._detector.on_heartbeat(node, self._clock_s())
             self._update(node)
-            if self.turn_intervals > 1 and node in self._view.reachable:
+            if self.intervals_per_rotation > 1 and node in self._view.reachable:
                 self._idle_peers.add(node)
 
     def on_connected(self, node: NodeId) -> None:
         """The handshake with `node` succeeded, so it is up."""
-        self._detector.heard(node, self._clock_s())
+        self._detector.on_sign_of_life(node, self._clock_s())
         self._update(node)
 
     def _on_fact(self, _fact: Fact) -> None:
@@ -135,16 +135,16 @@ class Heartbeats(Part):
         This is needed for seeds, which are connected before they are known as members.
         """
         for node in sorted(self._view.peers() - self._view.reachable):
-            if node in self._peers.connected:
+            if node in self._peers.connected_peers:
                 self._update(node)
 
     def on_lost(self, node: NodeId) -> None:
         """The connection to `node` broke."""
         self._idle_peers.discard(node)
-        self._detector.lost(node, self._clock_s())
+        self._detector.on_connection_lost(node, self._clock_s())
         self._update(node)
 
-    def check(self) -> None:
+    def update_peer_statuses(self) -> None:
         """Update the failure detector's verdict on every peer that owes a heartbeat reply."""
         for node in sorted(self._view.peers() - self._idle_peers):
             self._update(node)
@@ -154,16 +154,16 @@ class Heartbeats(Part):
         owes = node != self._view.me and node not in self._idle_peers
         return self._detector.phi(node, self._clock_s()) if owes else 0.0
 
-    def opinion(self, node: NodeId) -> Opinion:
+    def peer_status(self, node: NodeId) -> PeerStatus:
         """Whether `node` is up, suspect or down. It counts as up while it is sent requests."""
-        return Opinion.UP if node in self._view.reachable else self._judge(node)
+        return PeerStatus.UP if node in self._view.reachable else self._judge(node)
 
-    def _judge(self, node: NodeId) -> Opinion:
+    def _judge(self, node: NodeId) -> PeerStatus:
         if node == self._view.me or node in self._idle_peers:
-            return Opinion.UP
-        opinion = self._detector.opinion(node, self._clock_s())
-        if opinion is Opinion.UP and node not in self._peers.connected:
-            return Opinion.SUSPECT
+            return PeerStatus.UP
+        opinion = self._detector.peer_status(node, self._clock_s())
+        if opinion is PeerStatus.UP and node not in self._peers.connected_peers:
+            return PeerStatus.SUSPECT
         return opinion
 
     def _update(self, node: NodeId) -> None:
@@ -171,13 +171,13 @@ class Heartbeats(Part):
         opinion = self._judge(node)
         before = self._opinions.get(node)
         self._opinions[node] = opinion
-        if opinion is Opinion.UP:
+        if opinion is PeerStatus.UP:
             if record is not None and node in self._view.peers():
-                self._view.reached(node)
+                self._view.mark_reachable(node)
         else:
             self._view.reachable.discard(node)
-            if node in self._peers.connected:
-                self._peers.reset(node)
+            if node in self._peers.connected_peers:
+                self._peers.reset_connection(node)
         if opinion is not before:
             self.changes += 1
             for changed in self.on_opinion:

@@ -22,7 +22,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.part import Handlers, IncomingCall, Job, Part
-from dynamo.rpc.messages.membership import CompareDelay, Delay
+from dynamo.rpc.messages.membership import CompareDelay, DelayReply
 from dynamo.storage.engine import DeleteRow, Engine
 from dynamo.storage.tables import Table
 
@@ -81,10 +81,10 @@ class LagMonitor(Part):
             return
         peers = sorted(view.reachable - {view.me})
         # A gateway flushes no data, so its delay says nothing about the usual one.
-        storing = sorted(view.storing_in_reach() - {view.me})
-        sample = storing[:: self._heartbeats.turn_intervals]
+        storing = sorted(view.reachable_storage_nodes() - {view.me})
+        sample = storing[:: self._heartbeats.intervals_per_rotation]
         delays_s = [*map(self._delays_s.get, sample)]
-        detector.check(delay_s, delays_s, now_s, is_needed=view.me not in view.avoided())
+        detector.check(delay_s, delays_s, now_s, is_needed=view.me not in view.avoided_nodes())
         self._note(view.me, is_lagging=detector.is_lagging)
         # This is sent before any write that this node forwards, so the peer already knows that this
         # node lags, and does not forward the write back.
@@ -104,9 +104,9 @@ class LagMonitor(Part):
         self._peer_reported_at_s[asked.node] = self._clock_s()
         self._note(asked.node, is_lagging=request.is_lagging)
         self._probe_disk()
-        asked.respond(Delay(round(1000 * self._delay_s())))
+        asked.respond(DelayReply(round(1000 * self._delay_s())))
 
-    def _on_reply(self, node: NodeId, reply: Delay | DynamoError) -> None:
+    def _on_reply(self, node: NodeId, reply: DelayReply | DynamoError) -> None:
         self._delays_s[node] = None if isinstance(reply, DynamoError) else reply.delay_ms / 1000
 
     def _note(self, node: NodeId, *, is_lagging: bool) -> None:

@@ -20,7 +20,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.restore import BackupCheck
 from dynamo.node.part import Handlers, IncomingCall, Job, Part
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.membership import ShowMark
+from dynamo.rpc.messages.membership import ReportLineage
 from dynamo.storage.disk.lineage import LineageStore
 from dynamo.storage.engine import Engine
 
@@ -49,7 +49,7 @@ class LineageTracker(Part):
         self._batches = 0
 
     def handlers(self) -> Handlers:
-        return {ShowMark: self._remember}
+        return {ReportLineage: self._remember}
 
     def rewrite(self, lineage: Lineage) -> None:
         """Replace the lineage; it is on disk when this returns.
@@ -74,7 +74,7 @@ class LineageTracker(Part):
             if self.lineage is before:  # otherwise `rewrite` has replaced it meanwhile
                 self.lineage, self._batches = after, batches
 
-    def _remember(self, request: ShowMark, asked: IncomingCall) -> None:
+    def _remember(self, request: ReportLineage, asked: IncomingCall) -> None:
         point, known = LineagePoint(request.start, request.ticks), self.seen.get(asked.node)
         if len(point.start) != START_BYTES or self._view.membership.get(asked.node) is None:
             raise BadRequest(f"{asked.node} is not known here, or its lineage is malformed")
@@ -112,7 +112,9 @@ class LineageAnnouncer(Part):
         point = self._tracker.lineage.last_point
         for node in sorted(self._view.reachable - {self._view.me}):
             if self._shown.get(node) != point and self._restore.is_accepted:
-                self._send(node, ShowMark(*point), TICK_S, partial(self._on_point_confirmed, point))
+                self._send(
+                    node, ReportLineage(*point), TICK_S, partial(self._on_point_confirmed, point)
+                )
 
     def _on_point_confirmed(
         self, point: LineagePoint, node: NodeId, reply: Reply | DynamoError

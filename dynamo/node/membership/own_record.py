@@ -18,13 +18,13 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from dynamo.core.cluster.facts import Fact
-from dynamo.core.cluster.membership import MemberRecord, MemberState, member_name
-from dynamo.core.cluster.placement import Seat, SeatState
+from dynamo.core.cluster.membership import MemberRecord, MemberState, member_fact_name
+from dynamo.core.cluster.placement import PlacementMember, PlacementRole
 from dynamo.core.ids import NodeId
 from dynamo.core.support.backoff import next_pause_s
 from dynamo.errors import HandshakeRefused, StartupError
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.clone_check import explain_copy
+from dynamo.node.membership.clone_check import explain_clone_refusal
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.refill import Refill
@@ -44,9 +44,9 @@ CHECK_S = 0.25
 """How often the published record is checked."""
 
 _STATES = {
-    SeatState.STAYS: MemberState.MEMBER,
-    SeatState.WAITS: MemberState.JOINING,
-    SeatState.LEAVES: MemberState.LEAVING,
+    PlacementRole.STAYS: MemberState.MEMBER,
+    PlacementRole.WAITS: MemberState.JOINING,
+    PlacementRole.LEAVES: MemberState.LEAVING,
 }
 
 
@@ -111,13 +111,13 @@ class OwnRecord(Part):
         self.check()
 
     @property
-    def displaced(self) -> str:
+    def why_displaced(self) -> str:
         """Why this process must stop: its name is taken or its data refused. "" if neither."""
-        shut_out = self._gate.shut_out
-        return explain_copy(shut_out, self._data_dir) if shut_out else self._stop_reason
+        shut_out = self._gate.why_shut_out
+        return explain_clone_refusal(shut_out, self._data_dir) if shut_out else self._stop_reason
 
     @property
-    def now(self) -> MemberRecord:
+    def current_record(self) -> MemberRecord:
         """This node's member record as gossip has it, which another process may have published."""
         mine = self._view.my_record
         assert mine is not None, "announce comes first"
@@ -150,26 +150,26 @@ class OwnRecord(Part):
         self._correct()
         now_s = self._clock_s()
         placement = self._view.ring.placement
-        if placement and not placement.has_grown and (others := self._gate.strangers):
+        if placement and not placement.has_grown and (others := self._gate.foreign_nodes):
             self._stop_reason = (
                 f"{self._view.me} has founded a cluster of its own, and {others[0]} is of"
                 " another; to join that, start it with an empty data directory; to keep its own,"
                 " change [node] seeds"
             )
-        if outdated := self._peers.outdated():
-            if self.has_joined and self._peers.connected:
+        if outdated := self._peers.outdated_refusals():
+            if self.has_joined and self._peers.connected_peers:
                 self._log_refusals("others know this node by other data", outdated, now_s)
             else:
-                self._stop_reason = explain_copy(_joined(outdated), self._data_dir)
+                self._stop_reason = explain_clone_refusal(_joined(outdated), self._data_dir)
             return
-        refusals = self._peers.name_taken()
+        refusals = self._peers.name_taken_refusals()
         if not refusals:
             self._refused_since_s = math.inf
             return
         self._refused_since_s = min(self._refused_since_s, now_s)
         if now_s - self._refused_since_s < self._refused_s_max:
             return
-        if self.has_joined and self._peers.connected:
+        if self.has_joined and self._peers.connected_peers:
             message = "another process runs under this node_id: stop one of the two"
             self._log_refusals(message, refusals, now_s)
             return
@@ -179,15 +179,15 @@ class OwnRecord(Part):
         """Republish the member record if the placement has changed its state, weight or zone."""
         if (
             self._published_record is not None
-            and self.now == self._published_record
-            and self._with_placement_fields(self.now) != self.now
+            and self.current_record == self._published_record
+            and self._with_placement_fields(self.current_record) != self.current_record
         ):
-            self._publish(self.now)
+            self._publish(self.current_record)
 
-    def _seat(self) -> Seat:
+    def _seat(self) -> PlacementMember:
         """This node's entry in the placement, or else one from its settings, with state `GONE`."""
         placement = self._view.ring.placement
-        of_settings = Seat(self._weight, self._zone, state=SeatState.GONE)
+        of_settings = PlacementMember(self._weight, self._zone, state=PlacementRole.GONE)
         return placement.members.get(self._view.me, of_settings) if placement else of_settings
 
     def _with_placement_fields(self, record: MemberRecord) -> MemberRecord:
@@ -231,19 +231,26 @@ class OwnRecord(Part):
             http=self._http,
             start=self._start,
         )
-        self._view.say(self._published_record)
+        self._view.publish_own_record(self._published_record)
 
     def _on_change(self, fact: Fact) -> None:
         """Override a member record under this node's name that this process has not published."""
-        if self._published_record is None or self.removed or self.now == self._published_record:
+        if (
+            self._published_record is None
+            or self.removed
+            or self.current_record == self._published_record
+        ):
             return
-        if fact.name == member_name(self._view.me) and self.now.state is MemberState.MEMBER:
+        if (
+            fact.name == member_fact_name(self._view.me)
+            and self.current_record.state is MemberState.MEMBER
+        ):
             self._refill.disk_was_lost()
         self._correct()
 
     def _correct(self) -> None:
         """Publish the own record again if the cluster has another, unless it was just done."""
-        now = self.now
+        now = self.current_record
         if now == self._published_record or self.removed:
             return
         if now.state is MemberState.REMOVED:

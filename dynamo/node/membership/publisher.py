@@ -8,7 +8,7 @@ from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
 
 
-class Publisher:
+class FactPublisher:
     """Publishes facts that clients and operators create."""
 
     def __init__(self, view: ClusterView, fact_store: FactStore, gossip: Gossip) -> None:
@@ -27,7 +27,7 @@ class Publisher:
             Overloaded: there are too many facts.
             OutcomeUnknown: the fact is in effect, but not on this node's disk yet.
         """
-        self._view.learn(fact)
+        self._view.merge_fact(fact)
         try:
             await self._fact_store.save_durably(fact.name)
         except (StorageError, Overloaded) as error:

@@ -94,7 +94,7 @@ class Refill:
         self._on_begin()
         if self._has_joined:
             self._list_sources()
-        with contextlib.suppress(Overloaded):  # `joined` and `compared` save it again
+        with contextlib.suppress(Overloaded):  # `on_joined` and `record_source_done` save it again
             self._save()
 
     def move_was_missed(self) -> None:
@@ -102,7 +102,7 @@ class Refill:
         self._asks_all = True
         self.disk_was_lost()
 
-    def joined(self) -> None:
+    def on_joined(self) -> None:
         """List the sources of a pending refill, now that this node has joined and knows its peers.
 
         Raises:
@@ -114,7 +114,7 @@ class Refill:
             self._list_sources()
             self._save()
 
-    async def sources(self) -> list[NodeId]:
+    async def wait_for_sources(self) -> list[NodeId]:
         """The nodes left to compare with; waits until there are some."""
         await self._listed.wait()
         if not self._sources_left:
@@ -128,9 +128,9 @@ class Refill:
             return ()
         if self._asks_all:
             return [p for p, nodes in enumerate(view.placement.replicas) if view.me in nodes]
-        return view.ring.shared(view.me, N_MAX).get(source, ())
+        return view.ring.common_partitions(view.me, N_MAX).get(source, ())
 
-    def compared(self, node: NodeId) -> None:
+    def record_source_done(self, node: NodeId) -> None:
         """Record that everything this node lacked has been copied from `node`."""
         if node not in self._sources_left:
             return
@@ -143,14 +143,14 @@ class Refill:
         with contextlib.suppress(Overloaded):  # then the node is compared again after a restart
             self._save()
 
-    def may_lack(self, key: bytes) -> bool:
+    def may_have_lost(self, key: bytes) -> bool:
         """Whether this node may have lost data of an encoded key."""
         if self.is_over:
             return False
         if self._asks_all:
             return True
         bucket_type, bucket, _ = decode_key(key)
-        properties = self._view.properties.known(Bucket(bucket_type, bucket))
+        properties = self._view.properties.known_properties_of(Bucket(bucket_type, bucket))
         if properties is None or _ALL_OTHERS in self._sources_left or not self._sources_left:
             return True
         primaries = self._view.preference_list(key, properties.n_val).primaries
@@ -158,7 +158,7 @@ class Refill:
 
     def _list_sources(self) -> None:
         view = self._view
-        self._sources_left = {*map(str, view.peers() if self._asks_all else view.partners())}
+        self._sources_left = {*map(str, view.peers() if self._asks_all else view.co_replicas())}
         self._listed.set()
         log.warning(
             "data is missing: the answers of this node do not count for reads until it was"

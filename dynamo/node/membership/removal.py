@@ -23,7 +23,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, PeerError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import YIELD_S, MembershipGate
-from dynamo.node.membership.publisher import Publisher
+from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.part import Job, Part
 from dynamo.rpc.peers import Peers
 
@@ -33,11 +33,11 @@ PROBE_S: Final = YIELD_S / 3
 """The pause between two dials of removed nodes."""
 
 
-class Removal(Part):
+class NodeRemover(Part):
     """Removes other nodes, and checks whether removed nodes keep running as a separate cluster."""
 
     def __init__(
-        self, view: ClusterView, peers: Peers, publisher: Publisher, gate: MembershipGate
+        self, view: ClusterView, peers: Peers, publisher: FactPublisher, gate: MembershipGate
     ) -> None:
         self._view = view
         self._publisher = publisher
@@ -55,9 +55,9 @@ class Removal(Part):
         """
         await asyncio.sleep(PROBE_S)
         view = self._view
-        in_use = {record.rpc for record in view.membership.present()}
-        vacated = [one.node_id for one in view.membership.all() if one.rpc not in in_use]
-        rivals = [node for node in self._gate.rivals if view.is_removed(node)]
+        in_use = {record.rpc for record in view.membership.present_members()}
+        vacated = [one.node_id for one in view.membership.all_members() if one.rpc not in in_use]
+        rivals = [node for node in self._gate.split_brain_nodes if view.is_removed(node)]
         self._probes += 1
         due = {nodes[self._probes % len(nodes)] for nodes in (vacated, rivals) if nodes}
         for node in sorted(due):
@@ -91,4 +91,4 @@ class Removal(Part):
         if node in view.reachable and not even_if_up:
             raise BadRequest(f"{node} is up, and what only it holds would be lost: {leave}")
         log.warning("a node is removed", extra={"member": node})
-        await self._publisher.publish(record.removed().to_fact())
+        await self._publisher.publish(record.as_removed().to_fact())

@@ -57,7 +57,7 @@ class BackupCheck:
         # Runs first, because another callback resets `copied` for the new placement.
         view.on_placement.insert(0, self._check_copies)
         view.on_change.append(lambda _fact: self._check_age(backup))
-        view.learn(backup.to_fact())
+        view.merge_fact(backup.to_fact())
         self._check_age(backup)
 
     async def compare(self) -> None:
@@ -76,7 +76,7 @@ class BackupCheck:
 
     def _check_age(self, backup: Backup) -> None:
         newest = self._view.facts.get(NAME)
-        if newest is not None and (behind_s := backup.behind_s(newest)) > self._window_s:
+        if newest is not None and (behind_s := backup.missed_writes_s(newest)) > self._window_s:
             self.is_accepted = False
             self.refusal = (
                 f"its backup is {behind_s:,.0f} s older than that of another node, and the most is"

@@ -26,10 +26,10 @@ from dynamo.errors import NotReady
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.refill import Refill
-from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, Request
+from dynamo.rpc.messages.base import ANY_EPOCH, Precondition, Request
 
 
-class Witnesses:
+class RollbackCheck:
     """Counts the peers (*witnesses*) that confirm that this node's disk was not rolled back.
 
     Attributes:
@@ -49,7 +49,7 @@ class Witnesses:
         gate.on_change.append(self._count)
 
     @property
-    def awaited(self) -> Set[NodeId]:
+    def unconfirmed_voters(self) -> Set[NodeId]:
         """The voters that are not witnesses yet; none once there are enough."""
         view = self._view
         if self.are_enough or view.ring.placement is None:
@@ -61,16 +61,16 @@ class Witnesses:
         if placement is None or (self.are_enough and placement.born_ms == self._born_ms):
             return
         self._born_ms, self.are_enough = placement.born_ms, False
-        mine, answers = self._gate.standing(view.me), self._gate.answers
+        mine, answers = self._gate.membership_statement(view.me), self._gate.answers
         if mine.epoch == placement.epoch:  # the newest placement is on disk
             # Release 0.1.0 sends no membership statement. Such a peer still counts as a witness,
             # because it refuses a node with a start that it does not know.
             met = (view.reachable | answers.keys()) - self._witnesses
             self._witnesses |= {n for n in met if has_caught_up(mine, answers.get(n, mine))}
-        awaited = self.awaited
+        awaited = self.unconfirmed_voters
         self.are_enough = not awaited or 2 * (len(awaited) + 1) <= len(placement.voters)
 
-    def holds_back(self, request: Request[Any], *, is_taken: bool) -> bool:
+    def must_delay_request(self, request: Request[Any], *, is_taken: bool) -> bool:
         """Whether a request must wait for witnesses, as it may bring old data to an empty disk.
 
         Args:
@@ -84,9 +84,9 @@ class Witnesses:
             and getattr(request, "epoch", None) == ANY_EPOCH
             and not getattr(request, "stands_in_for", "")
         )
-        return (is_repair or request.awaits is Awaits.WITNESSES) and not self._refill.is_over
+        return (is_repair or request.awaits is Precondition.WITNESSES) and not self._refill.is_over
 
-    def refusal(self) -> NotReady:
+    def refusal_error(self) -> NotReady:
         """The error for a request that is refused until this node has enough witnesses."""
-        awaited = list_nodes(self.awaited or ["its cluster"])
+        awaited = list_nodes(self.unconfirmed_voters or ["its cluster"])
         return NotReady(f"{self._view.me} is not refilled before it has reached {awaited}")

@@ -24,15 +24,20 @@ from collections.abc import Callable, Mapping, Sequence, Set
 from contextlib import suppress
 
 from dynamo.core.cluster.facts import LEVEL, Fact
-from dynamo.core.cluster.levels import Program, describe_nodes, level_fact, obstacles_in_words
+from dynamo.core.cluster.levels import (
+    ReleaseInfo,
+    describe_nodes,
+    describe_upgrade_blockers,
+    level_fact,
+)
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, LevelTooLow, OutcomeUnknown, StorageError
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import Publisher
-from dynamo.node.part import Handlers, Job, Part, answered_by
-from dynamo.rpc.instances import Instances
+from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.part import Handlers, Job, Part, immediate_handler
+from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.membership import Heartbeat, LevelPrepared, PrepareLevel
 from dynamo.storage.level_lock import LevelLock
 from dynamo.version import VERSION
@@ -44,12 +49,12 @@ PREPARE_S_MAX = 5.0
 RETRY_S = 1.0
 
 
-def own_release_info(level_lock: LevelLock, level_max: int) -> Program:
+def own_release_info(level_lock: LevelLock, level_max: int) -> ReleaseInfo:
     """This node's version and levels, as it states them in handshakes."""
-    return Program(VERSION, level_max, level_lock.level)
+    return ReleaseInfo(VERSION, level_max, level_lock.level)
 
 
-class Upgrade(Part):
+class LevelUpgrader(Part):
     """This node's part in raising the level.
 
     Attributes:
@@ -62,8 +67,8 @@ class Upgrade(Part):
         view: ClusterView,
         level_lock: LevelLock,
         send: Send,
-        publisher: Publisher,
-        instances: Instances,
+        publisher: FactPublisher,
+        instances: PeerProcessRegistry,
         *,
         seeds: Set[NodeId],
         level_max: int,
@@ -82,7 +87,7 @@ class Upgrade(Part):
         view.on_change.append(self._on_fact)
 
     def handlers(self) -> Handlers:
-        return {PrepareLevel: answered_by(self._on_prepare)}
+        return {PrepareLevel: immediate_handler(self._on_prepare)}
 
     def jobs(self) -> Mapping[str, Job]:
         return {"level": self._step}
@@ -102,23 +107,23 @@ class Upgrade(Part):
             ),
         ]
 
-    def program(self) -> Program:
+    def own_release(self) -> ReleaseInfo:
         """This node's release version and feature levels."""
         return own_release_info(self._lock, self.level_max)
 
-    def programs(self) -> dict[NodeId, Program | None]:
+    def member_releases(self) -> dict[NodeId, ReleaseInfo | None]:
         """The program of each member, this one included; None if it is not connected."""
-        known = {node: self._instances.program_of(node) for node in self._view.peers()}
-        return dict(sorted({**known, self._view.me: self.program()}.items()))
+        known = {node: self._instances.release_of(node) for node in self._view.peers()}
+        return dict(sorted({**known, self._view.me: self.own_release()}.items()))
 
     # -- the node that is asked to upgrade -------------------------------------------------------
 
-    async def obstacles(self) -> dict[NodeId, str]:
+    async def upgrade_blockers(self) -> dict[NodeId, str]:
         """The members that keep the cluster from the highest level, and why."""
         requests = dict.fromkeys(sorted(self._view.peers()), Heartbeat())
         replies = await call_all(self._send, requests, CHECK_S_MAX)
         found = {}
-        for node, program in self.programs().items():
+        for node, program in self.member_releases().items():
             if program is None or isinstance(replies.get(node), DynamoError):
                 found[node] = "is down"
             elif program.can < self.level_max:
@@ -134,9 +139,10 @@ class Upgrade(Part):
         """
         if self._view.level >= self.level_max:
             return
-        if obstacles := await self.obstacles():
+        if obstacles := await self.upgrade_blockers():
             raise LevelTooLow(
-                f"the cluster stays at level {self._view.level}: {obstacles_in_words(obstacles)}"
+                f"the cluster stays at level {self._view.level}:"
+                f" {describe_upgrade_blockers(obstacles)}"
             )
         if failures := await self._prepare_all():
             raise OutcomeUnknown(
@@ -177,7 +183,7 @@ class Upgrade(Part):
             return False
         return self._seeds <= placement.members.keys()
 
-    async def found(self, born_ms: int, is_needed: bool) -> None:
+    async def raise_level_of_new_cluster(self, born_ms: int, is_needed: bool) -> None:
         """Raise a cluster that this node founds to the highest level, once all seeds are in it.
 
         Until then this may be a founder that lost its disk and is cut off from an older cluster.
@@ -190,7 +196,7 @@ class Upgrade(Part):
         self._is_due.set()
 
     async def _run_if_all_seeds_are_in(self, members: Set[NodeId]) -> None:
-        if any(one and one.can < self.level_max for one in self.programs().values()):
+        if any(one and one.can < self.level_max for one in self.member_releases().values()):
             self._founded_ms = 0  # some nodes run an older version, so the operator must decide
         elif self._seeds <= members:
             with suppress(LevelTooLow, OutcomeUnknown):  # `_step` tries again
@@ -239,6 +245,6 @@ class Upgrade(Part):
     def _prepare(self, level: int) -> None:
         if level > self._lock.level:
             self._lock.raise_level(level)
-            self._instances.end_below(level)
+            self._instances.disconnect_below_level(level)
             for prepared in self.on_prepared:
                 prepared()

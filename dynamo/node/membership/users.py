@@ -6,7 +6,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.publisher import Publisher
+from dynamo.node.membership.publisher import FactPublisher
 from dynamo.rpc.messages.membership import GossipExchange
 
 CONFIRM_S_MAX = 2.0
@@ -18,7 +18,7 @@ class UserPublisher:
     An administrator must know on which nodes a revoked password still works.
     """
 
-    def __init__(self, view: ClusterView, send: Send, publisher: Publisher) -> None:
+    def __init__(self, view: ClusterView, send: Send, publisher: FactPublisher) -> None:
         self._view = view
         self._publisher = publisher
         self._send = send
@@ -28,9 +28,9 @@ class UserPublisher:
 
         Raises:
             LevelTooLow: the cluster's level has no users.
-            DynamoError: as `Publisher.publish`.
+            DynamoError: as `FactPublisher.publish`.
         """
-        self._view.require(Feature.USERS)
+        self._view.require_feature(Feature.USERS)
         await self._publisher.publish(fact, peers_max=0)
         message = GossipExchange([encode_fact(fact)], [])
         requests = dict.fromkeys(sorted(self._view.peers()), message)

@@ -9,14 +9,14 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from dynamo.core.encoding.codec import written_death_ms
+from dynamo.core.encoding.codec import recorded_death_ms
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.part import Handler, IncomingCall
 from dynamo.node.peers.large_states import BYTES_PER_S_MIN, LARGE_BYTES
-from dynamo.rpc.messages.base import Awaits, Reply, Request
+from dynamo.rpc.messages.base import Precondition, Reply, Request
 from dynamo.rpc.messages.chunks import FillTries
 from dynamo.rpc.messages.replicas import (
-    HeldLarge,
+    LargeCopyReply,
     ReplicaGet,
     ReplicaPut,
     ReplicaPutPart,
@@ -25,7 +25,7 @@ from dynamo.rpc.messages.replicas import (
 from dynamo.storage.fetcher import Fetcher
 from dynamo.storage.free_space import FreeSpace
 
-_AWAITS_OBJECTS: Final = (Awaits.CLOCKS, Awaits.STATES)
+_AWAITS_OBJECTS: Final = (Precondition.CLOCKS, Precondition.STATES)
 
 
 def _own_keys(request: Request[Any]) -> Sequence[bytes]:
@@ -71,8 +71,10 @@ def _fetch_and_handle(
 ) -> None:
     large: Sequence[bytes] = ()
     if request.awaits in _AWAITS_OBJECTS:
-        clock_only = request.awaits is Awaits.CLOCKS or getattr(request, "version_only", False)
-        large = fetcher.require(_own_keys(request), clock_only=bool(clock_only))
+        clock_only = request.awaits is Precondition.CLOCKS or getattr(
+            request, "version_only", False
+        )
+        large = fetcher.require_cached(_own_keys(request), clock_only=bool(clock_only))
     if not large:
         handle(request, asked)
         return
@@ -81,7 +83,7 @@ def _fetch_and_handle(
         if is_own:
             asked = asked._replace(deadline_s=asked.deadline_s + size_bytes / BYTES_PER_S_MIN)
         elif size_bytes > LARGE_BYTES and not request.version_only:
-            asked.respond(HeldLarge(size_bytes))
+            asked.respond(LargeCopyReply(size_bytes))
             return
 
     def fetched(is_in_time: bool) -> None:
@@ -97,7 +99,9 @@ def waits_for_space(
     size_bytes = _stored_bytes(request)
     if not (size_bytes and space.would_wait(size_bytes)):
         return False
-    space.wait(size_bytes, asked.deadline_s, partial(_resume, request, asked, handle, True))
+    space.call_when_free(
+        size_bytes, asked.deadline_s, partial(_resume, request, asked, handle, True)
+    )
     return True
 
 
@@ -109,7 +113,7 @@ def _stored_bytes(request: Request[Any]) -> int:
         return 0 if request.offset else max(request.size_bytes, 0)
     states = request.states if type(request) is ReplicaPuts else []
     states = [request.state] if type(request) is ReplicaPut else states
-    return sum(len(state) for state in states if written_death_ms(state) != 0)
+    return sum(len(state) for state in states if recorded_death_ms(state) != 0)
 
 
 def _resume(request: Request[Any], asked: IncomingCall, handle: Handler, is_in_time: bool) -> None:

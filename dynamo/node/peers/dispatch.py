@@ -19,24 +19,24 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.rollback_check import Witnesses
+from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.part import Handlers, IncomingCall
 from dynamo.node.peers.cold_reads import handle_when_fetched, waits_for_space
-from dynamo.node.peers.epochs import Epochs
+from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Request
 from dynamo.storage.objects import ObjectStore
 
 
-class Dispatch:
+class RequestDispatcher:
     """Sends a request to a peer, or hands it to the part of this node that answers it."""
 
     def __init__(
         self,
         view: ClusterView,
         objects: ObjectStore,
-        epochs: Epochs,
-        witnesses: Witnesses,
+        epochs: EpochSynchroniser,
+        witnesses: RollbackCheck,
         to_peer: Send,
         handlers: Handlers,
     ) -> None:
@@ -54,8 +54,8 @@ class Dispatch:
     ) -> None:
         """Send a request to a node. This node itself may answer reads before this returns."""
         witnesses, is_mine = self._witnesses, node == self._view.me
-        if not witnesses.are_enough and witnesses.holds_back(request, is_taken=is_mine):
-            self._loop.call_soon(on_reply, node, witnesses.refusal())
+        if not witnesses.are_enough and witnesses.must_delay_request(request, is_taken=is_mine):
+            self._loop.call_soon(on_reply, node, witnesses.refusal_error())
             return
         if not is_mine:
             self._send_to_peer(node, request, timeout_s, on_reply)
@@ -69,7 +69,7 @@ class Dispatch:
             self._loop.call_soon(on_reply, node, error)
 
     def _fetch_own(self, request: Request[Any], asked: IncomingCall) -> None:
-        if self._fetcher.is_needed:
+        if self._fetcher.is_fetch_needed:
             handle_when_fetched(self._fetcher, request, asked, self._answer_own, is_own=True)
         else:
             self._answer_own(request, asked)

@@ -29,16 +29,16 @@ from dynamo.errors import (
     DeadlineExceeded,
     DynamoError,
     Overloaded,
-    PlacementAhead,
-    PlacementPassed,
+    StaleEpoch,
+    UnknownEpoch,
 )
 from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
-from dynamo.node.part import Handlers, IncomingCall, Part, answered_by
+from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import ANY_EPOCH, EpochCheck, R, Reply, Request
-from dynamo.rpc.messages.placement import LearnPlacement, PlacementHeld, ReadPlacement
+from dynamo.rpc.messages.placement import LearnPlacement, PlacementReply, ReadPlacement
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Respond
 
@@ -78,7 +78,7 @@ again, or the node that refused it is gone.
 """
 
 
-class Epochs(Part):
+class EpochSynchroniser(Part):
     """Sends requests that name an epoch, and checks those of others."""
 
     def __init__(self, view: ClusterView, fact_store: FactStore, peers: Peers) -> None:
@@ -91,11 +91,11 @@ class Epochs(Part):
         # Who waits for a placement to reach the disk: peers that sent it, and local requests.
         self._waiting_senders: dict[NodeId, tuple[int, Respond]] = {}
         self._epoch_waiters: dict[asyncio.Future[None], int] = {}
-        fact_store.on_stored.append(self.stored)
+        fact_store.on_stored.append(self.on_fact_stored)
         view.on_placement.append(self._on_placement)
 
     def handlers(self) -> Handlers:
-        return {LearnPlacement: self._learn_placement, ReadPlacement: answered_by(self._read)}
+        return {LearnPlacement: self._learn_placement, ReadPlacement: immediate_handler(self._read)}
 
     # -- requests of others ----------------------------------------------------------------------
 
@@ -115,36 +115,38 @@ class Epochs(Part):
         if epoch in (ring.epoch, ANY_EPOCH) or getattr(request, "stands_in_for", None):
             return
         if epoch > ring.epoch:
-            raise PlacementAhead(f"epoch {epoch} is not known, but {ring.epoch}")
+            raise UnknownEpoch(f"epoch {epoch} is not known, but {ring.epoch}")
         match fence:
             case EpochCheck.KEY | EpochCheck.KEYS:
                 keys = [fields.key] if fence is EpochCheck.KEY else fields.keys
-                has_changed = any(ring.changed(ring.partition_of(key)) > epoch for key in keys)
+                has_changed = any(
+                    ring.last_change_epoch(ring.partition_of(key)) > epoch for key in keys
+                )
             case EpochCheck.PARTITION:
-                has_changed = ring.changed(fields.partition % ring.partitions) > epoch
+                has_changed = ring.last_change_epoch(fields.partition % ring.partitions) > epoch
             case EpochCheck.KNOWN | EpochCheck.ALL:
                 has_changed = fence is EpochCheck.ALL
         if has_changed:
-            raise PlacementPassed(f"epoch {epoch} has passed, now is {ring.epoch}")
+            raise StaleEpoch(f"epoch {epoch} has passed, now is {ring.epoch}")
 
     def _learn_placement(self, request: LearnPlacement, asked: IncomingCall) -> None:
         fact = decode_fact(request.fact)
         if fact.name[:1] != PLACEMENT:
             raise CodecError("not a placement")
-        self._view.learn(fact)
+        self._view.merge_fact(fact)
         if asked.node in self._waiting_senders:  # the peer has given up its earlier message
             epoch, respond = self._waiting_senders.pop(asked.node)
-            respond(PlacementAhead(f"epoch {epoch} is not on the disk yet"))
+            respond(UnknownEpoch(f"epoch {epoch} is not on the disk yet"))
         self._waiting_senders[asked.node] = decode_placement(fact).epoch, asked.respond
         self._on_placement()
 
-    def _read(self, _request: ReadPlacement) -> PlacementHeld:
+    def _read(self, _request: ReadPlacement) -> PlacementReply:
         placement = self._view.ring.placement
-        return PlacementHeld(b"" if placement is None else encode_fact(placement.to_fact()))
+        return PlacementReply(b"" if placement is None else encode_fact(placement.to_fact()))
 
     # -- what is on disk -------------------------------------------------------------------------
 
-    def stored(self, fact: Fact) -> None:
+    def on_fact_stored(self, fact: Fact) -> None:
         """Called when a fact is on disk. If it is a placement, this node begins to use it."""
         if fact.name[:1] == PLACEMENT:
             self._view.placement_is_stored(decode_placement(fact))
@@ -159,7 +161,7 @@ class Epochs(Part):
             if epoch <= in_use:
                 _resolve_future(changed, None)
 
-    async def after(self, epoch: int, until_s: float) -> bool:
+    async def wait_for_later_epoch(self, epoch: int, until_s: float) -> bool:
         """Wait until this node uses a later epoch. Returns whether it does in time.
 
         Each refusal starts one attempt to read the placement. To try again, repeat the request.
@@ -183,7 +185,7 @@ class Epochs(Part):
         """
         clock_s = asyncio.get_running_loop().time
         again_s = clock_s() + CATCH_UP_S
-        has_changed = await self.after(refused.epoch, min(again_s, until_s))
+        has_changed = await self.wait_for_later_epoch(refused.epoch, min(again_s, until_s))
         if clock_s() >= until_s or (again_s >= until_s and not has_changed):
             raise DeadlineExceeded(definite=True)
 
@@ -194,7 +196,7 @@ class Epochs(Part):
     ) -> None:
         """Send a request. If the node is behind, it is told the placement, and asked again.
 
-        If it does not learn in time, `on_reply` gets `PlacementAhead`.
+        If it does not learn in time, `on_reply` gets `UnknownEpoch`.
         """
         if getattr(request, "epoch", ANY_EPOCH) != ANY_EPOCH:
             until_s = self._clock_s() + timeout_s
@@ -210,7 +212,7 @@ class Epochs(Part):
         node: NodeId,
         reply: Reply | DynamoError,
     ) -> None:
-        if type(reply) is PlacementAhead and sends_left:
+        if type(reply) is UnknownEpoch and sends_left:
             again = partial(self._on_reply, request, until_s, sends_left - 1, on_reply)
             waiting = [partial(self._send_again, node, request, until_s, again)]
 
@@ -219,11 +221,11 @@ class Epochs(Part):
                 if waiting:  # runs once: on the answer or the timer, whichever is first
                     waiting.pop()(error)
 
-            late = PlacementAhead(f"{node} did not learn the placement in time")
+            late = UnknownEpoch(f"{node} did not learn the placement in time")
             timer = asyncio.get_running_loop().call_at(until_s, told, late)
             self._send_placement(node, told)
             return
-        if type(reply) is PlacementPassed:
+        if type(reply) is StaleEpoch:
             self._catch_up(node, request)
         on_reply(node, reply)
 
@@ -239,7 +241,7 @@ class Epochs(Part):
         if error is None and remaining_s > 0:
             self._peers.send(node, request, remaining_s, on_reply)
         else:
-            on_reply(node, error or PlacementAhead(f"{node} learnt the placement too late"))
+            on_reply(node, error or UnknownEpoch(f"{node} learnt the placement too late"))
 
     async def call(self, node: NodeId, request: Request[R], timeout_s: float) -> R:
         """Like `send`, but return the reply. If the node is being dialled, wait for that first.
@@ -252,24 +254,24 @@ class Epochs(Part):
         for _ in range(PLACEMENT_SENDS_MAX + 1):
             try:
                 return await self._peers.call(node, request, max(until_s - self._clock_s(), 0.0))
-            except PlacementPassed:
+            except StaleEpoch:
                 self._catch_up(node, request)
                 raise
-            except PlacementAhead:
+            except UnknownEpoch:
                 pass
             sent: asyncio.Future[DynamoError | None] = asyncio.get_running_loop().create_future()
             self._send_placement(node, partial(_resolve_future, sent))
             await asyncio.wait([sent], timeout=until_s - self._clock_s())
             if not sent.done() or sent.result() is not None:
                 break
-        raise PlacementAhead(f"{node} did not learn the placement")
+        raise UnknownEpoch(f"{node} did not learn the placement")
 
     def _send_placement(self, node: NodeId, told: Callable[[DynamoError | None], object]) -> None:
         """Send a peer this node's placement, once for all requests that wait for it."""
         placement = self._view.ring.placement
         assert placement is not None, "requests name the epoch of a placement"
         if len(self._peers_behind.get(node, ())) >= BEHIND_REQUESTS_MAX:
-            told(PlacementAhead(f"{BEHIND_REQUESTS_MAX} requests wait for {node} to learn"))
+            told(UnknownEpoch(f"{BEHIND_REQUESTS_MAX} requests wait for {node} to learn"))
             return
         if node in self._peers_behind:
             self._peers_behind[node].append(told)
@@ -277,7 +279,7 @@ class Epochs(Part):
         self._peers_behind[node] = [told]
 
         def learnt(node: NodeId, reply: Reply | DynamoError) -> None:
-            error = None if reply == DONE else PlacementAhead(f"{node} cannot learn: {reply}"[:500])
+            error = None if reply == DONE else UnknownEpoch(f"{node} cannot learn: {reply}"[:500])
             for told in self._peers_behind.pop(node):
                 told(error)
 
@@ -293,12 +295,12 @@ class Epochs(Part):
             return
         self._reading_from.add(node)
 
-        def read(node: NodeId, reply: PlacementHeld | DynamoError) -> None:
+        def read(node: NodeId, reply: PlacementReply | DynamoError) -> None:
             self._reading_from.discard(node)
             if isinstance(reply, DynamoError) or not reply.fact:
                 return
             try:
-                self._view.learn(decode_fact(reply.fact))
+                self._view.merge_fact(decode_fact(reply.fact))
             except (CodecError, Overloaded) as error:
                 log.error("a placement was refused", extra={"peer": node, "reason": str(error)})
 

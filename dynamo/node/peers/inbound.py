@@ -7,10 +7,10 @@ from dynamo.errors import NotReady
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.own_record import OwnRecord
 from dynamo.node.membership.restore import BackupCheck
-from dynamo.node.membership.rollback_check import Witnesses
+from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.part import Handler, Handlers, IncomingCall
 from dynamo.node.peers.cold_reads import handle_when_fetched, waits_for_space
-from dynamo.node.peers.epochs import Epochs
+from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.rpc.messages.base import EpochCheck, Request
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.messages.replicas import ReplicaGet
@@ -23,15 +23,15 @@ One of release 0.1.0 is not refused in the handshake, and learns of its removal 
 """
 
 
-class Inbound:
+class InboundRequestGate:
     """The checks that every request of a peer passes."""
 
     def __init__(
         self,
         view: ClusterView,
         objects: ObjectStore,
-        epochs: Epochs,
-        witnesses: Witnesses,
+        epochs: EpochSynchroniser,
+        witnesses: RollbackCheck,
         own: OwnRecord,
         restore: BackupCheck,
         handlers: Handlers,
@@ -63,7 +63,7 @@ class Inbound:
     def _fetch(self, request: Request[Any], asked: IncomingCall) -> None:
         if type(request) is ReplicaGet and self._delays_read(request, asked, self._fetch):
             return
-        if self._fetcher.is_needed:
+        if self._fetcher.is_fetch_needed:
             handle_when_fetched(self._fetcher, request, asked, self._answer)
         else:
             self._answer(request, asked)
@@ -76,7 +76,9 @@ class Inbound:
             raise NotReady(f"{self._view.me} was removed from the cluster")
         if not self._restore.is_accepted and request.fence is not EpochCheck.NONE:
             raise NotReady(f"the backup of {self._view.me} may not belong to those of the others")
-        if not self._witnesses.are_enough and self._witnesses.holds_back(request, is_taken=True):
-            raise self._witnesses.refusal()
+        if not self._witnesses.are_enough and self._witnesses.must_delay_request(
+            request, is_taken=True
+        ):
+            raise self._witnesses.refusal_error()
         self._epochs.check(request)
         self._handlers[type(request)](request, self._guard_reply(request, asked))

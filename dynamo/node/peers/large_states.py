@@ -26,13 +26,13 @@ from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, Overloaded, PeerLost
 from dynamo.node.calls import DONE, Send
-from dynamo.node.part import Handlers, IncomingCall, Part, answered_by
+from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Done, Reply, Request
 from dynamo.rpc.messages.replicas import (
-    CopyHeld,
-    HeldLarge,
-    HeldPart,
+    CopyPartReply,
+    CopyReply,
+    LargeCopyReply,
     ReplicaGet,
     ReplicaGetPart,
     ReplicaPut,
@@ -86,7 +86,7 @@ class LargeStateTransfer:
             on_reply = self._fetch_parts_if_large(request, timeout_s, on_reply)
         self._send(node, request, timeout_s, on_reply)
 
-    def fits(self, state: bytes) -> bool:
+    def fits_one_message(self, state: bytes) -> bool:
         """Whether a state is sent in one part."""
         return len(state) <= self._part_bytes_max
 
@@ -110,7 +110,7 @@ class LargeStateTransfer:
     ) -> None:
         key, state, stands_in_for, epoch, stamp = astuple(request)
         timeout_s = self._timeout_s(timeout_s, len(state))
-        if self.fits(state):
+        if self.fits_one_message(state):
             self._send(node, request, timeout_s, on_reply)
             return
         until_s = _now_s() + timeout_s
@@ -141,7 +141,7 @@ class LargeStateTransfer:
         """The callback for a read. If the state is large, it fetches the parts first."""
 
         def received(node: NodeId, reply: Reply | DynamoError) -> None:
-            if type(reply) is not HeldLarge:
+            if type(reply) is not LargeCopyReply:
                 on_reply(node, reply)
                 return
             until_s = _now_s() + self._timeout_s(timeout_s, reply.size_bytes)
@@ -162,7 +162,7 @@ class LargeStateTransfer:
             )
             self._send_until(node, part, until_s, received)
 
-        def received(node: NodeId, reply: HeldPart | DynamoError) -> None:
+        def received(node: NodeId, reply: CopyPartReply | DynamoError) -> None:
             nonlocal version
             if isinstance(reply, DynamoError):
                 on_reply(node, reply)
@@ -170,7 +170,7 @@ class LargeStateTransfer:
             version = version or reply.version
             state.extend(reply.data)
             if reply.version == version and len(state) == reply.size_bytes:
-                on_reply(node, CopyHeld(bytes(state), reply.may_lack))
+                on_reply(node, CopyReply(bytes(state), reply.may_lack))
             elif reply.version == version and reply.data and len(state) < STATE_BYTES_MAX:
                 ask()
             elif reads > 1:
@@ -186,7 +186,7 @@ class LargeStateAnswers(Part):
 
     def __init__(
         self,
-        held: Callable[[ReplicaGet], CopyHeld],
+        held: Callable[[ReplicaGet], CopyReply],
         store: Callable[[ReplicaPut, Respond], None],
         *,
         part_bytes_max: int,
@@ -200,8 +200,8 @@ class LargeStateAnswers(Part):
 
     def handlers(self) -> Handlers:
         return {
-            ReplicaGet: answered_by(self._get),
-            ReplicaGetPart: answered_by(self.part),
+            ReplicaGet: immediate_handler(self._get),
+            ReplicaGetPart: immediate_handler(self.answer_part_request),
             ReplicaPutPart: self._put_part,
         }
 
@@ -213,13 +213,13 @@ class LargeStateAnswers(Part):
             whole = ReplicaPut(part.key, state, part.stands_in_for, stamp=part.stamp)
             self._store(whole, asked.respond)
 
-    def _get(self, request: ReplicaGet) -> CopyHeld | HeldLarge:
+    def _get(self, request: ReplicaGet) -> CopyReply | LargeCopyReply:
         held = self._read_state(request)
         if request.version_only or len(held.data) <= self._plain_bytes_max:
             return held
-        return HeldLarge(len(held.data))
+        return LargeCopyReply(len(held.data))
 
-    def part(self, request: ReplicaGetPart) -> HeldPart:
+    def answer_part_request(self, request: ReplicaGetPart) -> CopyPartReply:
         """The answer to a peer that requests a part of a state."""
         held = self._read_state(
             ReplicaGet(request.key, request.stands_in_for, False, ballot=request.ballot)
@@ -227,7 +227,7 @@ class LargeStateAnswers(Part):
         state, offset = held.data, max(request.offset, 0)
         data = state[offset : offset + self._part_bytes_max]
         digest = hashlib.blake2b(clock_of(state) if state else b"", digest_size=_VERSION_BYTES)
-        return HeldPart(data, len(state), digest.digest(), held.may_lack)
+        return CopyPartReply(data, len(state), digest.digest(), held.may_lack)
 
 
 class _IncomingState:

@@ -9,21 +9,21 @@ from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from dynamo.core.cluster.failure_detector import Detector
-from dynamo.core.cluster.levels import Program
+from dynamo.core.cluster.failure_detector import FailureDetector
+from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.cluster.lineage import Lineage
 from dynamo.core.ids import Address, NodeId
-from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.heartbeats import Heartbeats
-from dynamo.node.part import Handlers, HandlerTable, IncomingCall, Job, Part, answered_by
+from dynamo.node.part import Handlers, HandlerTable, IncomingCall, Job, Part, immediate_handler
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Identity
-from dynamo.rpc.instances import Instances
+from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.link import REDIALS_AT_ONCE
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
@@ -41,7 +41,7 @@ HEARTBEATS_MISSED_MAX = 4
 """After a process has missed more heartbeats than this, another one may take over its node id."""
 
 
-class Links(Part):
+class PeerLinks(Part):
     """The connections of one node to the others.
 
     Attributes:
@@ -62,7 +62,7 @@ class Links(Part):
         gate: MembershipGate,
         wire: Wire,
         lineage: Lineage,
-        program: Callable[[], Program],
+        program: Callable[[], ReleaseInfo],
     ) -> None:
         self.served: HandlerTable = {}
         self._view = view
@@ -81,9 +81,11 @@ class Links(Part):
             program=program,
             requires_tls=ctx.config.requires_peer_tls,
         )
-        self.instances = Instances(silence_s=self._silence_s(1))
+        self.instances = PeerProcessRegistry(silence_s=self._silence_s(1))
         gate.on_change.append(
-            lambda: self.instances.end(lambda one: gate.is_refused(one.node, one.process.standing))
+            lambda: self.instances.disconnect_unwanted(
+                lambda one: gate.is_refused(one.node, one.process.statement)
+            )
         )
         self.peers = Peers(
             wire,
@@ -110,7 +112,7 @@ class Links(Part):
             limits=ServerLimits(frame_bytes_max=ctx.frame_bytes_max),
         )
         self.server.on_hello = self.peers.on_hello
-        self.detector = Detector(
+        self.detector = FailureDetector(
             expected_s=ctx.config.heartbeat_interval_s,
             suspect_phi=ctx.config.suspect_phi,
             pause_s=PAUSE_S,
@@ -120,8 +122,8 @@ class Links(Part):
 
     def handlers(self) -> Handlers:
         return {
-            Heartbeat: answered_by(lambda _: DONE),
-            GossipOffer: answered_by(self.gossip.on_offer),
+            Heartbeat: immediate_handler(lambda _: DONE),
+            GossipOffer: immediate_handler(self.gossip.on_offer),
             GossipExchange: lambda request, asked: asked.respond(
                 self.gossip.on_exchange(request, asked.node)
             ),
@@ -141,31 +143,35 @@ class Links(Part):
             Gauge(
                 "peers_connected",
                 "peers with a connection from this node",
-                lambda: len(peers.connected),
+                lambda: len(peers.connected_peers),
             ),
             Gauge(
                 "unprotected",
                 "1 if other machines can reach a port that needs neither login nor certificate",
                 lambda: int(self._config.has_open_client_port or self._config.has_open_peer_port),
             ),
-            Count("peer_dials", "attempts to connect to peers", lambda: peers.dials),
+            CounterMetric("peer_dials", "attempts to connect to peers", lambda: peers.dials),
             Gauge(
                 "duplicate_nodes",
                 "node ids that are used by two processes",
-                lambda: len(self.instances.duplicates(self._clock_s())),
+                lambda: len(self.instances.duplicate_nodes(self._clock_s())),
             ),
-            Count(
+            CounterMetric(
                 "opinions_changed",
                 "changes of a peer's state in the failure detector: up, suspect or down",
                 lambda: self.heartbeats.changes,
             ),
-            Count("requests_from_peers", "requests from peers", lambda: server.requests_in),
-            Count("requests_to_peers", "requests to peers", lambda: peers.requests_out),
-            Count(
+            CounterMetric("requests_from_peers", "requests from peers", lambda: server.requests_in),
+            CounterMetric("requests_to_peers", "requests to peers", lambda: peers.requests_out),
+            CounterMetric(
                 "replies_late", "replies that came after their timeout", lambda: peers.replies_late
             ),
-            Count("peer_bytes_in", "bytes from peers", lambda: peers.bytes_in + server.bytes_in),
-            Count("peer_bytes_out", "bytes to peers", lambda: peers.bytes_out + server.bytes_out),
+            CounterMetric(
+                "peer_bytes_in", "bytes from peers", lambda: peers.bytes_in + server.bytes_in
+            ),
+            CounterMetric(
+                "peer_bytes_out", "bytes to peers", lambda: peers.bytes_out + server.bytes_out
+            ),
         ]
 
     async def listen(self) -> None:
@@ -180,10 +186,10 @@ class Links(Part):
         """Whether every reachable peer has also connected back and sent this node a request."""
         return self._view.reachable - {self._view.me} <= self.server.callers
 
-    def keep(self) -> None:
+    def update_connections(self) -> None:
         """Connect to all wanted nodes, and close the connections to others."""
-        self.peers.keep(self._wanted_peers())
-        self.instances.silence_s = self._silence_s(self.heartbeats.turn_intervals)
+        self.peers.keep_connected_to(self._wanted_peers())
+        self.instances.silence_s = self._silence_s(self.heartbeats.intervals_per_rotation)
 
     def _silence_s(self, turn_intervals: int) -> float:
         intervals = turn_intervals - 1 + HEARTBEATS_MISSED_MAX
@@ -230,6 +236,6 @@ class Links(Part):
 
     def _on_outcome(self, node: NodeId, ok: bool) -> None:
         if ok:
-            self.detector.heard(node, self._clock_s())
+            self.detector.on_sign_of_life(node, self._clock_s())
         else:
-            self.heartbeats.watch(node)
+            self.heartbeats.probe_until_answered(node)

@@ -17,7 +17,13 @@ from dynamo.node.calls import DONE, Send
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.failures import to_error
 from dynamo.rpc.messages.base import Done, Failed, Reply, Request
-from dynamo.rpc.messages.replicas import KEYS_MAX, PutsFailed, ReplicaPut, ReplicaPuts, if_any
+from dynamo.rpc.messages.replicas import (
+    KEYS_MAX,
+    PutsFailed,
+    ReplicaPut,
+    ReplicaPuts,
+    empty_if_all_blank,
+)
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +43,7 @@ class _PutBatch:
         self.callbacks: list[OnReply[Any]] = []
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        replies = each_reply(reply, len(self.callbacks))
+        replies = split_batch_reply(reply, len(self.callbacks))
         for on_reply, own in zip(self.callbacks, replies, strict=True):
             try:
                 on_reply(node, own)
@@ -95,11 +101,13 @@ class PutBatches:
             self._send(node, puts[0], remaining_s, batch.callbacks[0])
         else:
             keys, states = [put.key for put in puts], [put.state for put in puts]
-            request = ReplicaPuts(keys, states, batch.epoch, if_any([put.stamp for put in puts]))
+            request = ReplicaPuts(
+                keys, states, batch.epoch, empty_if_all_blank([put.stamp for put in puts])
+            )
             self._send(node, request, remaining_s, batch.on_reply)
 
 
-def each_reply(reply: Reply | DynamoError, count: int) -> list[Done | DynamoError]:
+def split_batch_reply(reply: Reply | DynamoError, count: int) -> list[Done | DynamoError]:
     """The reply to each write of a batch."""
     if not isinstance(reply, PutsFailed):
         return [reply if isinstance(reply, DynamoError) else DONE] * count

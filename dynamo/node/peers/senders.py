@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from dynamo.node.calls import Send
-from dynamo.node.peers.epochs import Epochs
+from dynamo.node.peers.epochs import EpochSynchroniser
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,4 +18,4 @@ class Senders:
 
     send: Send
     send_batched: Send
-    epochs: Epochs
+    epochs: EpochSynchroniser

@@ -14,17 +14,17 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_of
-from dynamo.core.cluster.placement import SeatState
+from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
-from dynamo.node.calls import Send, call, committed
+from dynamo.node.calls import Send, await_commit, call
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
-from dynamo.node.streaming.partition_inventory import root_of
+from dynamo.node.streaming.partition_inventory import partition_root_digest
 from dynamo.rpc.messages.base import Done, Request
 from dynamo.rpc.messages.chunks import StoreCollectionHint
 from dynamo.rpc.messages.replicas import ReplicaPut
@@ -62,7 +62,7 @@ class Decommissioner(Part):
         self._send = send
         self._pacer = ctx.pacer
         self._stats = ctx.stats
-        self._take_writes = replica.take_writes
+        self._take_writes = replica.set_accepts_writes
         self._call_timeout_s = ctx.config.replica_timeout_s
         self._is_hint_refused = False
         self._dismissed = asyncio.Event()
@@ -74,9 +74,9 @@ class Decommissioner(Part):
     def _on_placement(self) -> None:
         placement, me = self._view.placement, self._view.me
         seat = placement.members.get(me)
-        if seat is None or seat.state is SeatState.GONE:
+        if seat is None or seat.state is PlacementRole.GONE:
             return
-        self.is_dismissed = seat.state is SeatState.LEAVES and me not in placement.nodes
+        self.is_dismissed = seat.state is PlacementRole.LEAVES and me not in placement.replica_nodes
         self._take_writes(not self.is_dismissed)
         if self.is_dismissed:
             self._dismissed.set()
@@ -92,7 +92,7 @@ class Decommissioner(Part):
             await self._forward_hints()
             self.obstacle = "holds hints that too few nodes take" if self._is_hint_refused else ""
             ring, was_empty = self._view.ring, self._holds_nothing()
-            await committed(self._trees.barrier)
+            await await_commit(self._trees.call_when_durable)
             if (
                 was_empty
                 and self._holds_nothing()
@@ -107,11 +107,13 @@ class Decommissioner(Part):
 
     def _holds_nothing(self) -> bool:
         partitions = range(self._view.ring.partitions)
-        return self._hints.is_empty and not any(root_of(self._trees, p) for p in partitions)
+        return self._hints.is_empty and not any(
+            partition_root_digest(self._trees, p) for p in partitions
+        )
 
     async def _forward_hints(self) -> None:
         self._is_hint_refused, run_step = False, self._hints.steps.run
-        for target in sorted(self._hints.targets()):
+        for target in sorted(self._hints.counts_by_target()):
             after = 0
             while self.is_dismissed and (
                 rows := await run_step(self._hints.rows, target, after, HINTS_AT_ONCE)
@@ -125,13 +127,13 @@ class Decommissioner(Part):
         target, key = row.target, row.key
         read = partial(self._hints.steps.run, self._hints.get, target, key)
         state, keepers = await read(), self._hint_recipients(target, key)
-        missing = min(KEEPERS, len(self._view.placement.staying - {target})) or 1
+        missing = min(KEEPERS, len(self._view.placement.staying_members - {target})) or 1
         for node in keepers:
             # Read again: if the hint is gone, its key may have been collected everywhere.
             if state is None or await read() != state:
                 return
             request: Request[Done] = ReplicaPut(key, state, "" if node == target else target)
-            if node != target and roots_of(state):
+            if node != target and roots_of_encoded(state):
                 request = StoreCollectionHint(key, state, target)
             with contextlib.suppress(DynamoError):  # the next node is asked
                 await call(self._send, node, request, self._call_timeout_s)

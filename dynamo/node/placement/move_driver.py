@@ -12,18 +12,18 @@ from collections.abc import Mapping, Set
 from functools import partial
 from typing import Final
 
-from dynamo.core.cluster.placement import Placement, SeatState
+from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.ids import NodeId
-from dynamo.core.rebalancing.move_progress import Survey
+from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
 from dynamo.core.rebalancing.next_placement import due_placement
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.placement.planner import Planner
-from dynamo.node.placement.progress_poller import Surveys
+from dynamo.node.placement.planner import PlacementPlanner
+from dynamo.node.placement.progress_poller import MoveProgressPoller
 from dynamo.node.placement.proposer import Proposer
-from dynamo.node.tasks import woken
+from dynamo.node.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
 
@@ -60,13 +60,13 @@ class MoveDriver(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        surveys: Surveys,
+        progress_poller: MoveProgressPoller,
         proposer: Proposer,
-        planner: Planner,
+        planner: PlacementPlanner,
     ) -> None:
         self.obstacle = ""
         self._view = view
-        self._surveys = surveys
+        self._progress_poller = progress_poller
         self._proposer = proposer
         self._planner = planner
         self._clock_s = ctx.clock_s
@@ -98,10 +98,10 @@ class MoveDriver(Part):
         if placement is not None and self._has_turn(placement):
             self._surveyed_s = self._clock_s()
             is_busy = self._is_driving = await self._propose_due_placement(
-                await self._surveys.take()
+                await self._progress_poller.poll_cluster()
             )
         if not is_busy:
-            await woken(self._wakeup, IDLE_S)
+            await wait_for_event(self._wakeup, IDLE_S)
 
     def _has_turn(self, placement: Placement) -> bool:
         first = sorted(placement.voters & self._view.reachable)[: 1 + DEPUTIES]
@@ -110,7 +110,7 @@ class MoveDriver(Part):
             return False
         return self._is_driving or idle_s >= first.index(self._view.me) * 2 * IDLE_S
 
-    async def _propose_due_placement(self, survey: Survey) -> bool:
+    async def _propose_due_placement(self, survey: ClusterMoveProgress) -> bool:
         """Propose the placement that the nodes' progress calls for.
 
         Returns whether to poll again soon.
@@ -143,22 +143,22 @@ class MoveDriver(Part):
                 self.obstacle = f"cannot get the next placement decided: {error}"
         return True
 
-    def _overdue_joiners(self, survey: Survey, now_s: float) -> list[NodeId]:
+    def _overdue_joiners(self, survey: ClusterMoveProgress, now_s: float) -> list[NodeId]:
         self._joiners_seen_s = {
             node: now_s
             if node in survey.progress_by_node
             else self._joiners_seen_s.get(node, now_s)
-            for node in sorted(survey.placement.joiners)
+            for node in sorted(survey.placement.joining_members)
         }
         return [n for n, at_s in self._joiners_seen_s.items() if now_s - at_s > JOINER_AWAY_S_MAX]
 
 
-def _is_under_way(survey: Survey) -> bool:
+def _is_under_way(survey: ClusterMoveProgress) -> bool:
     placement = survey.placement
     return (
         bool(placement.targets)
         or not survey.is_unanimous
-        or any(seat.state is SeatState.LEAVES for seat in placement.members.values())
+        or any(seat.state is PlacementRole.LEAVES for seat in placement.members.values())
         or any(
             not one.seat.voter or one.epoch != placement.epoch
             for one in survey.progress_by_node.values()

@@ -12,7 +12,7 @@ from typing import TypeVar
 _T = TypeVar("_T")
 
 
-class Planner:
+class PlacementPlanner:
     """Computes placements."""
 
     def __init__(self, executor: Executor | None = None) -> None:

@@ -12,21 +12,21 @@ from typing import Final
 import msgspec
 
 from dynamo.core.cluster.features import Feature
-from dynamo.core.cluster.placement import Placement, SeatState
+from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.changes import Changes, check_can_decide, planned_placement
-from dynamo.core.rebalancing.move_progress import Survey
-from dynamo.core.rebalancing.next_placement import lacks_counts
+from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
+from dynamo.core.rebalancing.next_placement import lacks_replica_counts
 from dynamo.core.rebalancing.report import MoveStatus, Preview, preview_of, status_of
-from dynamo.core.rebalancing.waves import in_waves
-from dynamo.errors import BadRequest, Overloaded, PlacementPassed
+from dynamo.core.rebalancing.waves import split_into_waves
+from dynamo.errors import BadRequest, Overloaded, StaleEpoch
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.node.placement.planner import Planner
-from dynamo.node.placement.progress_poller import Surveys
+from dynamo.node.part import Handlers, Part, immediate_handler
+from dynamo.node.placement.planner import PlacementPlanner
+from dynamo.node.placement.progress_poller import MoveProgressPoller
 from dynamo.node.placement.proposer import Proposer
-from dynamo.rpc.messages.placement import PlanHeld, ReadPlan
+from dynamo.rpc.messages.placement import PlanReply, ReadPlan
 
 PLANS_MAX: Final = 64
 """How many plans a node remembers; the oldest are dropped."""
@@ -38,7 +38,7 @@ PLANNING_MAX: Final = 8
 """How many plans may be queued or being computed; further ones are refused."""
 
 
-class Plans(Part):
+class MembershipPlanner(Part):
     """Plans, commits and aborts membership changes, and reports their progress.
 
     All methods raise `NotReady` while the cluster has no placement.
@@ -48,12 +48,12 @@ class Plans(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        surveys: Surveys,
+        progress_poller: MoveProgressPoller,
         proposer: Proposer,
-        planner: Planner,
+        planner: PlacementPlanner,
     ) -> None:
         self._view = view
-        self._surveys = surveys
+        self._progress_poller = progress_poller
         self._proposer = proposer
         self._planner = planner
         self._planning_count = 0
@@ -61,12 +61,16 @@ class Plans(Part):
         self._plans: dict[str, bytes] = {}
 
     def handlers(self) -> Handlers:
-        return {ReadPlan: answered_by(lambda asked: PlanHeld(self._plans.get(asked.plan, b"")))}
+        return {
+            ReadPlan: immediate_handler(lambda asked: PlanReply(self._plans.get(asked.plan, b"")))
+        }
 
     async def status(self) -> MoveStatus:
         """How far the current move is."""
-        survey = await self._surveys.take()
-        return status_of(survey, resize_due=lacks_counts(survey.placement, self._view.n_vals))
+        survey = await self._progress_poller.poll_cluster()
+        return status_of(
+            survey, resize_due=lacks_replica_counts(survey.placement, self._view.n_vals)
+        )
 
     async def plan(self, changes: Changes) -> Preview:
         """Preview membership changes, and remember the plan for `commit`.
@@ -76,7 +80,7 @@ class Plans(Part):
             LevelTooLow: they make a gateway, and the cluster is at level 1.
             Overloaded: too many plans are being made.
         """
-        survey = await self._surveys.take()
+        survey = await self._progress_poller.poll_cluster()
         _, preview = await self._compute_plan(changes, survey)
         self._plans[preview.plan] = msgspec.json.encode(changes)
         if len(self._plans) > PLANS_MAX:
@@ -91,7 +95,7 @@ class Plans(Part):
             OutcomeUnknown: the majority was lost while it was decided.
         """
         changes = await self._changes_of(plan)
-        survey = await self._surveys.take()
+        survey = await self._progress_poller.poll_cluster()
         after, preview = await self._compute_plan(changes, survey)
         if preview.plan != plan:
             raise BadRequest(f"the cluster has changed since plan {plan} was made: plan again")
@@ -105,14 +109,16 @@ class Plans(Part):
             BadRequest: nothing moves, or no majority answers.
             OutcomeUnknown: the majority was lost while it was decided.
         """
-        survey = await self._surveys.take()
+        survey = await self._progress_poller.poll_cluster()
         if not survey.placement.targets:
             raise BadRequest("nothing moves")
         check_can_decide(survey)
         await self._decide(survey.placement, transitions.abort_moves(survey.placement))
         return await self.status()
 
-    async def _compute_plan(self, changes: Changes, survey: Survey) -> tuple[Placement, Preview]:
+    async def _compute_plan(
+        self, changes: Changes, survey: ClusterMoveProgress
+    ) -> tuple[Placement, Preview]:
         """The placement that starts the membership changes, and a preview of their effect."""
 
         def compute() -> tuple[Placement, Preview]:
@@ -120,10 +126,10 @@ class Plans(Part):
             preview = preview_of(
                 _id_of(changes, survey.placement, after), after, survey.progress_by_node
             )
-            return in_waves(after, survey, self._wave_bytes_max), preview
+            return split_into_waves(after, survey, self._wave_bytes_max), preview
 
         if 0 in changes.weight.values():
-            self._view.require(Feature.MACHINES)
+            self._view.require_feature(Feature.MACHINES)
         if self._planning_count >= PLANNING_MAX:
             raise Overloaded(f"{self._view.me} is making {PLANNING_MAX} plans: try again later")
         self._planning_count += 1
@@ -133,8 +139,8 @@ class Plans(Part):
             self._planning_count -= 1
 
     async def _changes_of(self, plan: str) -> Changes:
-        for reply in (await self._surveys.call_all(ReadPlan(plan[:40]))).values():
-            if isinstance(reply, PlanHeld) and len(reply.changes) <= CHANGES_BYTES_MAX:
+        for reply in (await self._progress_poller.call_all(ReadPlan(plan[:40]))).values():
+            if isinstance(reply, PlanReply) and len(reply.changes) <= CHANGES_BYTES_MAX:
                 with contextlib.suppress(msgspec.DecodeError, RecursionError, UnicodeError):
                     return msgspec.json.decode(reply.changes, type=Changes)
         raise BadRequest(f"no node that answers knows a plan {plan!r:.40}: plan again")
@@ -142,7 +148,7 @@ class Plans(Part):
     async def _decide(self, now: Placement, wanted: Placement) -> None:
         try:
             await self._proposer.decide(now, wanted)
-        except PlacementPassed as error:
+        except StaleEpoch as error:
             raise BadRequest(f"{error}: look at the cluster's status, and try again") from error
 
 
@@ -151,7 +157,7 @@ def _id_of(changes: Changes, now: Placement, after: Placement) -> str:
         (placement is now, node, seat.weight, seat.zone, seat.state, *filter(None, [seat.machine]))
         for placement in (now, after)
         for node, seat in sorted(placement.members.items())
-        if seat.state is not SeatState.GONE
+        if seat.state is not PlacementRole.GONE
     ]
     return hashlib.blake2b(
         msgspec.json.encode((changes, seats, now.n_max)), digest_size=4

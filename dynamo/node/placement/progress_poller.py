@@ -5,27 +5,27 @@ from collections.abc import Callable, Mapping, Set
 from dataclasses import replace
 from typing import Final
 
-from dynamo.core.cluster.placement import SeatState
+from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.move_progress import (
+    ClusterMoveProgress,
     MoveProgress,
-    Survey,
     decode_progress,
     encode_progress,
 )
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.rpc.messages.base import R, Request
-from dynamo.rpc.messages.placement import ProgressMade, ReadProgress
+from dynamo.rpc.messages.placement import ProgressReply, ReadProgress
 
 log = logging.getLogger(__name__)
 
 ANSWER_S_MAX: Final = 2.0
 
 
-class Surveys(Part):
+class MoveProgressPoller(Part):
     """Asks other nodes for the progress of their partition moves, and reports this node's."""
 
     def __init__(
@@ -38,24 +38,30 @@ class Surveys(Part):
 
     def handlers(self) -> Handlers:
         return {
-            ReadProgress: answered_by(lambda _: ProgressMade(encode_progress(self._own_progress())))
+            ReadProgress: immediate_handler(
+                lambda _: ProgressReply(encode_progress(self._own_progress()))
+            )
         }
 
-    async def take(self) -> Survey:
+    async def poll_cluster(self) -> ClusterMoveProgress:
         """The current placement, with the progress of each node that answers.
 
         Raises:
             NotReady: it has no placement yet.
         """
-        told = await self.ask_all()
+        told = await self.ask_progress()
         placement = self._view.placement
-        ours = {n: said for n, said in told.items() if said.born_ms in (None, placement.born_ms)}
+        ours = {
+            n: progress
+            for n, progress in told.items()
+            if progress.born_ms in (None, placement.born_ms)
+        }
         if not placement.has_grown and self.lacks_seeds(ours):
             why = f"waits until {self._view.me} reaches another of its seeds"
             for node in ours.keys() - placement.members.keys():
-                seat = ours[node].seat._replace(state=SeatState.WAITS)
+                seat = ours[node].seat._replace(state=PlacementRole.WAITS)
                 ours[node] = replace(ours[node], seat=seat, obstacle=why)
-        return Survey(placement, ours, self._view.removed_members())
+        return ClusterMoveProgress(placement, ours, self._view.removed_members())
 
     def lacks_seeds(self, told: Mapping[NodeId, MoveProgress]) -> bool:
         """Whether this node has other seeds, and none of them has answered.
@@ -65,12 +71,12 @@ class Surveys(Part):
         """
         return bool(self._other_seeds) and self._other_seeds.isdisjoint(told)
 
-    async def ask_all(self) -> dict[NodeId, MoveProgress]:
+    async def ask_progress(self) -> dict[NodeId, MoveProgress]:
         """The progress of each node that answers in time."""
         told = {}
         for node, reply in (await self.call_all(ReadProgress())).items():
             try:
-                if isinstance(reply, ProgressMade) and not self._view.is_removed(node):
+                if isinstance(reply, ProgressReply) and not self._view.is_removed(node):
                     told[node] = decode_progress(reply.progress)
             except CodecError as error:
                 log.error("an answer does not decode", extra={"peer": node, "reason": str(error)})

@@ -9,13 +9,13 @@ from dynamo.core.cluster.placement import Placement, decode_placement
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import majority
 from dynamo.core.rebalancing.paxos import Ballot, Proposal, Vote
-from dynamo.errors import DynamoError, OutcomeUnknown, PlacementPassed
-from dynamo.node.calls import Send, committed, fan_out
+from dynamo.errors import DynamoError, OutcomeUnknown, StaleEpoch
+from dynamo.node.calls import Send, await_commit, fan_out
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import Publisher
+from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.placement.voter import Voter
-from dynamo.rpc.messages.placement import AskVote, VoteGiven
+from dynamo.rpc.messages.placement import AskVote, VoteReply
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +35,12 @@ class Proposer:
     """Proposes placements."""
 
     def __init__(
-        self, ctx: NodeContext, view: ClusterView, send: Send, publisher: Publisher, voter: Voter
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        send: Send,
+        publisher: FactPublisher,
+        voter: Voter,
     ) -> None:
         self._view = view
         self._voter = voter
@@ -52,7 +57,7 @@ class Proposer:
                 when they are back.
         """
         if self._view.placement is not now:
-            raise PlacementPassed(f"epoch {wanted.epoch} is decided already")
+            raise StaleEpoch(f"epoch {wanted.epoch} is decided already")
         try:
             decided = await self._run_ballots(now, wanted)
         except DynamoError as error:
@@ -60,7 +65,7 @@ class Proposer:
         log.info("a placement was decided", extra={"epoch": decided.epoch})
         await self._publisher.publish(decided.to_fact(), peers_max=FACTS_MAX)
         if decided.to_fact() != wanted.to_fact():
-            raise PlacementPassed("another change was decided at the same time")
+            raise StaleEpoch("another change was decided at the same time")
 
     async def _run_ballots(self, now: Placement, wanted: Placement) -> Placement:
         view, value = self._view, encode_fact(wanted.to_fact())
@@ -69,7 +74,7 @@ class Proposer:
             number, me = self._voter.record.promises.next_ballot(view.me, outbid)
             ballot = Ballot(number + self._rng.randrange(_STEP_MAX), me)
             # The vote does not wait for nodes that the proposed placement itself declares dead.
-            dead = view.removed_members() | wanted.gone
+            dead = view.removed_members() | wanted.departed_members
             proposal = Proposal(wanted.epoch, ballot, value, now.voters, dead)
             await self._ask_all(now, proposal)
             if proposal.request.value is not None:
@@ -83,27 +88,27 @@ class Proposer:
             if outbid is None:
                 break
         needed = majority(len(now.voters))
-        said = f"a change needs the votes of {needed} of {len(now.voters)} members"
-        if proposal.votes < needed:
-            raise OutcomeUnknown(f"{said}, got {proposal.votes}")
+        message = f"a change needs the votes of {needed} of {len(now.voters)} members"
+        if proposal.yes_vote_count < needed:
+            raise OutcomeUnknown(f"{message}, got {proposal.yes_vote_count}")
         raise OutcomeUnknown(
-            f"{said}, and some of the {proposal.votes} do not count yet after a restart: start the"
-            " members that are down, or declare them dead"
+            f"{message}, and some of the {proposal.yes_vote_count} do not count yet after a"
+            " restart: start the members that are down, or declare them dead"
         )
 
     async def _ask_all(self, now: Placement, proposal: Proposal) -> None:
         """Run one Paxos phase: vote locally, then ask the others until the outcome is known."""
         request, me = proposal.request, self._view.me
         own = self._voter.vote(request)
-        await committed(self._voter.store)
+        await await_commit(self._voter.store)
 
-        def take(node: NodeId, reply: VoteGiven | DynamoError) -> bool:
-            if isinstance(reply, VoteGiven) and node in now.voters:
+        def take(node: NodeId, reply: VoteReply | DynamoError) -> bool:
+            if isinstance(reply, VoteReply) and node in now.voters:
                 remembers = now.remembers_votes(node, reply.voter)
-                proposal.take(node, request, _vote_in(reply), remembers=remembers)
+                proposal.count_vote(node, request, _vote_in(reply), remembers=remembers)
             return bool(proposal.request != request or proposal.decided or proposal.outbid)
 
-        vote = VoteGiven(self._voter.vouched_id, *own.promised, *own.accepted, own.value)
+        vote = VoteReply(self._voter.disk_id_for_vote, *own.promised, *own.accepted, own.value)
         has_ended = take(me, vote)
         message = AskVote(now.epoch, *request.ballot, request.value or b"")
         others = [(node, message) for node in sorted(now.voters - {me})]
@@ -112,7 +117,7 @@ class Proposer:
             await votes
 
 
-def _vote_in(reply: VoteGiven) -> Vote:
+def _vote_in(reply: VoteReply) -> Vote:
     return Vote(
         Ballot(reply.promised_number, NodeId(reply.promised_by)),
         Ballot(reply.accepted_number, NodeId(reply.accepted_by)),

@@ -15,20 +15,20 @@ from dynamo.core.cluster.facts import decode_fact
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.paxos import (
+    AcceptorState,
     Ballot,
-    Promises,
     Vote,
     VoteRequest,
     decode_promises,
     encode_promises,
 )
-from dynamo.errors import CodecError, Overloaded, PlacementPassed, StorageError
+from dynamo.errors import CodecError, Overloaded, StaleEpoch, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.refill import Refill
-from dynamo.node.membership.rollback_check import Witnesses
+from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.part import Handlers, IncomingCall, Part
-from dynamo.rpc.messages.placement import AskVote, VoteGiven
+from dynamo.rpc.messages.placement import AskVote, VoteReply
 from dynamo.storage.engine import Engine, OnCommit, PutRow
 from dynamo.storage.tables import Table
 
@@ -59,7 +59,7 @@ class VoteRecord:
         try:
             self.disk_id, self.promises = row[:_ID_BYTES], decode_promises(row[_HEAD_BYTES:])
         except CodecError:
-            self.disk_id, self.promises = b"", Promises()
+            self.disk_id, self.promises = b"", AcceptorState()
         self.born_ms = int.from_bytes(row[_ID_BYTES:_HEAD_BYTES], "big")
 
     def store(self, disk_id: bytes, on_commit: OnCommit) -> None:
@@ -82,7 +82,7 @@ class Voter(Part):
         ctx: NodeContext,
         view: ClusterView,
         refill: Refill,
-        witnesses: Witnesses,
+        witnesses: RollbackCheck,
         record: VoteRecord,
     ) -> None:
         self.record = record
@@ -96,7 +96,7 @@ class Voter(Part):
         return {AskVote: self._on_ask}
 
     @property
-    def id(self) -> bytes:
+    def disk_id(self) -> bytes:
         """Identifies this node's disk; b"" until it is stored there."""
         return self.record.disk_id
 
@@ -107,16 +107,16 @@ class Voter(Part):
         return bool(promises.value) and promises.epoch == self._view.ring.epoch + 1
 
     @property
-    def vouched_id(self) -> bytes:
+    def disk_id_for_vote(self) -> bytes:
         """The disk id to send with a vote; b"" while earlier votes may have been forgotten."""
         return self._drawn if self._witnesses.are_enough else b""
 
-    def store_id(self) -> None:
+    def store_disk_id(self) -> None:
         """Begin to store the disk's id unless it is stored.
 
         After a failure, the next call retries.
         """
-        if not self.id:
+        if not self.disk_id:
             with contextlib.suppress(Overloaded, StorageError):
                 self.store(lambda _error: None)
 
@@ -128,7 +128,7 @@ class Voter(Part):
     def _on_ask(self, request: AskVote, asked: IncomingCall) -> None:
         ballot = Ballot(request.number, NodeId(request.by))
         vote = self.vote(VoteRequest(request.epoch + 1, ballot, request.placement or None))
-        given = VoteGiven(self.vouched_id, *vote.promised, *vote.accepted, vote.value)
+        given = VoteReply(self.disk_id_for_vote, *vote.promised, *vote.accepted, vote.value)
         self.store(lambda error: asked.respond(given if error is None else error))
 
     def vote(self, request: VoteRequest) -> Vote:
@@ -140,14 +140,14 @@ class Voter(Part):
         """
         now = self._view.placement
         if request.epoch != now.epoch + 1:
-            raise PlacementPassed(f"no vote on epoch {request.epoch} in epoch {now.epoch}")
+            raise StaleEpoch(f"no vote on epoch {request.epoch} in epoch {now.epoch}")
         if request.value is not None:
             proposed = decode_placement(decode_fact(request.value))
             next_one = request.epoch, now.born_ms, len(now.replicas)
             if (proposed.epoch, proposed.born_ms, len(proposed.replicas)) != next_one:
                 raise CodecError(f"what was proposed does not follow epoch {now.epoch}")
         if self.record.born_ms != now.born_ms:
-            self.record.born_ms, self.record.promises = now.born_ms, Promises()
+            self.record.born_ms, self.record.promises = now.born_ms, AcceptorState()
         try:
             self.record.promises, vote = self.record.promises.vote(request)
         except ValueError as error:

@@ -28,18 +28,18 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from itertools import accumulate
 
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.local_copies import HintsWaited
 from dynamo.errors import DynamoError, Overloaded, PeerError
-from dynamo.node.calls import Send, has
+from dynamo.node.calls import Send, has_stored_state
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.state_puller import UNIT_BYTES
-from dynamo.node.tasks import woken
+from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.base import Done, Reply
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.hints.hint_format import HintRow
@@ -149,11 +149,11 @@ class Handoff(Part):
         """Start all possible deliveries. Then wait for the interval or until a node returns."""
         self._wake.clear()
         if self._delivers:
-            for target in sorted(self._hints.targets()):
+            for target in sorted(self._hints.counts_by_target()):
                 self._begin(target)
-        await woken(self._wake, self._interval_s)
+        await wait_for_event(self._wake, self._interval_s)
 
-    async def wait(self, timeout_s: float) -> HintsWaited:
+    async def wait_for_delivery(self, timeout_s: float) -> HintsWaited:
         """Wait until all hints that are held now are delivered, or until the time limit.
 
         If later writes are merged into a hint, it is waited for until it is gone.
@@ -166,7 +166,7 @@ class Handoff(Part):
                 f"{self._waiters} requests wait for hints already, which is the maximum"
             )
         self._waiters += 1
-        backlog = self._hints.backlog()
+        backlog = self._hints.track_backlog()
         waited_for = sum(backlog.left.values())
         self._wake.set()
         try:
@@ -175,7 +175,7 @@ class Handoff(Part):
         except TimeoutError:
             pass
         finally:
-            self._hints.forget(backlog)
+            self._hints.untrack_backlog(backlog)
             self._waiters -= 1
         left = dict(backlog.left)
         return HintsWaited(
@@ -202,7 +202,7 @@ class Handoff(Part):
         after = began_after = self._next.pop(target, 0)
         try:
             while True:
-                limit = IDLE_BATCH if self._pacer.is_light else BATCH
+                limit = IDLE_BATCH if self._pacer.is_load_light else BATCH
                 rows = await self._steps.run(self._hints.rows, target, after, limit)
                 if not rows and not began_after:
                     break
@@ -231,7 +231,7 @@ class Handoff(Part):
         await self._pacer.admit(
             min(max(count / UNIT_HINTS, sizes_bytes[count - 1] / UNIT_BYTES), count)
         )
-        await self._steps.run(self._hints.require, rows[:count])
+        await self._steps.run(self._hints.require_cached, rows[:count])
         deliveries = _Deliveries(count)
         for at, row in enumerate(rows[:count]):
             self._deliver(row, partial(deliveries.end, at))
@@ -249,14 +249,14 @@ class Handoff(Part):
         if state is None or not receivers:
             end(_Outcome.SKIPPED)
             return
-        if roots_of(state):
+        if roots_of_encoded(state):
             self._begin_collection_hints(target)
             end(_Outcome.SKIPPED)
             return
         outcomes: list[_Outcome] = []
 
         def on_dropped(error: DynamoError | None) -> None:
-            _dropped(error)
+            _log_failed_drop(error)
             end(_Outcome.DELIVERED)
 
         def on_reply(node: NodeId, reply: Reply | DynamoError) -> None:
@@ -304,13 +304,13 @@ class Handoff(Part):
     async def _deliver_with_chunks(self, target: NodeId, key: bytes) -> None:
         state = await self._steps.run(self._hints.get, target, key)
         receivers = self._receivers(target, key)
-        if state is None or not receivers or not roots_of(state):
+        if state is None or not receivers or not roots_of_encoded(state):
             return
         for node in receivers:
             await self._pacer.admit()
             await self._deliver_collection_hint(node, target, key)
         self._counters.hints_rehomed += receivers != (target,)
-        self._hints.drop(target, key, state, _dropped)
+        self._hints.drop(target, key, state, _log_failed_drop)
 
     async def _drop_if_known(self, row: HintRow) -> None:
         """Drop a refused hint if all receivers have its write already."""
@@ -323,9 +323,11 @@ class Handoff(Part):
         with contextlib.suppress(DynamoError):  # the hint is sent again later
             for node in receivers:
                 await self._pacer.admit()
-                if not await has(self._send, node, key, clock, self._replica_timeout_s):
+                if not await has_stored_state(
+                    self._send, node, key, clock, self._replica_timeout_s
+                ):
                     return
-            self._hints.drop(target, key, state, _dropped)
+            self._hints.drop(target, key, state, _log_failed_drop)
 
     def _receivers(self, target: NodeId, key: bytes) -> tuple[NodeId, ...]:
         """The nodes that must get a hint: its target, or all primaries if the target is not one.
@@ -348,7 +350,7 @@ def _outcome_of(node: NodeId, reply: Reply | DynamoError) -> _Outcome:
     return _Outcome.REFUSED
 
 
-def _dropped(error: DynamoError | None) -> None:
+def _log_failed_drop(error: DynamoError | None) -> None:
     """Log a failed drop of a delivered hint. It is delivered again, which is harmless."""
     if error is not None:
         log.error("a delivered hint could not be dropped", extra={"reason": str(error)})

@@ -25,7 +25,7 @@ from typing import Final
 from dynamo.core.encoding.codec import clock_of, decode_clock
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted, DynamoError, Overloaded
-from dynamo.node.calls import Send, call, give
+from dynamo.node.calls import Send, call, send_state
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
@@ -66,7 +66,7 @@ class HintAge:
         # For each time slice: its start by the loop's clock, and the wall clock's smallest offset.
         self._parts: deque[tuple[float, float]] = deque()
 
-    def before_ms(self, now_s: float, wall_ms: int) -> int | None:
+    def cutoff_ms(self, now_s: float, wall_ms: int) -> int | None:
         """The wall clock time before which hints count as too old. Call it at every check.
 
         None until this process is `age_s_max` old: the hints on disk may have been stamped before
@@ -119,8 +119,8 @@ class HintExpiry(Part):
     async def step(self) -> None:
         """Start a search for hints to drop, unless one is running or was recent. Then sleep."""
         now_s = self._clock_s()
-        before_ms = self._age.before_ms(now_s, self._wall_ms()) or 0
-        if self._hints.hints_held and not self._is_running and now_s >= self._paused_until_s:
+        before_ms = self._age.cutoff_ms(now_s, self._wall_ms()) or 0
+        if self._hints.hint_count and not self._is_running and now_s >= self._paused_until_s:
             with contextlib.suppress(Overloaded):  # the next step tries again
                 self._tasks.spawn(self._run(before_ms), "hints that expire")
                 self._is_running = True
@@ -129,9 +129,9 @@ class HintExpiry(Part):
     async def _run(self, before_ms: int) -> None:
         """Check hints, the oldest first, while they are too old or there are too many."""
         began_s, expired_before = self._clock_s(), self._hints.counts.expired
-        oldest = self._hints.oldest()
+        oldest = self._hints.oldest_rows()
         try:
-            while rows := await self._steps.take(oldest, HINTS_AT_ONCE):
+            while rows := await self._steps.take_items(oldest, HINTS_AT_ONCE):
                 is_full = self._hints.quota.fullness > FULLNESS_MAX
                 if rows[0].hinted_at_ms >= before_ms and not is_full:
                     break
@@ -145,14 +145,14 @@ class HintExpiry(Part):
             if expired := self._hints.counts.expired - expired_before:
                 log.info("hints expired", extra={"hints": expired})
 
-    async def drop_while(self, is_needed: Callable[[], bool]) -> None:
+    async def drop_while_space_is_short(self, is_needed: Callable[[], bool]) -> None:
         """Drop hints of any age while the disk needs their space.
 
         Writes may wait for that space, here and on other nodes. So this is not paced, and sends no
         hint to a primary that lacks it.
         """
-        oldest = self._hints.oldest()
-        while is_needed() and (rows := await self._steps.take(oldest, 4 * HINTS_AT_ONCE)):
+        oldest = self._hints.oldest_rows()
+        while is_needed() and (rows := await self._steps.take_items(oldest, 4 * HINTS_AT_ONCE)):
             # Includes hints for a reachable target, which may be too full to take them.
             await self._expire_some(rows, is_urgent=True)
 
@@ -231,7 +231,7 @@ class HintExpiry(Part):
         state = await self._steps.run(self._hints.get, row.target, row.key)
         if state is None or clock_of(state) != clock:
             return False
-        await give(self._send, node, row.key, state, self._replica_timeout_s)
+        await send_state(self._send, node, row.key, state, self._replica_timeout_s)
         return True
 
     async def _held(self, node: NodeId, key: bytes, *, version_only: bool) -> bytes:

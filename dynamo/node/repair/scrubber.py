@@ -17,9 +17,9 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DynamoError, StorageError
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
 from dynamo.storage.objects import ObjectStore
@@ -81,17 +81,17 @@ class Scrubber(Part):
         trees.on_suspect.append(self._has_suspects.set)
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"trees": self.keep_loaded, "scrubbing": self.scan}
+        return {"trees": self.keep_trees_loaded, "scrubbing": self.scan}
 
     def metrics(self) -> Sequence[Metric]:
         return [
-            Count("scrubbed_rows", "records checked for damage", lambda: self.rows),
-            Count(
+            CounterMetric("scrubbed_rows", "records checked for damage", lambda: self.rows),
+            CounterMetric(
                 "tree_entries_mended",
                 "repaired entries of the index of the hash trees (Merkle trees)",
                 lambda: self.entries_repaired,
             ),
-            Count(
+            CounterMetric(
                 "trees_mended",
                 "partitions whose stored hash trees differed from their index, and were replaced",
                 lambda: self._trees.mended,
@@ -99,13 +99,13 @@ class Scrubber(Part):
             Gauge(
                 "trees_unloaded",
                 "partitions whose hash trees are not loaded",
-                lambda: len(self._trees.unloaded()),
+                lambda: len(self._trees.unloaded_partitions()),
             ),
         ]
 
     # -- doubts and loading ----------------------------------------------------------------------
 
-    async def keep_loaded(self) -> None:
+    async def keep_trees_loaded(self) -> None:
         """Wait until keys need a recheck or hash trees are unloaded; then check and load them."""
         await self._has_suspects.wait()
         await asyncio.sleep(COALESCE_S)
@@ -123,16 +123,16 @@ class Scrubber(Part):
     async def _complete(self) -> None:
         """Create the index entries of all objects on a disk from before the trees existed."""
         for partition in range(self._partitions):
-            await self.scrub(partition)
-        await committed(self._trees.mark_complete)
+            await self.scrub_partition(partition)
+        await await_commit(self._trees.mark_complete)
 
     async def _check_suspects(self) -> None:
-        suspects = self._trees.take_suspects()
+        suspects = self._trees.take_suspect_keys()
         while suspects:
             partition, keys = suspects.popitem()
             try:
                 if keys is None:
-                    await self.scrub(partition)
+                    await self.scrub_partition(partition)
                 for key in keys or ():
                     await self._check(key)
                 if self._trees.trees_of(partition) is not None:  # loaded before the check
@@ -142,11 +142,11 @@ class Scrubber(Part):
                 raise
 
     async def _load(self) -> None:
-        unloaded = self._trees.unloaded()
+        unloaded = self._trees.unloaded_partitions()
         for start in range(0, len(unloaded), PARTITIONS_AT_ONCE):
             partitions = unloaded[start : start + PARTITIONS_AT_ONCE]
             self._trees.begin_load(partitions)
-            await committed(self._trees.barrier)
+            await await_commit(self._trees.call_when_durable)
             for partition in partitions:
                 while await self._run_step(self._trees.load_page, partition, ROWS_AT_ONCE):
                     await self._pace_load()
@@ -171,7 +171,7 @@ class Scrubber(Part):
 
         trees.begin_load([partition])
         try:
-            await committed(trees.barrier)
+            await await_commit(trees.call_when_durable)
             while await self._run_step(load_page):
                 await self._pace_load()
         except DynamoError:
@@ -187,7 +187,7 @@ class Scrubber(Part):
         for partition in range(self._partitions):
             due_s, rows_before = loop.time() + partition_s, self.rows
             try:
-                await self.scrub(partition, rate_max=rate)
+                await self.scrub_partition(partition, rate_max=rate)
                 await self.check_trees(partition)
             except DynamoError as error:
                 log.warning(
@@ -198,7 +198,7 @@ class Scrubber(Part):
             rate = min(max(rate, 2 * (self.rows - rows_before) / partition_s), RATE_MAX)
             await asyncio.sleep(max(due_s - loop.time(), RETRY_S))
 
-    async def scrub(self, partition: int, *, rate_max: float = math.inf) -> None:
+    async def scrub_partition(self, partition: int, *, rate_max: float = math.inf) -> None:
         """Check all index entries and all objects of a partition, and correct wrong entries.
 
         Raises:
@@ -228,18 +228,18 @@ class Scrubber(Part):
             await self._pace(len(storage_keys), rate_max)
 
     def _unindexed(self, keys: Sequence[bytes]) -> list[bytes]:
-        self._objects.fetcher.require_index(keys)
-        return [key for key in keys if not self._trees.index.holds(key)]
+        self._objects.fetcher.require_index_cached(keys)
+        return [key for key in keys if not self._trees.index.has_entry(key)]
 
     def _inspect(self, key: bytes) -> tuple[bytes | None, bool]:
         """The durable state of a key, and whether its index entry matches it."""
-        self._objects.fetcher.require_index([key])
-        state = self._objects.inspect(key)
-        return state, self._trees.index.is_right(key, state)
+        self._objects.fetcher.require_index_cached([key])
+        state = self._objects.get_and_repair_index(key)
+        return state, self._trees.index.is_up_to_date(key, state)
 
     async def _fetch(self, keys: Sequence[bytes]) -> None:
         until_s = asyncio.get_running_loop().time() + FETCH_S_MAX
-        if not await self._objects.fetcher.fetched(keys, until_s):
+        if not await self._objects.fetcher.await_fetch(keys, until_s):
             raise StorageError(f"the disk has not answered for {FETCH_S_MAX:.0f} s")
 
     async def _pace(self, rows: int, rate_max: float) -> None:
@@ -255,7 +255,7 @@ class Scrubber(Part):
         ):
             # The key of the entry is damaged. If its object exists, it gets a new entry later.
             self.entries_repaired += 1
-            await committed(lambda on_commit: self._trees.remove(entry, on_commit))
+            await await_commit(lambda on_commit: self._trees.remove(entry, on_commit))
         if entry.key is not None:
             await self._check(entry.key)
 
@@ -273,10 +273,10 @@ class Scrubber(Part):
         if is_right:
             return
         with contextlib.suppress(StorageError):
-            await committed(lambda on_commit: self._objects.after_newest(key, on_commit))
+            await await_commit(lambda on_commit: self._objects.call_when_durable(key, on_commit))
         if (await self._run_step(self._inspect, key))[1]:
             return
         self.entries_repaired += 1
-        await committed(
-            lambda on_commit: self._trees.repair(key, self._objects.newest(key), on_commit)
+        await await_commit(
+            lambda on_commit: self._trees.repair(key, self._objects.newest_state(key), on_commit)
         )

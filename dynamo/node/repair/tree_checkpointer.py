@@ -23,9 +23,9 @@ from itertools import filterfalse
 from typing import Final
 
 from dynamo.errors import DynamoError
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from dynamo.node.part import Job, Part
-from dynamo.node.tasks import woken
+from dynamo.node.tasks import wait_for_event
 from dynamo.storage import tree_journal
 from dynamo.storage.engine import Batch, DeleteRow, Engine, Operation, RemovalBatch
 from dynamo.storage.objects import ObjectStore
@@ -35,7 +35,7 @@ from dynamo.storage.tree_journal import row_key
 from dynamo.storage.tree_snapshots import (
     HEADER_KEY,
     TreeSnapshot,
-    row_of,
+    put_operation_for,
     snapshot_key,
     take_snapshot,
 )
@@ -102,7 +102,7 @@ class TreeCheckpointer(Part):
         await self._is_due.wait()
         self._is_due.clear()
         if not self._journal.is_on:
-            if not self._may_store() or self._trees.loaded_keys() < KEYS_MIN:
+            if not self._may_store() or self._trees.loaded_key_count() < KEYS_MIN:
                 return
             self._journal.is_on = True
         try:
@@ -110,7 +110,7 @@ class TreeCheckpointer(Part):
                 await self._checkpoint_due()
                 return
             if not await self._drain():
-                await woken(self._is_due, RETRY_S)
+                await wait_for_event(self._is_due, RETRY_S)
         except DynamoError as error:
             log.debug("the hash trees are not stored yet", extra={"reason": str(error)})
             await asyncio.sleep(RETRY_S)
@@ -118,7 +118,7 @@ class TreeCheckpointer(Part):
 
     async def close(self) -> None:
         """Empty the journal if that is quick, for the next start and for `dynamo compact`."""
-        is_loaded = self._trees.keys() is not None  # not if the start has failed
+        is_loaded = self._trees.key_count() is not None  # not if the start has failed
         if self._journal.is_on and is_loaded and self._objects.has_free_space:
             with suppress(DynamoError, TimeoutError):
                 async with asyncio.timeout(CLOSE_S_MAX):
@@ -149,14 +149,16 @@ class TreeCheckpointer(Part):
         trees, journal, rows_max = self._trees, self._journal, turns * ROWS_AT_ONCE
         number = journal.next_number
         snapshots = {one: take_snapshot(number, trees.trees_of(one)) for one in partitions}
-        await committed(trees.barrier)
+        await await_commit(trees.call_when_durable)
         storage_keys = [key for one in partitions for key in journal.storage_keys_in(one)]
         for at in range(0, len(storage_keys), rows_max):
             await self._store_entries(journal.index_rows(storage_keys[at : at + rows_max]))
         if number < journal.valid_from:
             snapshots = dict.fromkeys(partitions, TreeSnapshot(number))
-        batch: list[Operation] = [row_of(snapshot_key(p), one) for p, one in snapshots.items()]
-        if (header_row := row_of(HEADER_KEY, trees.stored.header())) != self._header_row:
+        batch: list[Operation] = [
+            put_operation_for(snapshot_key(p), one) for p, one in snapshots.items()
+        ]
+        if (header_row := put_operation_for(HEADER_KEY, trees.stored.header())) != self._header_row:
             batch.append(header_row)
         await self._commit(batch + self._incompleteness())
         self._header_row = header_row
@@ -180,7 +182,7 @@ class TreeCheckpointer(Part):
         for outcome in await asyncio.gather(*stores, return_exceptions=True):
             if isinstance(outcome, BaseException):
                 raise outcome
-        journal.void_snapshots()
+        journal.invalidate_snapshots()
         self._header_row = None
         await self._remove_rows(rows, [DeleteRow(Table.META, HEADER_KEY), *self._incompleteness()])
         return len(rows) == ROWS_AT_ONCE or sum(len(row[1]) for row in rows) > _SHORT_PAGE_BYTES
@@ -204,11 +206,11 @@ class TreeCheckpointer(Part):
 
     async def _store_entries(self, entries: Batch) -> None:
         await self._commit(entries)
-        self._journal.forget(entries)
+        self._journal.forget_stored(entries)
 
     async def _remove_rows(self, rows: Sequence[_Row], further: Batch = ()) -> None:
         await self._commit([*(DeleteRow(Table.META, key) for key, _ in rows), *further])
         self._trimmed = next_storage_key(rows[-1][0])
 
     async def _commit(self, batch: Batch) -> None:
-        await committed(partial(self._engine.commit, batch))
+        await await_commit(partial(self._engine.commit, batch))

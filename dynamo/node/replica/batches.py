@@ -6,13 +6,13 @@ from functools import partial
 
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.node.calls import DONE
-from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.peers.large_states import LARGE_BYTES
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages.base import ANY_EPOCH
-from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesHeld, PutsFailed, ReplicaGets, ReplicaPuts
+from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesReply, PutsFailed, ReplicaGets, ReplicaPuts
 from dynamo.rpc.server import Respond
 from dynamo.storage.objects import ObjectStore
 
@@ -38,18 +38,18 @@ class BatchAnswers(Part):
         """
         self._on_backlog = on_backlog
         self._replica = replica
-        self._outcome = replica.outcome
+        self._outcome = replica.reply_after_commit
         self._objects = objects
         self._counters = counters
         self._reply_bytes_max = min(state_bytes_max, LARGE_BYTES)
 
     def handlers(self) -> Handlers:
         return {
-            ReplicaGets: answered_by(self.get),
+            ReplicaGets: immediate_handler(self.get),
             ReplicaPuts: lambda request, asked: self.put(request, asked.respond),
         }
 
-    def get(self, request: ReplicaGets) -> CopiesHeld:
+    def get(self, request: ReplicaGets) -> CopiesReply:
         """The states or clocks of the keys.
 
         Raises:
@@ -63,7 +63,7 @@ class BatchAnswers(Part):
         if request.ballots:
             _check(request.keys, request.ballots)
             for at, ballot in enumerate(request.ballots):
-                if not self._replica.admits(request.keys[at], ballot):
+                if not self._replica.admits_read(request.keys[at], ballot):
                     copies[at] = None
         for data in copies:
             if data is None or len(data) > room_bytes:
@@ -71,7 +71,7 @@ class BatchAnswers(Part):
                 data = b""
             room_bytes -= len(data)
             found.append(data)
-        return CopiesHeld(found, skipped)
+        return CopiesReply(found, skipped)
 
     def put(self, request: ReplicaPuts, respond: Respond) -> None:
         """Merge the states into the copies, and answer when each is on disk or has failed.
@@ -80,7 +80,7 @@ class BatchAnswers(Part):
             BadRequest: the batch is malformed.
             NotReady: this node is leaving.
         """
-        self._replica.check_takes_writes()
+        self._replica.check_accepts_writes()
         _check(request.keys, request.states)
         _check(request.keys, request.stamps or request.keys)
         if not request.keys:

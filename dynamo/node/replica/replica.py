@@ -8,28 +8,28 @@ import logging
 from collections.abc import Sequence
 from typing import Protocol
 
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId, is_node_id
-from dynamo.core.objects.conflicts import Liveness, liveness
+from dynamo.core.objects.conflicts import Liveness, liveness_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import (
     BadRequest,
+    BallotTooLow,
     Corrupted,
     DynamoError,
-    NoRoom,
+    NoDiskSpace,
     NotReady,
-    Outranked,
     StorageError,
 )
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
-from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
-from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaGet, ReplicaPut
 from dynamo.rpc.server import Respond
 
 log = logging.getLogger(__name__)
@@ -42,13 +42,13 @@ LOG_EVERY = 1000
 """One in this many failures is logged, as a full disk fails thousands of writes per second."""
 
 
-class Conditions(Protocol):
+class BallotChecker(Protocol):
     """Checks the conditions (Paxos ballots and stamps) that extensions attach to reads and writes.
 
     Plain gets and puts have no condition.
     """
 
-    def admits(self, key: bytes, condition: bytes, /) -> bool:
+    def admits_read(self, key: bytes, condition: bytes, /) -> bool:
         """Whether a read with this condition may be answered now."""
 
     def check_write(self, key: bytes, condition: bytes, /) -> None:
@@ -59,7 +59,7 @@ class Replica(Part):
     """The copies of this node, and the hints that it keeps for others."""
 
     def __init__(
-        self, ctx: NodeContext, time: ClusterTime, stores: Stores, conditions: Conditions
+        self, ctx: NodeContext, time: ClusterTime, stores: Stores, conditions: BallotChecker
     ) -> None:
         self._conditions = conditions
         self.fetcher = stores.objects.fetcher
@@ -73,14 +73,14 @@ class Replica(Part):
         self._partitions = ctx.cluster.partitions
         self._refill = stores.refill
         self._unverified = stores.objects.unverified.keys
-        self._may_lack = stores.may_lack
+        self._may_lack = stores.may_have_lost
         self._takes_writes = True
 
     def handlers(self) -> Handlers:
         return {
-            ReplicaGet: answered_by(self.get),
+            ReplicaGet: immediate_handler(self.get),
             ReplicaPut: lambda request, asked: self.put(request, asked.respond),
-            ListKeys: answered_by(self.list_keys),
+            ListKeys: immediate_handler(self.list_keys),
         }
 
     @property
@@ -88,11 +88,11 @@ class Replica(Part):
         """Whether the disk is far from full, so that a batch is unlikely to fail as a whole."""
         return self._objects.has_free_space
 
-    def take_writes(self, takes: bool) -> None:
+    def set_accepts_writes(self, takes: bool) -> None:
         """Set whether this node accepts replica writes. A leaving node does not."""
         self._takes_writes = takes
 
-    def check_takes_writes(self) -> None:
+    def check_accepts_writes(self) -> None:
         """Check that this node accepts replica writes.
 
         Raises:
@@ -119,9 +119,9 @@ class Replica(Part):
         """
 
         def stored(error: DynamoError | None) -> None:
-            respond(self.outcome(error))
+            respond(self.reply_after_commit(error))
 
-        self.check_takes_writes()
+        self.check_accepts_writes()
         self.check_ballot(request.key, request.stamp)
         self._counters.vnode_puts += 1
         if request.stands_in_for:
@@ -131,8 +131,8 @@ class Replica(Part):
             return
         try:
             self._objects.merge(request.key, request.state, stored)
-        except NoRoom as error:
-            self.outcome(error)
+        except NoDiskSpace as error:
+            self.reply_after_commit(error)
             raise
 
     def check_ballot(self, key: bytes, condition: bytes) -> None:
@@ -140,9 +140,9 @@ class Replica(Part):
         if condition:
             self._conditions.check_write(key, condition)
 
-    def admits(self, key: bytes, condition: bytes) -> bool:
+    def admits_read(self, key: bytes, condition: bytes) -> bool:
         """Whether a read with this condition may be answered; True without one."""
-        return not condition or self._conditions.admits(key, condition)
+        return not condition or self._conditions.admits_read(key, condition)
 
     def check_free_space(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
         """Check that there is space for a hint now. If that needs the disk, `put` decides.
@@ -153,17 +153,17 @@ class Replica(Part):
         """
         _check_has_no_chunks(state)
         hints = self._hints
-        if not hints.held_for(stands_in_for).hints or hints.is_cached(stands_in_for, key):
+        if not hints.totals_for(stands_in_for).hints or hints.is_cached(stands_in_for, key):
             hints.growth_bytes(stands_in_for, key, state)
 
-    def outcome(self, error: DynamoError | None) -> Done | DynamoError:
+    def reply_after_commit(self, error: DynamoError | None) -> Done | DynamoError:
         """The answer to a write, after its commit. Failed commits are counted and logged."""
         if error is None:
             return DONE
         if not isinstance(error, StorageError):
             return error
-        if isinstance(error, NoRoom):
-            self.space.did_not_fit()
+        if isinstance(error, NoDiskSpace):
+            self.space.record_no_space()
         failed = self._counters.commits_failed
         self._counters.commits_failed += 1
         if failed % LOG_EVERY == 0:
@@ -179,7 +179,7 @@ class Replica(Part):
         if failed % LOG_EVERY == 0:
             log.error("the disk cannot be read", extra={"reason": str(error), "before": failed})
 
-    def get(self, request: ReplicaGet) -> CopyHeld:
+    def get(self, request: ReplicaGet) -> CopyReply:
         """The state of a key, or its clock.
 
         Raises:
@@ -188,11 +188,11 @@ class Replica(Part):
             Outranked: the read's ballot is below what this replica has promised.
             StorageError: the disk cannot be read.
         """
-        if not self.admits(request.key, request.ballot):
-            raise Outranked
+        if not self.admits_read(request.key, request.ballot):
+            raise BallotTooLow
         key, hint_for = request.key, _primary_of(request) if request.stands_in_for else None
         data = self._held(key, hint_for, request.version_only)
-        return CopyHeld(data, not request.stands_in_for and self._may_lack(key))
+        return CopyReply(data, not request.stands_in_for and self._may_lack(key))
 
     def own_copy(self, key: bytes, version_only: bool = False) -> bytes | None:
         """The state or the clock of a key, or `MISSING`.
@@ -215,13 +215,13 @@ class Replica(Part):
         Raises:
             StorageError: the disk cannot be read.
         """
-        return self._objects.newest(key) or MISSING
+        return self._objects.newest_state(key) or MISSING
 
     def own_copies(self, keys: Sequence[bytes], version_only: Sequence[bool]) -> list[bytes | None]:
         """`own_copy` for each key. The conditions that all keys share are checked once."""
         is_plain = self._refill.is_over and not self._unverified
         if self.fetcher.is_cold and not self.fetcher.steps.may_restart:
-            is_plain = is_plain and not self.fetcher.uncached(keys, ())
+            is_plain = is_plain and not self.fetcher.uncached_keys(keys, ())
         if not is_plain or (states := self._objects.get_page(keys)) is None:
             return [*map(self.own_copy, keys, version_only)]
         self._counters.vnode_gets += len(keys)
@@ -234,7 +234,7 @@ class Replica(Part):
         try:
             if hint_for is not None:
                 hint = self._hints.get(hint_for, key) or MISSING
-                if roots_of(hint):  # a large collection's hint lacks the chunks: not a copy
+                if roots_of_encoded(hint):  # a large collection's hint lacks the chunks: not a copy
                     return MISSING
                 return clock_of(hint) if version_only else hint
             data = self._objects.clock(key) if version_only else self._objects.get(key)
@@ -278,10 +278,10 @@ class Replica(Part):
         page = KeysPage([], [], last)
         for key, state in found:
             is_known = state and key not in self._unverified
-            said = liveness(state, policy, now_ms) if is_known else Liveness.UNSETTLED
-            if said is not Liveness.DEAD:
+            liveness = liveness_of(state, policy, now_ms) if is_known else Liveness.UNSETTLED
+            if liveness is not Liveness.DEAD:
                 page.keys.append(key)
-            if said is not Liveness.LIVE:
+            if liveness is not Liveness.LIVE:
                 page.dead.append(key)
         return page
 
@@ -301,16 +301,16 @@ class Replica(Part):
                 bucket,
                 after,
                 limit,
-                lambda state: liveness(state, policy, now_ms) is Liveness.LIVE,
+                lambda state: liveness_of(state, policy, now_ms) is Liveness.LIVE,
             )
         else:
-            found, more = objects.listed(partition, bucket, after, limit)
+            found, more = objects.keys_including_corrupt(partition, bucket, after, limit)
         return found, found[-1][0] if more else b""
 
 
 def _check_has_no_chunks(state: bytes) -> None:
     """Refuse to be a stand-in for a large collection, since this node lacks its older chunks."""
-    if roots_of(state):
+    if roots_of_encoded(state):
         refusal = StorageError("only its primaries can store a large collection")
         refusal.definite = True
         raise refusal

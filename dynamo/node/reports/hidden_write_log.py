@@ -4,14 +4,14 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.ids import Key, decode_key
 from dynamo.core.objects.hidden_writes import hidden_by_merge
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.reports.fields import name_of
 from dynamo.core.reports.hidden_writes import BUCKETS_MAX, KEPT_S, NodeHiddenWrites
-from dynamo.core.support.metrics import Count, Metric
+from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import CodecError
@@ -39,7 +39,7 @@ class HiddenWriteLog(Part):
 
     def metrics(self) -> Sequence[Metric]:
         meaning = "concurrent writes that a bucket without siblings hid; one node counts each"
-        return [Count("hidden_writes", meaning, lambda: self._total)]
+        return [CounterMetric("hidden_writes", meaning, lambda: self._total)]
 
     def on_merge(self, encoded: bytes, held: Siblings, merged: Siblings) -> None:
         """Count what a merge into this node's copy has hidden, if it is the key's first primary."""
@@ -55,7 +55,9 @@ class HiddenWriteLog(Part):
         key, now_s = decode_key(encoded), self._clock_s()
         if (properties := self._properties_if_hiding(key)) is None:
             return
-        evicts = properties.eviction is not Eviction.NONE  # then a tombstone may be no client's
+        evicts = (
+            properties.eviction is not EvictionPolicy.NONE
+        )  # then a tombstone may be no client's
         if not (writes := sum(not (evicts and value.deleted) for value in hidden)):
             return
         self._total += writes
@@ -77,7 +79,7 @@ class HiddenWriteLog(Part):
 
     def _properties_if_hiding(self, key: Key) -> Properties | None:
         """The properties of a key's bucket, unless it has chosen how to treat concurrent writes."""
-        properties = self._view.properties.of(key[:2])
+        properties = self._view.properties.properties_of(key[:2])
         if properties is None or properties.consistent:
             return None
         return properties if properties.conflicts is Conflicts.LATEST else None

@@ -5,10 +5,10 @@ from collections.abc import Callable
 from typing import Final
 
 from dynamo.core.cluster.facts import Fact
-from dynamo.core.cluster.failure_detector import Opinion
+from dynamo.core.cluster.failure_detector import PeerStatus
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.facts import ROLLBACK_COUNTERS
-from dynamo.core.reports.gossip import LearnedChange, change_id, change_text
+from dynamo.core.reports.gossip import LearnedChange, change_id, describe_change
 from dynamo.core.reports.history import Event
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.heartbeats import Heartbeats
@@ -17,7 +17,7 @@ EVENTS_MAX: Final = 100
 CHANGES_MAX: Final = 50
 
 
-class Journal:
+class EventJournal:
     """The node failures, partition moves and gossiped facts that this node has seen since start.
 
     Attributes:
@@ -44,7 +44,7 @@ class Journal:
 
     def _on_fact(self, fact: Fact) -> None:
         if fact.name != ROLLBACK_COUNTERS:  # these change all the time
-            text, now_ms = change_text(fact), self._wall_ms()
+            text, now_ms = describe_change(fact), self._wall_ms()
             self.changes.append(LearnedChange(id=change_id(fact), text=text, learned_at_ms=now_ms))
 
     def on_gossip(self, fact: Fact, peer: NodeId) -> None:
@@ -54,9 +54,9 @@ class Journal:
             if change.id == sent:
                 change.learned_from = peer
 
-    def _on_opinion(self, node: NodeId, opinion: Opinion) -> None:
+    def _on_opinion(self, node: NodeId, opinion: PeerStatus) -> None:
         self.opinion_since_ms[node] = self._wall_ms()
-        if opinion is Opinion.UP:
+        if opinion is PeerStatus.UP:
             if self.away_since_ms.pop(node, None) is not None and node in self._seen_nodes:
                 self._record_event(f"{node} back")
             self._seen_nodes.add(node)

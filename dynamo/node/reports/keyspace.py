@@ -65,10 +65,12 @@ class KeySampler:
         view, found = self._view, []
         has_data = view.ring.placement is not None and not self._stores.refill.nodes_left
         for database in DATABASES:
-            prefix = view.generations.tagged(encode_bucket(database))
-            properties = view.properties.of(database)
+            prefix = view.generations.add_generation_tag(encode_bucket(database))
+            properties = view.properties.properties_of(database)
             n = properties.n_val if properties and has_data else 0
-            partitions = counted(n, view.overrides.of(prefix, n)) if n else []
+            partitions = (
+                counted(n, view.replica_count_overrides.override_for(prefix, n)) if n else []
+            )
             end = after_prefix(prefix) or b""
             ranges = [(one + prefix, one + end) for one in map(partition_prefix, partitions)]
             held = self._engine.may_hold(Table.OBJECTS, ranges)
@@ -129,13 +131,15 @@ class KeySampler:
     def _sample_live_keys(self, storage_keys: Sequence[bytes], partitions: float) -> KeySample:
         deleted, now_ms = self._stores.deleted, self._cluster_ms()
         for table in (Table.TOMBSTONES, Table.EXPIRIES):
-            self._engine.steps.require(table, storage_keys)
-        if deleted.held:
+            self._engine.steps.require_cached(table, storage_keys)
+        if deleted.entry_count:
             storage_keys = [
-                storage_key for storage_key in storage_keys if deleted.at(storage_key) is None
+                storage_key for storage_key in storage_keys if deleted.entry_at(storage_key) is None
             ]
         entries = (
-            filter(None, map(deleted.expiring.at, storage_keys)) if deleted.expiring.held else ()
+            filter(None, map(deleted.expiring.entry_at, storage_keys))
+            if deleted.expiring.entry_count
+            else ()
         )
         ttls_ms = [entry.since_ms - now_ms for entry in entries]
         left_ms = [ttl_ms for ttl_ms in ttls_ms if ttl_ms > 0]

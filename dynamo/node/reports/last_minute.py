@@ -6,7 +6,7 @@ The counts are sampled once a second, so the code that counts does no extra work
 from collections import deque
 from collections.abc import Iterable
 
-from dynamo.core.support.metrics import Count, Metric
+from dynamo.core.support.metrics import CounterMetric, Metric
 
 MINUTE_S = 60
 
@@ -22,7 +22,9 @@ class LastMinute:
             names: of the counts among them that are sampled.
         """
         self._counts = [
-            metric for metric in metrics if isinstance(metric, Count) and metric.name in names
+            metric
+            for metric in metrics
+            if isinstance(metric, CounterMetric) and metric.name in names
         ]
         self._samples: deque[tuple[float, list[float]]] = deque()
         self._minute_ago = self._current_counts()

@@ -6,9 +6,9 @@ from msgspec.structs import replace
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import NodeId, decode_key, type_prefix
-from dynamo.core.reports.key_copies import Excerpt, excerpt_of
+from dynamo.core.reports.key_copies import Excerpt, summarize_copy
 from dynamo.core.reports.local_copies import Hints, KeptHints
-from dynamo.core.reports.node_health import RECENT_MIN, Vitals
+from dynamo.core.reports.node_health import RECENT_MIN, LocalHealthReport
 from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.errors import StorageError
@@ -16,10 +16,10 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import MembershipGate
-from dynamo.node.membership.rollback_check import Witnesses
-from dynamo.node.peers.links import Links
+from dynamo.node.membership.rollback_check import RollbackCheck
+from dynamo.node.peers.links import PeerLinks
 from dynamo.node.reports.hidden_write_log import HiddenWriteLog
-from dynamo.node.reports.recorder import Recorder
+from dynamo.node.reports.recorder import MetricsRecorder
 from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired_keys import ExpiredKeyCollector
@@ -27,7 +27,7 @@ from dynamo.storage.records import after_prefix, partition_prefix
 from dynamo.storage.tables import Table
 
 
-class OwnReports:
+class LocalReports:
     """The reports about this node."""
 
     def __init__(
@@ -37,12 +37,12 @@ class OwnReports:
         time: ClusterTime,
         stores: Stores,
         gate: MembershipGate,
-        witnesses: Witnesses,
+        witnesses: RollbackCheck,
         is_serving: Callable[[], bool],
-        links: Links,
+        links: PeerLinks,
         tombstones: TombstoneCollector,
         expired: ExpiredKeyCollector,
-        recorder: Recorder,
+        recorder: MetricsRecorder,
         hidden_writes: HiddenWriteLog,
         *,
         regions: Callable[[], Regions] = Regions,
@@ -63,14 +63,14 @@ class OwnReports:
         self._is_serving = is_serving
         self._regions = regions
 
-    def vitals(self) -> Vitals:
+    def health_report(self) -> LocalHealthReport:
         """This node's input to the cluster's health verdict."""
         recorder, trees, engine = self.recorder, self._stores.trees, self._stores.engine
         minute, minute_s = recorder.counts_within(60)
         repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
         expiry, refused = "certificate_expires_seconds", "certificate_files_refused"
-        keys = trees.keys()
-        return Vitals(
+        keys = trees.key_count()
+        return LocalHealthReport(
             uptime_s=int(self._clock_s() - self._started_s),
             unreached=sorted(self._view.peers() - self._view.reachable),
             recent=recorder.counts_within(60 * RECENT_MIN)[0],
@@ -87,7 +87,7 @@ class OwnReports:
             refills=self._stores.refill.nodes_left > 0,
             refill_bytes_per_s=int(recorder.read("refill_bytes_per_second")),
             refill_left_s=int(recorder.read("refill_left_seconds")) or None,
-            is_empty=not (trees.ns() or trees.unloaded()),
+            is_empty=not (trees.n_vals() or trees.unloaded_partitions()),
             has_redis_use=self._has_redis_use(),
             keys_repaired=int(sum(map(recorder.read, repairs))),
             evicted_keys=int(recorder.read("evicted_keys")),
@@ -95,10 +95,10 @@ class OwnReports:
             pacing_rate=round(recorder.read("pacing_rate")),
             serves=self._is_serving(),
             is_level_due=bool(recorder.read("level_due")),
-            duplicates=self.duplicates(),
-            strangers=self._gate.strangers,
-            rivals=self._gate.rivals,
-            awaited=sorted(self._witnesses.awaited),
+            duplicates=self.duplicate_node_ids(),
+            strangers=self._gate.foreign_nodes,
+            rivals=self._gate.split_brain_nodes,
+            awaited=sorted(self._witnesses.unconfirmed_voters),
             expired=self._expired.waiting,
             clock_error_s=abs(recorder.read("clock_offset_seconds")),
             is_unprotected=bool(recorder.read("unprotected")),
@@ -119,9 +119,9 @@ class OwnReports:
         except StorageError:
             return None
 
-    def duplicates(self) -> Mapping[NodeId, str]:
+    def duplicate_node_ids(self) -> Mapping[NodeId, str]:
         """The node ids that a second process was seen using, with that process's address."""
-        return self.links.instances.duplicates(self._clock_s())
+        return self.links.instances.duplicate_nodes(self._clock_s())
 
     def hints(self) -> Hints:
         """The hints that this node keeps, by target."""
@@ -135,8 +135,8 @@ class OwnReports:
                 reachable=target in view.reachable,
                 removed=view.is_removed(target),
             )
-            for target in sorted(store.targets())
-            for held in [store.held_for(target)]
+            for target in sorted(store.counts_by_target())
+            for held in [store.totals_for(target)]
         ]
         return Hints(node=view.me, hints=kept)
 
@@ -149,10 +149,10 @@ class OwnReports:
         expired = self._expired.waiting
         return replace(self._tombstones.report(), expired=expired)
 
-    def excerpts(self, key: bytes) -> list[Excerpt]:
+    def copy_excerpts(self, key: bytes) -> list[Excerpt]:
         """This node's copy of an encoded key, and its hints for it."""
         decode_key(key)  # a peer may send anything
-        own, hints = self._stores.of(key)
+        own, hints = self._stores.copy_and_hints_of(key)
         states = [(None, own), *hints.items()]
-        chunks, now_ms = self._stores.objects.chunks.of(key), self._cluster_ms()
-        return [excerpt_of(state, now_ms, target, chunks) for target, state in states if state]
+        chunks, now_ms = self._stores.objects.chunks.chunks_of(key), self._cluster_ms()
+        return [summarize_copy(state, now_ms, target, chunks) for target, state in states if state]

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 
 _LOAD_UNIT: Final = 256
 _STATM: Final = Path("/proc/self/statm")
@@ -49,7 +49,9 @@ def process_metrics() -> list[Metric]:
     """Metrics of CPU time since this call, and of memory. Simulations omit them, as they vary."""
     before_s = time.process_time()
     return [
-        Count("cpu_seconds", "CPU time of the process", lambda: time.process_time() - before_s),
+        CounterMetric(
+            "cpu_seconds", "CPU time of the process", lambda: time.process_time() - before_s
+        ),
         Gauge(
             "memory_own_bytes",
             "resident memory of the process, without the cached pages of files",

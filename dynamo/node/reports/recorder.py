@@ -33,7 +33,7 @@ class _Sample(NamedTuple):
         return Counts(**{name: n - before.totals.get(name, 0) for name, n in self.totals.items()})
 
 
-class Recorder(Part):
+class MetricsRecorder(Part):
     """The recent past of one node's metrics."""
 
     def __init__(
@@ -47,7 +47,7 @@ class Recorder(Part):
         self._marks = deque(self._samples, maxlen=CURRENT_S // _MARK_S)
         self._latencies = -math.inf, Latencies()
 
-    def watch(self, metrics: Iterable[Metric]) -> None:
+    def register_metrics(self, metrics: Iterable[Metric]) -> None:
         """Register metrics, so that `read` finds them by name."""
         self._readers |= {one.name: one.read for one in metrics if not isinstance(one, Histogram)}
 
@@ -112,7 +112,7 @@ class Recorder(Part):
     def _first_since(self, at_s: float) -> _Sample:
         return next((one for one in self._samples if one.at_s >= at_s), self._samples[-1])
 
-    def steps(self) -> list[NodeStep]:
+    def interval_statistics(self) -> list[NodeStep]:
         """The rates and latencies of each sampling interval, including the current one."""
         now = self._sample()
         steps = []
@@ -123,7 +123,7 @@ class Recorder(Part):
                     age_ms=round(1000 * (now.at_s - after.at_s + took_s / 2)),
                     gets_s=round(counts.node_gets / took_s, 2),
                     puts_s=round(counts.node_puts / took_s, 2),
-                    failed=counts.failed,
+                    failed=counts.failed_requests,
                     latencies=after.latencies,
                 )
                 steps.append(step)

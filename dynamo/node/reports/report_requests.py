@@ -15,10 +15,10 @@ from dynamo.core.reports.fields import encode_report
 from dynamo.errors import BadRequest, DynamoError, Overloaded
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply, Request
-from dynamo.rpc.messages.reports import AskReport, ReportMade
+from dynamo.rpc.messages.reports import AskReport, ReportReply
 
 _T = TypeVar("_T")
 
@@ -49,16 +49,16 @@ class ReportRequests(Part):
         self._times_s: dict[NodeId, deque[tuple[float, float]]] = {}
 
     def handlers(self) -> Handlers:
-        return {AskReport: answered_by(self._answer)}
+        return {AskReport: immediate_handler(self._answer)}
 
-    def _answer(self, request: AskReport) -> ReportMade:
+    def _answer(self, request: AskReport) -> ReportReply:
         make = self.offers.get(request.name)
         if make is None:
             raise BadRequest(f"there is no report {request.name!r:.40}")
         body = encode_report(make(request.key))
         if len(body) > REPORT_BYTES_MAX:
             raise Overloaded(f"a report has at most {REPORT_BYTES_MAX} bytes, got {len(body)}")
-        return ReportMade(body)
+        return ReportReply(body)
 
     async def ask(
         self, name: str, shape: type[_T], key: bytes = b"", timeout_s: float = ANSWER_S_MAX
@@ -102,7 +102,7 @@ class ReportRequests(Part):
 
 
 def _decode_report(reply: Reply | DynamoError | None, shape: type[_T]) -> _T | None:
-    if not isinstance(reply, ReportMade) or len(reply.body) > REPORT_BYTES_MAX:
+    if not isinstance(reply, ReportReply) or len(reply.body) > REPORT_BYTES_MAX:
         return None
     try:
         return msgspec.convert(json.loads(reply.body, parse_constant=lambda _: None), shape)

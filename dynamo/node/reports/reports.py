@@ -7,41 +7,41 @@ from typing import Final
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import DATABASES
-from dynamo.core.cluster.levels import Program
+from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import hash_of
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, type_prefix
 from dynamo.core.rebalancing.report import MoveStatus
-from dynamo.core.reports.dots import Origins
-from dynamo.core.reports.gossip import Belief, Gossip
+from dynamo.core.reports.dots import ActorOwners
+from dynamo.core.reports.gossip import GossipReport, PeerStatusReport
 from dynamo.core.reports.hidden_writes import HiddenWrites, NodeHiddenWrites, add_up_hidden_writes
 from dynamo.core.reports.history import History, NodeStep, history_of
-from dynamo.core.reports.key_copies import Excerpt, KeyCopies, copies_of
+from dynamo.core.reports.key_copies import Excerpt, KeyCopies, compare_copies
 from dynamo.core.reports.keyspace import KeyCount, KeySample, extrapolate_count
 from dynamo.core.reports.node_health import (
+    ClusterHealthInput,
+    LocalHealthReport,
     Moving,
     NodeHealth,
-    Situation,
-    Vitals,
 )
 from dynamo.core.reports.partitions import (
     Partitions,
     buckets_in_use,
-    fewest_placed,
+    fewest_replicas_by_n_val,
     partitions_of,
     quorums_in_use,
     replica_sets,
     state_of,
 )
 from dynamo.core.reports.traffic import NodeTraffic, Traffic, traffic_of
-from dynamo.core.reports.verdict import Health, judge
+from dynamo.core.reports.verdict import Health, judge_health
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Job, Part
-from dynamo.node.reports.journal import Journal
+from dynamo.node.reports.journal import EventJournal
 from dynamo.node.reports.keyspace import KeySampler
-from dynamo.node.reports.local_reports import OwnReports
+from dynamo.node.reports.local_reports import LocalReports
 from dynamo.node.reports.report_requests import ANSWER_S_MAX, ReportRequests
 from dynamo.node.reports.single_flight import SingleFlight
 from dynamo.node.reports.traffic_log import TrafficLog
@@ -53,7 +53,7 @@ KEYSPACE_S_MAX: Final = 0.25
 """The timeout for key counts. It is short, since some Redis clients send INFO on each connect."""
 
 
-class Reports(Part):
+class ClusterReports(Part):
     """The reports about the whole cluster.
 
     Attributes:
@@ -70,36 +70,36 @@ class Reports(Part):
         view: ClusterView,
         report_requests: ReportRequests,
         sampler: KeySampler,
-        own: OwnReports,
+        own: LocalReports,
         coordinator: Coordinator,
         *,
-        programs: Callable[[], Mapping[NodeId, Program | None]],
+        programs: Callable[[], Mapping[NodeId, ReleaseInfo | None]],
         move_status: Callable[[], Awaitable[MoveStatus]],
     ) -> None:
         heartbeats, recorder = own.links.heartbeats, own.recorder
         self.own = own
         self.recorder = recorder
-        self.moves = SingleFlight(move_status, MOVES_FRESH_S, self.stamp)
+        self.moves = SingleFlight(move_status, MOVES_FRESH_S, self.cache_key)
         self._view = view
         self._heartbeats = heartbeats
         self._wall_ms = ctx.wall_ms
         self._cluster_name = ctx.cluster.name
         self._programs = programs
-        self.journal = Journal(view, heartbeats, ctx.wall_ms)
+        self.journal = EventJournal(view, heartbeats, ctx.wall_ms)
         own.links.gossip.on_learned.append(self.journal.on_gossip)
         traffic = TrafficLog(ctx.clock_s)
         coordinator.on_sample.append(traffic.on_sample)
         coordinator.on_notable.append(traffic.on_notable)
         self.report_requests = report_requests
         self.report_requests.offers |= {
-            "vitals": lambda _: own.vitals(),
+            "vitals": lambda _: own.health_report(),
             "gossip": lambda _: self.gossip(),
             "hints": lambda _: own.hints(),
             "tombstones": lambda _: own.tombstones(),
-            "history": lambda _: recorder.steps(),
+            "history": lambda _: recorder.interval_statistics(),
             "traffic": lambda _: traffic.report(),
             "hidden-writes": lambda _: own.hidden_writes(),
-            "copies": own.excerpts,
+            "copies": own.copy_excerpts,
             "keyspace": lambda _: sampler.samples(),
         }
 
@@ -109,27 +109,29 @@ class Reports(Part):
     def jobs(self) -> Mapping[str, Job]:
         return self.recorder.jobs()
 
-    def stamp(self) -> object:
+    def cache_key(self) -> object:
         """A cache key that changes with the members, their reachability and the placement."""
         view = self._view
         return view.peers(), frozenset(view.reachable), view.ring.epoch, self._n_val()
 
     def _n_val(self) -> int:
-        properties = self._view.properties.of(Bucket(DEFAULT_BUCKET_TYPE, b""))
+        properties = self._view.properties.properties_of(Bucket(DEFAULT_BUCKET_TYPE, b""))
         return properties.n_val if properties else 1
 
     def _count(self) -> ReplicaCount | None:
-        return self._view.overrides.of(type_prefix(DEFAULT_BUCKET_TYPE), self._n_val())
+        return self._view.replica_count_overrides.override_for(
+            type_prefix(DEFAULT_BUCKET_TYPE), self._n_val()
+        )
 
     async def health(self) -> Health:
         """The cluster's overall health, and the state of each node."""
         vitals, moving = await asyncio.gather(
-            self.report_requests.ask("vitals", Vitals), self._current_move()
+            self.report_requests.ask("vitals", LocalHealthReport), self._current_move()
         )
         view = self._view
-        counts = fewest_placed(view.ring, view.n_vals, view.overrides)
+        counts = fewest_replicas_by_n_val(view.ring, view.n_vals, view.replica_count_overrides)
         programs = self._programs()
-        situation = Situation(
+        situation = ClusterHealthInput(
             me=view.me,
             nodes=self._node_healths(vitals, programs),
             n_val=self._n_val(),
@@ -144,13 +146,15 @@ class Reports(Part):
             epoch=view.ring.epoch,
             level=view.level,
             can_upgrade=all(one is not None and one.can > view.level for one in programs.values()),
-            verdict=judge(situation),
+            verdict=judge_health(situation),
             nodes=situation.nodes,
             moving=moving,
         )
 
     def _node_healths(
-        self, vitals: Mapping[NodeId, Vitals | None], programs: Mapping[NodeId, Program | None]
+        self,
+        vitals: Mapping[NodeId, LocalHealthReport | None],
+        programs: Mapping[NodeId, ReleaseInfo | None],
     ) -> list[NodeHealth]:
         ring = self._view.ring
         sets = replica_sets(ring, self._n_val(), self._count())
@@ -159,7 +163,7 @@ class Reports(Part):
             NodeHealth(
                 node=node,
                 state=state_of(ring, node),
-                opinion=str(self._heartbeats.opinion(node)),
+                opinion=str(self._heartbeats.peer_status(node)),
                 is_lagging=node in self._view.lagging,
                 zone=record.zone if seat is None else seat.zone,
                 machine="" if seat is None else seat.machine,
@@ -171,7 +175,7 @@ class Reports(Part):
                 version=program.version if (program := programs.get(node)) else None,
                 vitals=vitals.get(node),
             )
-            for record in self._view.membership.present()
+            for record in self._view.membership.present_members()
             for node in [record.node_id]
             for seat in [ring.placement.members.get(node) if ring.placement else None]
         ]
@@ -228,30 +232,30 @@ class Reports(Part):
 
     async def copies(self, key: bytes, properties: Properties) -> KeyCopies:
         """All copies of an encoded key. Unlike a read, this repairs nothing."""
-        return copies_of(
+        return compare_copies(
             await self.report_requests.ask("copies", list[Excerpt], key),
             self._view.route(key, properties.n_val, sloppy=properties.read_quorum().sloppy),
             properties.conflicts,
-            self.origins(),
+            self.actor_owners(),
             key_hash=hash_of(key),
             partition=self._view.ring.partition_of(key),
         )
 
-    def origins(self) -> Origins:
+    def actor_owners(self) -> ActorOwners:
         """The cluster's members and regions, for mapping a clock's actor ids to their names."""
-        members = [record.node_id for record in self._view.membership.all()]
-        return Origins(self._cluster_name, members, self._view.regions.region_config)
+        members = [record.node_id for record in self._view.membership.all_members()]
+        return ActorOwners(self._cluster_name, members, self._view.regions.region_config)
 
-    def gossip(self) -> Gossip:
+    def gossip(self) -> GossipReport:
         """Each member's status as this node sees it, and the latest changes learned by gossip."""
-        view, opinion, journal = self._view, self._heartbeats.opinion, self.journal
+        view, opinion, journal = self._view, self._heartbeats.peer_status, self.journal
         since_ms = journal.opinion_since_ms
-        return Gossip(
+        return GossipReport(
             node=view.me,
             now_ms=self._wall_ms(),
             digest=view.facts.hash.hex(),
             members=[
-                Belief(node=node, opinion=str(opinion(node)), since_ms=since_ms.get(node))
+                PeerStatusReport(node=node, opinion=str(opinion(node)), since_ms=since_ms.get(node))
                 for node in sorted({view.me, *view.peers()})
             ],
             changes=[*journal.changes],

@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 from dynamo.core.cluster.ring import Slot, hash_of
 from dynamo.core.ids import Key, decode_key, encode_key
 from dynamo.core.receipts import encode_receipt, version_tag
-from dynamo.core.support.metrics import Count, Metric
+from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.node.calls import DONE, Send
 from dynamo.node.context import NodeContext
@@ -33,7 +33,7 @@ log = logging.getLogger(__name__)
 IDS_PER_S_MAX: Final = 20
 """The most requests with an id logged a second.
 
-Slow and failed requests are logged beyond that, as `Observers` allows.
+Slow and failed requests are logged beyond that, as `RequestObservers` allows.
 """
 
 ANONYMOUS_PER_S_MAX: Final = 1
@@ -71,7 +71,7 @@ class RequestLog(Part):
 
     def metrics(self) -> Sequence[Metric]:
         meaning = "slow, failed or identified requests beyond the log's limit for a second"
-        return (Count("request_logs_skipped", meaning, lambda: self._skipped_count),)
+        return (CounterMetric("request_logs_skipped", meaning, lambda: self._skipped_count),)
 
     async def run_with_request_id(
         self, request_id: str, method: str, key: Key, request: Callable[[], Awaitable[_T]]
@@ -118,12 +118,12 @@ class RequestLog(Part):
     def _tell_replicas(self, request_id: str, key: Key) -> None:
         if self._view.level >= LogRequest.level:
             for node, stands_in_for in self._slots(key):
-                encoded = self._view.generations.encode(key)
+                encoded = self._view.generations.encode_key(key)
                 message = LogRequest(request_id, encoded, stands_in_for or "")
                 self._send(node, message, _TELL_S_MAX, lambda _node, _reply: None)
 
     def _slots(self, key: Key) -> Sequence[Slot]:
-        properties = self._view.properties.of((key.bucket_type, key.bucket))
+        properties = self._view.properties.properties_of((key.bucket_type, key.bucket))
         if properties is None or not (encoded := _encoded_key(key)):
             return ()
         sloppy = properties.read_quorum().sloppy

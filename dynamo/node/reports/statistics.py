@@ -11,10 +11,10 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.core.support.metrics import Metric, values_by_name
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.peers.links import Links
+from dynamo.node.peers.links import PeerLinks
 from dynamo.node.reports.last_minute import LastMinute
 from dynamo.node.reports.machine import machine_metrics
-from dynamo.node.reports.recorder import Recorder
+from dynamo.node.reports.recorder import MetricsRecorder
 from dynamo.version import VERSION
 
 RIAK_VERSION = "3.0.16"
@@ -70,7 +70,7 @@ class Statistics:
     """
 
     def __init__(
-        self, ctx: NodeContext, view: ClusterView, links: Links, recorder: Recorder
+        self, ctx: NodeContext, view: ClusterView, links: PeerLinks, recorder: MetricsRecorder
     ) -> None:
         self.metrics: list[Metric] = []
         self.last_minute = LastMinute((), _LAST_MINUTE_COUNTS)
@@ -85,7 +85,7 @@ class Statistics:
         """Add metrics, before the node serves."""
         self.metrics += metrics
         self.last_minute = LastMinute(self.metrics, _LAST_MINUTE_COUNTS)
-        self._recorder.watch(metrics)
+        self._recorder.register_metrics(metrics)
 
     def read(self) -> dict[str, object]:
         """All metrics now, by their names in `/stats`."""
@@ -99,8 +99,8 @@ class Statistics:
             **_VERSIONS,
             "os_pid": os.getpid(),
             "nodename": view.me,
-            "ring_members": [holder.node_id for holder in view.membership.holders()],
-            "connected_nodes": sorted(self._links.peers.connected),
+            "ring_members": [holder.node_id for holder in view.membership.partition_holders()],
+            "connected_nodes": sorted(self._links.peers.connected_peers),
             "ring_creation_size": view.ring.partitions,
             "ring_ownership": self._ownership(),
             "storage_backend": "lmdb",

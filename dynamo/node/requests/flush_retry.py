@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Final
 
-from dynamo.core.objects.generations import Generations
+from dynamo.core.objects.generations import GenerationRegistry
 from dynamo.errors import DynamoError
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest, WriteRequest
 
@@ -19,7 +19,7 @@ _PROGRESS_FIELDS: Final = _FIELDS[_FIELDS.index("on_done") : _FIELDS.index("erro
 _OnDone = Callable[[AnyKeyRequest], None]
 
 
-def retry_flushed(generations: Generations, ending: Iterable[AnyKeyRequest]) -> None:
+def retry_flushed(generations: GenerationRegistry, ending: Iterable[AnyKeyRequest]) -> None:
     """Retry in the current generation each key request whose bucket was flushed meanwhile.
 
     A forwarded key request is retried by its sender.
@@ -37,10 +37,10 @@ def retry_flushed(generations: Generations, ending: Iterable[AnyKeyRequest]) -> 
             request.on_done = partial(_retry, generations, request.on_done)
 
 
-def _retry(generations: Generations, on_done: _OnDone, first: AnyKeyRequest) -> None:
+def _retry(generations: GenerationRegistry, on_done: _OnDone, first: AnyKeyRequest) -> None:
     asked = {*first.__struct_fields__}.difference(_PROGRESS_FIELDS, first.RESULT_FIELDS)
     again = type(first)(**{name: getattr(first, name) for name in asked})
-    again.encoded, again.owner = generations.encode(first.key), first.owner
+    again.encoded, again.owner = generations.encode_key(first.key), first.owner
     if isinstance(again, WriteRequest):
         again.steps.rekey(again)
     first.on_done = on_done

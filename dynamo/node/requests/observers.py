@@ -12,7 +12,7 @@ from dynamo.core.receipts import Receipt
 from dynamo.errors import DynamoError
 from dynamo.node.pacing import Pacer
 from dynamo.node.requests.key_request import AnyKeyRequest, WriteRequest
-from dynamo.node.requests.phases import HAS_READ, ROUTED, Reading
+from dynamo.node.requests.phases import HAS_READ, ROUTED, ReadingPhase
 from dynamo.node.stats import Stats
 
 SLOW_S = 0.05
@@ -54,7 +54,7 @@ class SlowOrFailedRequest(NamedTuple):
     owner: object = None
 
 
-class Observers:
+class RequestObservers:
     """Records the statistics of key requests, on the fast and the slow path.
 
     Attributes:
@@ -80,7 +80,7 @@ class Observers:
         self.on_notable: list[Callable[[SlowOrFailedRequest], None]] = []
         self.on_sample: list[Callable[[Key, Kind], None]] = []
 
-    def began(self, requests: Sequence[AnyKeyRequest]) -> None:
+    def record_begin(self, requests: Sequence[AnyKeyRequest]) -> None:
         """Count and sample the key requests that come from this node's clients."""
         stats, gets, puts = self._stats, 0, 0
         for request in requests:
@@ -104,7 +104,7 @@ class Observers:
             stats.puts_at_work += puts
             stats.puts.add(puts)
 
-    def ended(self, requests: Sequence[AnyKeyRequest]) -> None:
+    def record_end(self, requests: Sequence[AnyKeyRequest]) -> None:
         """Record the latencies, sizes and errors of key requests that have ended."""
         stats, now_s = self._stats, self._stopwatch_s()
         found: list[AnyKeyRequest] = []
@@ -128,14 +128,16 @@ class Observers:
             if request.is_timed:
                 gets_s.append(took_s)
         if found:
-            for request, size_bytes in zip(found, stats.answered(map(_STATE, found)), strict=True):
+            for request, size_bytes in zip(
+                found, stats.record_answered_states(map(_STATE, found)), strict=True
+            ):
                 request.size_bytes = size_bytes
         if gets_s:
             stats.get_latency.add_all(gets_s)
-            self._pacer.observe_all(gets_s)
+            self._pacer.observe_latencies(gets_s)
         if puts_s:
             stats.put_latency.add_all(puts_s)
-            self._pacer.observe_all(puts_s)
+            self._pacer.observe_latencies(puts_s)
 
     def _report_request(self, request: AnyKeyRequest, took_s: float) -> None:
         error = request.error if isinstance(request.error, DynamoError) else None
@@ -144,7 +146,7 @@ class Observers:
             self._stats.counters.writes_unmet += isinstance(request, WriteRequest)
         if not (
             request.is_counted or (request.forwarded and request.reply_trace)
-        ) or not self.allows(error):
+        ) or not self.may_report(error):
             return
         receipt = Receipt()
         if request.reply_trace is not None:
@@ -156,7 +158,7 @@ class Observers:
                 known = replace(known, forwarded_by=request.forwarded.node)
             is_reading = not isinstance(request, WriteRequest) or (
                 request.steps.reads_first
-                and (request.phase is ROUTED or isinstance(request.phase, Reading))
+                and (request.phase is ROUTED or isinstance(request.phase, ReadingPhase))
             )
             receipt = Receipt(read=known) if is_reading else Receipt(write=known)
         self.report(
@@ -165,7 +167,7 @@ class Observers:
             )
         )
 
-    def allows(self, error: DynamoError | None) -> bool:
+    def may_report(self, error: DynamoError | None) -> bool:
         """Count a slow or failed request. Returns whether the rate limit allows reporting it."""
         if (second := int(self._clock_s())) != self._second:
             self._second, self._reported_counts = second, [0, 0]
@@ -173,7 +175,7 @@ class Observers:
         return self._reported_counts[error is None] <= NOTABLE_PER_S_MAX
 
     def report(self, notable: SlowOrFailedRequest) -> None:
-        """Pass a slow or failed request to the `on_notable` callbacks. Check `allows` first."""
+        """Pass a slow or failed request to the `on_notable` callbacks. Check `may_report` first."""
         for noted in self.on_notable:
             noted(notable)
 

@@ -6,10 +6,11 @@
 
 These are the steps of a batch, which keeps the replies itself. When a key request falls back, the
 slow path continues from its phase. If messages are in flight or answered, the phase carries them:
-`Forwarded` follows QUEUED, `Reading` follows ROUTED, and `Writing` takes the place of SENT.
+`ForwardedPhase` follows QUEUED, `ReadingPhase` follows ROUTED, and `WritingPhase` takes the place
+of SENT.
 
 Example: a batch has sent a put, and a replica refuses it. The batch gives the replies so far to a
-`Write`, and sets the phase `Writing`. So the slow path only waits for the quorum, and does not
+`Write`, and sets the phase `WritingPhase`. So the slow path only waits for the quorum, and does not
 make a second version.
 """
 
@@ -43,26 +44,26 @@ SENT: Final = PlainPhase.SENT
 ENDED: Final = PlainPhase.ENDED
 
 
-class Forwarded(Struct, frozen=True):
+class ForwardedPhase(Struct, frozen=True):
     """A batch has forwarded the write, and leaves the primary's reply to the slow path."""
 
     route: Route
     reply: WriteDone | DynamoError
 
 
-class Reading(Struct, frozen=True):
+class ReadingPhase(Struct, frozen=True):
     """A read of all replicas is in flight."""
 
     read: Read
 
 
-class Writing(Struct, frozen=True):
+class WritingPhase(Struct, frozen=True):
     """The write is in flight, so its change must not be applied again."""
 
     write: Write
 
 
-Phase = PlainPhase | Forwarded | Reading | Writing
+Phase = PlainPhase | ForwardedPhase | ReadingPhase | WritingPhase
 
 
 class WriteAttempt(Struct, eq=False):

@@ -1,8 +1,9 @@
 """Records what happens to a request, for its receipt.
 
 Only requests that ask for a receipt are traced, and a traced read asks all replicas. After the
-answer is known, `whole` waits for the remaining replicas, so that the receipt includes slow ones.
-Other requests keep only their replies, from which `trace_of_replies` makes a less detailed account.
+answer is known, `wait_for_all_answers` waits for the remaining replicas, so that the receipt
+includes slow ones. Other requests keep only their replies, from which `trace_of_replies` makes a
+less detailed account.
 """
 
 import asyncio
@@ -55,16 +56,16 @@ class Trace:
         """Drop the record of a write that turns out to send nothing."""
         self._write = None
 
-    def write_is_met(self) -> None:
+    def is_write_quorum_met(self) -> None:
         """Record the time at which the write has met its quorum."""
         assert self._write is not None, "begin_write comes first"
-        self._write.met()
+        self._write.record_quorum_met()
 
-    def forwarded(self, node: NodeId, me: NodeId) -> None:
+    def record_forward(self, node: NodeId, me: NodeId) -> None:
         """Record that the write was forwarded to `node`. Details come with that node's receipt."""
         self._forwarded_write = QuorumTrace(coordinator=node, forwarded_by=me)
 
-    def receipt_came(self, node: NodeId, me: NodeId, receipt: str, took_s: float) -> None:
+    def add_forwarded_receipt(self, node: NodeId, me: NodeId, receipt: str, took_s: float) -> None:
         """Add the receipt of a forwarded write.
 
         Args:
@@ -87,7 +88,7 @@ class Trace:
             hop_ms = max(_ms(took_s) - (account.took_ms or 0.0), 0.0)
             self._forwarded_write = replace(account, forwarded_by=me, hop_ms=round(hop_ms, 3))
 
-    async def whole(self, until_s: float) -> None:
+    async def wait_for_all_answers(self, until_s: float) -> None:
         """Wait until all nodes have answered, but at most until `until_s` on the loop's clock.
 
         Each node answers or fails within `replica_timeout_s`. A stand-in that is asked after a
@@ -103,9 +104,9 @@ class Trace:
         """The receipt as far as it is known now."""
         write = self._forwarded_write
         if write is None and self._write is not None:
-            write = self._write.account()
+            write = self._write.reply_trace()
         return Receipt(
-            read=self._read.account() if self._read else self._forwarded_read, write=write
+            read=self._read.reply_trace() if self._read else self._forwarded_read, write=write
         )
 
     def attach_to(self, error: DynamoError) -> None:
@@ -116,11 +117,11 @@ class Trace:
         if isinstance(error, RequestError) and receipt.write is not None:
             error.acks = max(error.acks, receipt.write.acks)
 
-    def asked(self) -> None:
+    def record_request(self) -> None:
         """Count a request to a node, whose answer the receipt must wait for."""
         self._awaited_count += 1
 
-    def answered(self) -> None:
+    def record_answer(self) -> None:
         """Count a request to a node as answered or failed."""
         self._awaited_count -= 1
         self._changed.set()
@@ -167,7 +168,7 @@ class TraceRecorder:
         self._repairs: dict[NodeId, _TracedCall] = {}
         self._hints: list[_TracedCall] = []
 
-    def account(self) -> QuorumTrace:
+    def reply_trace(self) -> QuorumTrace:
         """The record as far as it is known now, for the receipt."""
         return QuorumTrace(
             coordinator=self._me,
@@ -188,43 +189,45 @@ class TraceRecorder:
             took_s = max(took_s, note.took_s)
         return took_s
 
-    def met(self) -> None:
+    def record_quorum_met(self) -> None:
         """Record the time at which the quorum was met."""
         self._met_s = self._clock_s()
 
-    def of_version(self, clock: bytes, term: int | None = None) -> None:
+    def record_version(self, clock: bytes, term: int | None = None) -> None:
         """Record the clock of the version that was read or written, and a write's Paxos term."""
         self._term = term
         self._version = version_tag(clock)
 
     # -- replicas --------------------------------------------------------------------------------
 
-    def asked(self, node: NodeId, stands_in_for: NodeId | None) -> None:
+    def record_request(self, node: NodeId, stands_in_for: NodeId | None) -> None:
         """Record that a replica was sent the request."""
         self._replicas[node] = self._ask(node, stands_in_for)
 
-    def held(self, node: NodeId, clock: bytes) -> None:
+    def record_read_answer(self, node: NodeId, clock: bytes) -> None:
         """A node answered a read with this clock."""
         note = self._replicas[node]
         note.version = version_tag(clock)
         self._end(note, Outcome.FOUND if clock else Outcome.MISSING)
 
-    def acknowledged(self, node: NodeId, reply: Reply | DynamoError) -> None:
+    def record_write_answer(self, node: NodeId, reply: Reply | DynamoError) -> None:
         """A node stored the write or refused it."""
         self._conclude(self._replicas[node], reply)
 
-    def failed(self, node: NodeId, reply: Reply | DynamoError) -> None:
+    def record_read_failure(self, node: NodeId, reply: Reply | DynamoError) -> None:
         """A node failed to answer a read."""
         self._fail(self._replicas[node], reply)
 
-    def fetches(self) -> None:
+    def record_fetch_request(self) -> None:
         """A node that answered with its clock is asked for the whole object too."""
-        self._trace.asked()
+        self._trace.record_request()
 
-    def fetched(self, node: NodeId, clock: bytes | None, reply: Reply | DynamoError) -> None:
+    def record_fetch_answer(
+        self, node: NodeId, clock: bytes | None, reply: Reply | DynamoError
+    ) -> None:
         """A node sent the whole object with this clock, or failed if the clock is None."""
         note = self._replicas[node]
-        self._trace.answered()
+        self._trace.record_answer()
         if clock is not None:
             note.version = version_tag(clock)
         else:
@@ -232,16 +235,16 @@ class TraceRecorder:
 
     # -- read repairs and hints ------------------------------------------------------------------
 
-    def repairs(self, node: NodeId, clock: bytes) -> None:
+    def record_repair_request(self, node: NodeId, clock: bytes) -> None:
         """A primary that was behind is sent the state with this clock."""
         note = self._repairs[node] = self._ask(node, None)
         note.version = version_tag(clock)
 
-    def repaired(self, node: NodeId, reply: Reply | DynamoError) -> None:
+    def record_repair_answer(self, node: NodeId, reply: Reply | DynamoError) -> None:
         """A primary stored the repair or failed to."""
         self._conclude(self._repairs[node], reply)
 
-    def hints(self, primary: NodeId) -> Callable[[NodeId, Reply | DynamoError], None]:
+    def record_hint(self, primary: NodeId) -> Callable[[NodeId, Reply | DynamoError], None]:
         """The coordinator keeps a hint for a primary. Returns the callback for the result."""
         note = self._ask(self._me, primary)
         self._hints.append(note)
@@ -254,7 +257,7 @@ class TraceRecorder:
     # --------------------------------------------------------------------------------------------
 
     def _ask(self, node: NodeId, stands_in_for: NodeId | None) -> _TracedCall:
-        self._trace.asked()
+        self._trace.record_request()
         return _TracedCall(node, stands_in_for, self._clock_s() - self._began_s)
 
     def _conclude(self, note: _TracedCall, reply: Reply | DynamoError) -> None:
@@ -270,7 +273,7 @@ class TraceRecorder:
     def _end(self, note: _TracedCall, outcome: Outcome) -> None:
         note.outcome = outcome
         note.took_s = self._clock_s() - self._began_s
-        self._trace.answered()
+        self._trace.record_answer()
 
 
 Replies = dict[NodeId, tuple[bytes | Reply | DynamoError, float]]

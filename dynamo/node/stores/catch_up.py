@@ -18,14 +18,14 @@ While a link is cut, hints may never stop arriving.
 """
 
 
-class Inflow:
+class CatchUpTracker:
     """Tracks whether missing data is arriving in bulk, so that anti-entropy can wait."""
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self._clock_s = clock_s
         self._until_s = self._hints_since_s = -math.inf
 
-    def note(self) -> None:
+    def note_bulk_page(self) -> None:
         """Record that a page of a bulk copy has arrived, or that a refill is about to begin."""
         self._until_s = self._clock_s() + QUIET_S
 
@@ -35,7 +35,7 @@ class Inflow:
         if now_s >= self._hints_since_s + 2 * HINTS_S_MAX:
             self._hints_since_s = now_s
         if now_s < self._hints_since_s + HINTS_S_MAX:
-            self.note()
+            self.note_bulk_page()
 
     @property
     def is_active(self) -> bool:

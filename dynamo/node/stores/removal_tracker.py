@@ -76,17 +76,17 @@ class RemovalTracker:
 
     # -- records ---------------------------------------------------------------------------------
 
-    def removed(self, storage_key: bytes) -> None:
+    def record_removal(self, storage_key: bytes) -> None:
         """Record that a value at a storage key was removed just now."""
         now_s = int(self._clock_s())
         self._slots[mmh3.hash(storage_key) % SLOTS] = now_s
         self._partitions[int.from_bytes(storage_key[:_PARTITION_BYTES], "big")] = now_s
 
-    def removed_key(self, key: bytes) -> None:
+    def record_key_removal(self, key: bytes) -> None:
         """Record that a value of an encoded key was removed just now."""
-        self.removed(self._storage_key(key))
+        self.record_removal(self._storage_key(key))
 
-    def hint_changed(self, key: bytes, change: int) -> None:
+    def record_hint_change(self, key: bytes, change: int) -> None:
         """A hint of an encoded key was stored (1), is about to be removed (0) or was removed (-1).
 
         The key is b"" if it is unknown. A removal is recorded before it begins, because the hint
@@ -97,11 +97,13 @@ class RemovalTracker:
             return
         self._hints[self._partition_of(key)] += change
         if change <= 0:
-            self.removed_key(key)
+            self.record_key_removal(key)
 
     # -- questions -------------------------------------------------------------------------------
 
-    def unquiet(self, storage_keys: Iterable[bytes], since: ProcessTimestamp) -> set[bytes]:
+    def recently_removed_keys(
+        self, storage_keys: Iterable[bytes], since: ProcessTimestamp
+    ) -> set[bytes]:
         """The storage keys at which a value may have been removed after the moment `since`."""
         if since.process != self.process:
             return {*storage_keys}
@@ -114,7 +116,7 @@ class RemovalTracker:
             since.process == self.process and self._partitions[partition] < since.clock_ms // 1000
         )
 
-    def keeps_hints(self, partition: int) -> bool:
+    def may_have_hints(self, partition: int) -> bool:
         """Whether there may be hints in a partition, including those that are being stored."""
         return self._has_unknown_hints or self._hints[partition] > 0
 

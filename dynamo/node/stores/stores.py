@@ -14,20 +14,20 @@ from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.features import Feature
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
-from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Part
-from dynamo.node.stores.catch_up import Inflow
+from dynamo.node.stores.catch_up import CatchUpTracker
 from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.storage.engine import Engine
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.promises import PromiseStore
-from dynamo.storage.secondary_index import TermIndex
+from dynamo.storage.secondary_index import SecondaryIndex
 from dynamo.storage.tombstones import TombstoneStore
 from dynamo.storage.trees import MerkleTrees
 
@@ -48,7 +48,7 @@ class Stores(Part):
         promises: what it has promised to the coordinators of ordered updates.
         watch: records when values were removed.
         refill: whether the data is complete again after the disk was lost.
-        inflow: whether missing data is arriving in bulk.
+        catch_up_tracker: whether missing data is arriving in bulk.
     """
 
     def __init__(self, ctx: NodeContext, view: ClusterView, engine: Engine) -> None:
@@ -66,16 +66,18 @@ class Stores(Part):
             partitions=view.ring.partitions,
             process=ctx.rng.getrandbits(63),
         )
-        self.deleted = TombstoneStore(engine, partition_of, ctx.wall_ms, on_gone=self.watch.removed)
+        self.deleted = TombstoneStore(
+            engine, partition_of, ctx.wall_ms, on_gone=self.watch.record_removal
+        )
         self.trees = MerkleTrees(
             engine, view.ring.partitions, partition_of, self._n_of, self._n_vals_hash
         )
-        self.terms = TermIndex(engine)
+        self.terms = SecondaryIndex(engine)
         self.promises = PromiseStore(engine, view.ring.partitions, _REDIS_KEY_PREFIX)
-        companions = self.deleted, self.trees, self.terms, self.promises
+        derived_tables = self.deleted, self.trees, self.terms, self.promises
         owner = f"{ctx.cluster.name}/{view.me}"
         self.objects = ObjectStore(
-            engine, partition_of, ctx.rng, companions, owner, self.trees.index
+            engine, partition_of, ctx.rng, derived_tables, owner, self.trees.index
         )
         self.objects.is_flushed = view.generations.is_flushed
         self.objects.unverified.may_persist = lambda: view.level >= Feature.UNVERIFIED_KEYS.level
@@ -87,12 +89,15 @@ class Stores(Part):
             siblings_max=ctx.config.siblings_max,
             siblings_bytes_max=ctx.config.siblings_bytes_max,
             queued_bytes_max=ctx.config.queued_bytes_max // 2,  # the other half is not for hints
-            on_change=self.watch.hint_changed,
+            on_change=self.watch.record_hint_change,
         )
         self.objects.fetcher.hint_rows = self.hints.storage_keys_of
-        self.inflow = Inflow(ctx.clock_s)
+        self.catch_up_tracker = CatchUpTracker(ctx.clock_s)
         self.refill = Refill(
-            engine, view, has_anti_entropy=ctx.config.anti_entropy, on_begin=self.inflow.note
+            engine,
+            view,
+            has_anti_entropy=ctx.config.anti_entropy,
+            on_begin=self.catch_up_tracker.note_bulk_page,
         )
 
     def _apply_feature_level(self, _fact: Fact) -> None:
@@ -103,27 +108,33 @@ class Stores(Part):
         hints, objects, engine = self.hints, self.objects, self.engine
         quota = hints.quota
         return [
-            Count("hints_stored", "hints stored", lambda: hints.counts.stored),
-            Count(
+            CounterMetric("hints_stored", "hints stored", lambda: hints.counts.stored),
+            CounterMetric(
                 "hints_delivered",
                 "hints whose target confirmed the write",
                 lambda: hints.counts.delivered,
             ),
-            Count(
+            CounterMetric(
                 "hints_superseded",
                 "hints merged with a later one for the same key",
                 lambda: hints.counts.superseded,
             ),
-            Count(
+            CounterMetric(
                 "hints_expired",
                 "undelivered hints dropped: not needed any more, or damaged",
                 lambda: hints.counts.expired,
             ),
-            Gauge("hints_held", "hints kept now", lambda: hints.hints_held),
-            Gauge("hints_bytes", "size of the hints kept now", lambda: hints.bytes_held),
+            Gauge("hints_held", "hints kept now", lambda: hints.hint_count),
+            Gauge("hints_bytes", "size of the hints kept now", lambda: hints.total_bytes),
             Gauge("hints_bytes_max", "maximum size of all hints", lambda: quota.bytes_max),
-            Count("hints_refused", "hints refused for lack of free space", lambda: quota.refused),
-            Gauge("tombstones_held", "deleted keys not collected yet", lambda: self.deleted.held),
+            CounterMetric(
+                "hints_refused", "hints refused for lack of free space", lambda: quota.refused
+            ),
+            Gauge(
+                "tombstones_held",
+                "deleted keys not collected yet",
+                lambda: self.deleted.entry_count,
+            ),
             Gauge(
                 "refill_nodes_left",
                 "nodes left to compare with after the disk was lost",
@@ -140,15 +151,19 @@ class Stores(Part):
                 "space in the store's file that `dynamo compact` would give back",
                 lambda: engine.size.unused_bytes,
             ),
-            Count("corrupted_records", "records that failed checks", lambda: objects.corrupted),
-            Count("records_mended", "damaged records that were replaced", lambda: objects.repaired),
-            Count("commits", "fsyncs of the disk", lambda: engine.commit_counts.groups),
-            Count(
+            CounterMetric(
+                "corrupted_records", "records that failed checks", lambda: objects.corrupted
+            ),
+            CounterMetric(
+                "records_mended", "damaged records that were replaced", lambda: objects.repaired
+            ),
+            CounterMetric("commits", "fsyncs of the disk", lambda: engine.commit_counts.groups),
+            CounterMetric(
                 "commit_writes",
                 "single writes and batches of writes stored on disk",
                 lambda: engine.commit_counts.batches,
             ),
-            Count(
+            CounterMetric(
                 "commit_bytes",
                 "bytes of keys and values stored on disk",
                 lambda: engine.commit_counts.bytes_written,
@@ -165,7 +180,7 @@ class Stores(Part):
             ),
         ]
 
-    def of(self, key: bytes) -> tuple[bytes | None, dict[NodeId, bytes]]:
+    def copy_and_hints_of(self, key: bytes) -> tuple[bytes | None, dict[NodeId, bytes]]:
         """This node's own copy of an encoded key, and its hints for that key by target node.
 
         Raises:
@@ -173,19 +188,19 @@ class Stores(Part):
         """
         hints = {
             target: state
-            for target in sorted(self.hints.targets())
+            for target in sorted(self.hints.counts_by_target())
             if (state := self.hints.get(target, key)) is not None
         }
         return self.objects.get(key), hints
 
-    def may_lack(self, key: bytes) -> bool:
+    def may_have_lost(self, key: bytes) -> bool:
         """Whether this node may have lost a write of a key, so its copy cannot count towards R."""
-        return key in self.objects.unverified.keys or self.refill.may_lack(key)
+        return key in self.objects.unverified.keys or self.refill.may_have_lost(key)
 
-    def known(self, key: bytes) -> Siblings:
+    def merged_copy_and_hints(self, key: bytes) -> Siblings:
         """The merge of this node's copy of a key and its hints for it; empty on a disk error."""
         try:
-            copy, hints = self.of(key)
+            copy, hints = self.copy_and_hints_of(key)
         except StorageError:
             return EMPTY
         known = decode_siblings(copy or b"")
@@ -195,11 +210,11 @@ class Stores(Part):
 
     def _n_vals_hash(self) -> bytes:
         registry = self._view.properties
-        n_vals = sorted(registry.n_vals().now.items()), sorted(registry.types())
+        n_vals = sorted(registry.n_vals().now.items()), sorted(registry.activity_by_type())
         return hashlib.blake2b(msgspec.msgpack.encode(n_vals), digest_size=16).digest()
 
     def _n_of(self, bucket: Bucket) -> int:
         """The number of replicas of a bucket's keys."""
         registry = self._view.properties
-        properties = registry.known(bucket) or registry.of(_DEFAULT_BUCKET)
+        properties = registry.known_properties_of(bucket) or registry.properties_of(_DEFAULT_BUCKET)
         return properties.n_val if properties is not None else 1

@@ -11,7 +11,7 @@ from typing import Final
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.streaming.state_puller import PAUSE_S_MAX, UNIT_BYTES
-from dynamo.rpc.messages.chunks import Pace
+from dynamo.rpc.messages.chunks import TransferKind
 
 PARTITIONS_AT_ONCE: Final = 3
 """How many partitions are copied concurrently. Each has one page in memory."""
@@ -40,7 +40,7 @@ class CopyBudget:
     @property
     def has_clients(self) -> bool:
         """Whether there is enough client traffic to notice a blocked event loop."""
-        return not self._pacer.is_light
+        return not self._pacer.is_load_light
 
     def page_bytes(self, partition: int, *, needed_bytes: float = 0.0) -> int:
         """The size limit for the next page of a partition copy.
@@ -48,11 +48,11 @@ class CopyBudget:
         A copy that restores a lost replica may use `needed_bytes`, to keep its minimum rate.
         """
         rate_min = self._rate_min(partition)
-        burst_bytes = self._pacer.burst(rate_min) * UNIT_BYTES
+        burst_bytes = self._pacer.burst_units(rate_min) * UNIT_BYTES
         size_bytes = min(burst_bytes, BUSY_PAGE_BYTES_MAX) if self.has_clients else burst_bytes
         return int(min(max(size_bytes, needed_bytes if rate_min else 0), PAGE_BYTES_MAX))
 
-    def needed_bytes(self, round_trip_s: float) -> float:
+    def min_rate_page_bytes(self, round_trip_s: float) -> float:
         """The page size that reaches the minimum rate, if a page takes this long to be stored."""
         return _HEADROOM * self._refill_rate_min * UNIT_BYTES * round_trip_s / PARTITIONS_AT_ONCE
 
@@ -65,9 +65,9 @@ class CopyBudget:
         if pause_ms := max(self.charge_ms(partition, units), asked_ms):
             await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
 
-    def pace_of(self, partition: int) -> Pace:
+    def transfer_kind_of(self, partition: int) -> TransferKind:
         """The pace for copying this partition: refilling a lost replica, or a planned move."""
-        return Pace.REFILL if self.lacks_replica(partition) else Pace.MOVE
+        return TransferKind.REFILL if self.lacks_replica(partition) else TransferKind.MOVE
 
     def _rate_min(self, partition: int) -> float:
         return self._refill_rate_min if self.lacks_replica(partition) else 0.0
@@ -77,6 +77,6 @@ class CopyBudget:
         if not self._view.ring.is_moving(partition):
             return True
         placement = self._view.placement
-        live = {*placement.replicas[partition]} - placement.gone
+        live = {*placement.replicas[partition]} - placement.departed_members
         is_resized = partition in placement.resizing
         return len(live) < len((placement.replicas if is_resized else placement.targets)[partition])

@@ -48,11 +48,11 @@ class MoveMeter:
         self._copies, self._copying_s, self._timed_s = 0, 0.0, self._clock_s()
         self._held_bytes = self._engine.size.held_bytes
 
-    def stalled(self) -> None:
+    def record_stall(self) -> None:
         """Exclude the time since the last copied partition, because the move was stuck."""
         self._timed_s = self._clock_s()
 
-    def copied(self) -> None:
+    def record_partition_copied(self) -> None:
         """Record that a partition was copied, and store the new rate on disk."""
         now_s = self._clock_s()
         self._copies += 1
@@ -80,7 +80,7 @@ class RefillMeter:
         self._first_bytes = self._last_bytes = self._pulled_bytes()
         self._samples = deque([(self._clock_s(), self._first_bytes)], maxlen=RATE_WINDOW_S + 1)
 
-    def note(self) -> None:
+    def record_page(self) -> None:
         """Update the refill rate after a page of keys or chunks has arrived."""
         now_s, self._last_bytes = self._clock_s(), self._pulled_bytes()
         if now_s >= self._samples[-1][0] + 1:
@@ -94,7 +94,7 @@ class RefillMeter:
                 return int((self._last_bytes - size_bytes) / (now_s - at_s))
         return 0
 
-    def left_s(self, keys_done: int, keys_left: int) -> int:
+    def remaining_s(self, keys_done: int, keys_left: int) -> int:
         """The time for the keys that are left; 0 if it is unknown."""
         left_bytes = (self._last_bytes - self._first_bytes) / keys_done * max(keys_left, 0)
         return math.ceil(left_bytes / rate) if (rate := self.bytes_per_s()) else 0

@@ -22,9 +22,9 @@ from typing import Final
 
 from dynamo.core.cluster.placement import Placement
 from dynamo.core.ids import NodeId
-from dynamo.core.rebalancing.move_progress import sources_of
-from dynamo.core.support.metrics import Count, Gauge, Metric
-from dynamo.errors import DynamoError, NoRoom
+from dynamo.core.rebalancing.move_progress import copy_sources_of
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
+from dynamo.errors import DynamoError, NoDiskSpace
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.streaming.copy_budget import PARTITIONS_AT_ONCE
@@ -88,18 +88,20 @@ class IncomingMoves(Part):
             Gauge(
                 "move_partitions_left",
                 "moving partitions that this node has yet to copy or compare",
-                lambda: self._queued + len(self._incoming) - len(self.copied),
+                lambda: self._queued + len(self._incoming) - len(self.copied_partitions),
             ),
-            Count("move_keys_copied", "keys fetched because they moved", lambda: self._keys_copied),
+            CounterMetric(
+                "move_keys_copied", "keys fetched because they moved", lambda: self._keys_copied
+            ),
         ]
 
     @property
-    def copied(self) -> list[int]:
+    def copied_partitions(self) -> list[int]:
         """The incoming partitions that this node has copied from all their old replicas."""
         return [partition for partition, copy in self._incoming.items() if not copy.sources]
 
     @property
-    def failing(self) -> frozenset[NodeId]:
+    def failing_sources(self) -> frozenset[NodeId]:
         """The nodes that cannot be copied from now."""
         placement = self._view.ring.placement
         voters = placement.voters if placement and placement.targets else frozenset()
@@ -108,7 +110,7 @@ class IncomingMoves(Part):
     def _on_placement(self) -> None:
         placement, me = self._view.placement, self._view.me
         before, self._incoming = self._incoming, {}
-        for partition, nodes in placement.joint.items():
+        for partition, nodes in placement.joint_replicas.items():
             if me not in nodes:
                 continue
             copy, stage = before.get(partition), placement.changed[partition]
@@ -123,7 +125,7 @@ class IncomingMoves(Part):
                 copy = _IncomingPartition(
                     stage, me not in old, keeps_place, frozenset(sources), left
                 )
-            for node in placement.gone:
+            for node in placement.departed_members:
                 copy.sources.pop(node, None)
             self._incoming[partition] = copy
         was_queued = self._queued
@@ -141,8 +143,8 @@ class IncomingMoves(Part):
         The first is the node that drops its copy afterwards, while it is still in the page cache. A
         node that leaves is not preferred, since it drops all partitions of the move.
         """
-        dropping = placement.staying.difference(placement.targets[partition])
-        others = [node for node in sources_of(placement, partition) if node != self._view.me]
+        dropping = placement.staying_members.difference(placement.targets[partition])
+        others = [node for node in copy_sources_of(placement, partition) if node != self._view.me]
         return sorted(others, key=lambda node: node not in dropping)
 
     async def step(self) -> None:
@@ -155,9 +157,9 @@ class IncomingMoves(Part):
         replicas, reachable = self._view.placement.replicas, self._view.reachable
         queue = deque(sorted(left, key=lambda p: len(reachable.intersection(replicas[p]))))
         await asyncio.gather(*(self._work(queue) for _ in range(PARTITIONS_AT_ONCE)))
-        if not self._changed.is_set() and len(self.copied) < len(self._incoming):
+        if not self._changed.is_set() and len(self.copied_partitions) < len(self._incoming):
             await asyncio.sleep(RETRY_S)
-            self._pace.stalled()
+            self._pace.record_stall()
 
     async def _work(self, queue: deque[int]) -> None:
         while queue and not self._changed.is_set():
@@ -172,7 +174,7 @@ class IncomingMoves(Part):
                     self._failed.discard(source)
                     self.obstacle = ""
                 except DynamoError as error:
-                    if isinstance(error, NoRoom) and copy.keeps_place:
+                    if isinstance(error, NoDiskSpace) and copy.keeps_place:
                         copy.sources.clear()
                         break
                     self._failed.add(source)
@@ -181,7 +183,7 @@ class IncomingMoves(Part):
                 finally:
                     self._copies_from[source] -= 1
             if copy.is_new and not copy.sources:
-                self._pace.copied()
+                self._pace.record_partition_copied()
 
     def _in_order(self, copy: _IncomingPartition) -> list[NodeId]:
         """The sources that can be reached. Nearly all data comes from the first.

@@ -26,14 +26,14 @@ from operator import xor
 from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, NotReady, Overloaded, PeerError, ProtocolError, StorageError
-from dynamo.node.calls import Send, call, committed, give
+from dynamo.node.calls import Send, await_commit, call, send_state
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, IncomingCall, Job, Part, answered_by
+from dynamo.node.part import Handlers, IncomingCall, Job, Part, immediate_handler
 from dynamo.node.stores.stores import Stores
-from dynamo.node.streaming.partition_inventory import held_digests, root_of
+from dynamo.node.streaming.partition_inventory import durable_digests, partition_root_digest
 from dynamo.node.streaming.primaries import primaries_of
-from dynamo.rpc.messages.anti_entropy import DigestsHeld, ReadDigests, ReadRoot
+from dynamo.rpc.messages.anti_entropy import DigestsReply, ReadDigests, ReadRoot
 from dynamo.storage.ranges import DROP_KEYS_MAX, DroppedPage, Range, drop_page, range_of
 from dynamo.storage.records import partition_prefix
 
@@ -48,7 +48,7 @@ UNIT_KEYS = 64
 """Dropping this many keys costs one unit of the pacer."""
 
 
-class Orphans(Part):
+class OrphanCleaner(Part):
     """Drops *orphans*: keys that this node holds although it is not their replica.
 
     Attributes:
@@ -85,7 +85,7 @@ class Orphans(Part):
         )
 
     def handlers(self) -> Handlers:
-        return {ReadDigests: answered_by(self._digests), ReadRoot: self._on_root}
+        return {ReadDigests: immediate_handler(self._digests), ReadRoot: self._on_root}
 
     def _on_root(self, request: ReadRoot, asked: IncomingCall) -> None:
         """Answer with a partition's root once it is durable.
@@ -94,16 +94,18 @@ class Orphans(Part):
         """
         trees, partition = self._trees, request.partition
         loaded = trees.trees_of(partition)
-        roots = [] if loaded is None else [root_of(trees, partition)]
+        roots = [] if loaded is None else [partition_root_digest(trees, partition)]
 
         def respond(error: StorageError | None) -> None:
             is_durable = error is None and trees.trees_of(partition) is loaded
-            asked.respond(DigestsHeld(roots if is_durable else []))
+            asked.respond(DigestsReply(roots if is_durable else []))
 
-        trees.barrier(respond)
+        trees.call_when_durable(respond)
 
-    def _digests(self, request: ReadDigests) -> DigestsHeld:
-        return DigestsHeld(held_digests(self._trees, self._objects, request.keys[:PAGE_KEYS_MAX]))
+    def _digests(self, request: ReadDigests) -> DigestsReply:
+        return DigestsReply(
+            durable_digests(self._trees, self._objects, request.keys[:PAGE_KEYS_MAX])
+        )
 
     def jobs(self) -> Mapping[str, Job]:
         return {"orphans": self.step}
@@ -113,7 +115,10 @@ class Orphans(Part):
             Gauge(
                 "orphan_partitions",
                 "partitions with keys that belong to other nodes and are not dropped yet",
-                lambda: len({partition for partition, _ in self.found()} | self._pending_drops),
+                lambda: len(
+                    {partition for partition, _ in self.partitions_with_orphans()}
+                    | self._pending_drops
+                ),
             )
         ]
 
@@ -123,7 +128,7 @@ class Orphans(Part):
         while self._recent_epochs and self._recent_epochs[0][0] <= self._clock_s():
             _, self._aged_epoch = self._recent_epochs.popleft()
         obstacle = self._refusal = ""
-        for partition, n in self.found():
+        for partition, n in self.partitions_with_orphans():
             try:
                 if self._n_vals_in(partition) == [n] and self._is_due(partition, n):
                     await self._drop_range(partition, self._reachable_primaries(partition, n))
@@ -131,7 +136,9 @@ class Orphans(Part):
             except DynamoError as error:
                 obstacle = f"cannot hand over partition {partition}: {error}"
                 log.debug("orphans are kept", extra={"reason": obstacle})
-        if not obstacle and (left := [p for p, n in self.found() if self._is_due(p, n)]):
+        if not obstacle and (
+            left := [p for p, n in self.partitions_with_orphans() if self._is_due(p, n)]
+        ):
             obstacle = self._refusal or f"holds damaged keys of partition {left[0]}"
         self.obstacle = obstacle
         with contextlib.suppress(DynamoError):  # the next round tries again
@@ -139,20 +146,22 @@ class Orphans(Part):
 
     async def _drop_lost(self) -> None:
         """Drop the orphans whose records are lost: they cannot be sent, and nobody repairs them."""
-        for partition in self._objects.partitions_with_lost():
+        for partition in self._objects.partitions_with_lost_records():
             ring = self._view.ring
             if ring.placement is None or partition >= ring.partitions:
                 return
             if self._is_due(partition, ring.placement.n_max):
                 bounds = range_of(partition_prefix(partition))
-                await committed(partial(self._objects.drop_lost, *bounds))
+                await await_commit(partial(self._objects.drop_lost, *bounds))
 
-    def found(self) -> list[tuple[int, int]]:
+    def partitions_with_orphans(self) -> list[tuple[int, int]]:
         """The pairs of partition and `n_val` in which this node may hold keys as a non-replica."""
         ring = self._view.ring
         if ring.placement is None:
             return []
-        served = ring.served(self._view.me, min([*self._trees.ns(), ring.placement.n_max]))
+        served = ring.partitions_of(
+            self._view.me, min([*self._trees.n_vals(), ring.placement.n_max])
+        )
         return [
             (partition, n)
             for partition in range(ring.partitions)
@@ -168,13 +177,13 @@ class Orphans(Part):
         return sorted({*ns, placement.n_max}) if ns and placement else []
 
     def _is_due(self, partition: int, n: int) -> bool:
-        is_aged = self._view.ring.changed(partition) <= self._aged_epoch
+        is_aged = self._view.ring.last_change_epoch(partition) <= self._aged_epoch
         return is_aged and bool(self._others(partition, n))
 
     def _others(self, partition: int, n: int) -> tuple[NodeId, ...]:
         """The primaries of a partition for n; none if this node is one, or if they are changing."""
         view = self._view
-        if view.ring.is_moving(partition) or view.overrides.is_changing:
+        if view.ring.is_moving(partition) or view.replica_count_overrides.is_changing:
             return ()
         primaries = view.ring.preference_list(partition, n).primaries
         return () if view.me in primaries else primaries
@@ -194,17 +203,17 @@ class Orphans(Part):
         # On a full disk, drop by key instead: those commits are small, and share disk flushes.
         if not self._objects.has_free_space:
             return
-        trees, stage = self._trees, self._view.ring.changed(partition)
-        root = root_of(trees, partition)
+        trees, stage = self._trees, self._view.ring.last_change_epoch(partition)
+        root = partition_root_digest(trees, partition)
         if not await self._is_confirmed(partition, root, primaries):
             return
 
         def drop(storage_keys: Range, root: int) -> DroppedPage | None:
-            is_same = self._view.ring.changed(partition) == stage
+            is_same = self._view.ring.last_change_epoch(partition) == stage
             if (
                 not is_same
                 or trees.trees_of(partition) is None
-                or root_of(trees, partition) != root
+                or partition_root_digest(trees, partition) != root
             ):
                 return None
             return drop_page(self._objects, trees, storage_keys, lambda _error: None)
@@ -212,7 +221,7 @@ class Orphans(Part):
         rest: Range | None = range_of(partition_prefix(partition))
         while rest and root and (page := await self._objects.steps.run(drop, rest, root)):
             keys, kept, rest = page
-            root = 0 if kept else root_of(trees, partition)
+            root = 0 if kept else partition_root_digest(trees, partition)
             await self._dropped(partition, keys)
             await self._pacer.admit(keys / UNIT_KEYS)
 
@@ -239,7 +248,7 @@ class Orphans(Part):
         after, more = b"", True
         while more and self._is_due(partition, n):
             primaries = self._reachable_primaries(partition, n)
-            stage = self._view.ring.changed(partition)
+            stage = self._view.ring.last_change_epoch(partition)
             confirmed, after = await self._page(partition, after, primaries)
             more = bool(after)
             for node in primaries:
@@ -255,14 +264,14 @@ class Orphans(Part):
                         self._drop, partition, stage, page, confirmed
                     )
                 await self._dropped(partition, dropped)
-                if self._view.ring.changed(partition) != stage:
+                if self._view.ring.last_change_epoch(partition) != stage:
                     return
 
     def _drop(
         self, partition: int, stage: int, keys: list[bytes], confirmed: dict[bytes, int]
     ) -> int:
         """Drop the keys that still have their confirmed digests. Failed drops are retried later."""
-        if self._view.ring.changed(partition) != stage:
+        if self._view.ring.last_change_epoch(partition) != stage:
             return 0
         rows = zip(keys, self._trees.index.digests(keys), strict=True)
         same = {key: digest for key, digest in rows if digest == confirmed[key]}
@@ -273,7 +282,7 @@ class Orphans(Part):
         self._counters.orphans_handed_over += keys
         self._pending_drops.add(partition)
         try:
-            await committed(self._trees.barrier)
+            await await_commit(self._trees.call_when_durable)
         finally:
             self._pending_drops.clear()
 
@@ -315,7 +324,7 @@ class Orphans(Part):
         state = await self._objects.steps.run(self._objects.get, key)
         try:
             if state is not None:
-                await give(self._send, node, key, state, self._call_timeout_s)
+                await send_state(self._send, node, key, state, self._call_timeout_s)
         except (PeerError, Overloaded):
             raise
         except DynamoError as error:  # this key must not hold up the others

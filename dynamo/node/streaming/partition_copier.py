@@ -15,13 +15,17 @@ from itertools import compress
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import NotReady, ProtocolError
-from dynamo.node.calls import Send, call, committed
+from dynamo.node.calls import Send, await_commit, call
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.copy_budget import CopyBudget
-from dynamo.node.streaming.partition_inventory import PAGE_KEYS_MAX, held_digests, root_of
-from dynamo.node.streaming.primaries import are_held_here
+from dynamo.node.streaming.partition_inventory import (
+    PAGE_KEYS_MAX,
+    durable_digests,
+    partition_root_digest,
+)
+from dynamo.node.streaming.primaries import is_primary_of_all
 from dynamo.node.streaming.range_streamer import RangeStreamer, range_to_stream
 from dynamo.node.streaming.state_puller import StatePuller
 from dynamo.rpc.messages.anti_entropy import ListPartition, PartitionPage, ReadRange
@@ -118,7 +122,7 @@ class PartitionCopier:
         if cursor.to_stream is not None:
             return 0
         lacking = [*compress(page.keys, await self._objects.steps.run(self._are_lacking, page))]
-        fetched = await self._puller.pull(source, lacking, self._budget.pace_of(partition))
+        fetched = await self._puller.pull(source, lacking, self._budget.transfer_kind_of(partition))
         cursor.after, cursor.is_compared = page.last, not page.last
         return fetched
 
@@ -130,7 +134,7 @@ class PartitionCopier:
     async def _listed(self, partition: int, source: NodeId, after: bytes) -> PartitionPage:
         trees = self._trees.trees_of(partition)
         # A root of 0 makes the source list all its keys.
-        root = root_of(self._trees, partition) if trees else 0
+        root = partition_root_digest(self._trees, partition) if trees else 0
         request = ListPartition(partition, root, after, self._view.ring.epoch)
         page = await call(self._send, source, request, self._call_timeout_s)
         if len(page.keys) != len(page.digests):
@@ -140,14 +144,16 @@ class PartitionCopier:
         if trees and not after and not page.keys:
             # The roots are equal, but ours includes uncommitted writes. Wait for their commit; if
             # it fails, the trees are unloaded.
-            await committed(self._trees.barrier)
+            await await_commit(self._trees.call_when_durable)
             if self._trees.trees_of(partition) is not trees:
                 raise NotReady("the hash trees are being loaded")
         return page
 
     def _are_lacking(self, page: PartitionPage) -> list[bool]:
-        ours = held_digests(self._trees, self._objects, page.keys)
-        rows = zip(page.keys, are_held_here(self._view, page.keys), ours, page.digests, strict=True)
+        ours = durable_digests(self._trees, self._objects, page.keys)
+        rows = zip(
+            page.keys, is_primary_of_all(self._view, page.keys), ours, page.digests, strict=True
+        )
         return [
             is_held_here and digest != theirs and not self._objects.is_flushed(key)
             for key, is_held_here, digest, theirs in rows

@@ -18,7 +18,7 @@ PAGE_KEYS_MAX: Final = 256
 """Listing or comparing this many keys takes the event loop about 1 ms, one unit of the pacer."""
 
 
-class Inventory(Part):
+class PartitionInventory(Part):
     """Lists the keys of a partition with their digests."""
 
     def __init__(
@@ -36,15 +36,15 @@ class Inventory(Part):
     def _on_list(self, request: ListPartition, asked: IncomingCall) -> None:
         """Answer with a page of a partition's keys and digests.
 
-        The request has passed `Epochs.check`, so this node already refuses writes with the
-        placement from before the move.
+        The request has passed `EpochSynchroniser.check`, so this node already refuses writes with
+        the placement from before the move.
         """
         if not 0 <= request.partition < self._partitions:
             raise BadRequest(f"there is no partition {request.partition}")
 
         def respond(error: StorageError | None) -> None:
             if error is None:
-                self._steps.answer(partial(self._page, request), asked.respond)
+                self._steps.run_and_respond(partial(self._page, request), asked.respond)
             else:
                 asked.respond(error)
 
@@ -55,11 +55,11 @@ class Inventory(Part):
         is_loaded = self._trees.trees_of(request.partition) is not None
         if request.after:
             respond(None)
-        elif is_loaded and root_of(self._trees, request.partition) == request.root:
+        elif is_loaded and partition_root_digest(self._trees, request.partition) == request.root:
             asked.respond(PartitionPage([], [], b"", 0))
         else:
             # Writes that were accepted before the move are in the trees, but not in the index yet.
-            self._trees.barrier(respond)
+            self._trees.call_when_durable(respond)
 
     def _page(self, request: ListPartition) -> PartitionPage:
         entries, more = self._trees.index.page(
@@ -76,7 +76,7 @@ class Inventory(Part):
         return PartitionPage(keys, digests, entries[-1].storage_key if more else b"", pause_ms)
 
 
-def held_digests(trees: MerkleTrees, objects: ObjectStore, keys: Sequence[bytes]) -> list[int]:
+def durable_digests(trees: MerkleTrees, objects: ObjectStore, keys: Sequence[bytes]) -> list[int]:
     """The digest of each key's durable copy; 0 if there is no readable one. Reads only the index.
 
     Raises:
@@ -86,7 +86,7 @@ def held_digests(trees: MerkleTrees, objects: ObjectStore, keys: Sequence[bytes]
     return [0 if objects.is_lost(key) else digest for key, digest in indexed]
 
 
-def root_of(trees: MerkleTrees, partition: int) -> int:
+def partition_root_digest(trees: MerkleTrees, partition: int) -> int:
     """The digest of all keys of a partition, including writes on their way to the disk.
 
     Raises:

@@ -22,8 +22,8 @@ def primaries_of(view: ClusterView, keys: Iterable[bytes]) -> Iterator[tuple[Nod
         yield known[bucket]
 
 
-def are_held_here(view: ClusterView, keys: Sequence[bytes]) -> list[bool]:
+def is_primary_of_all(view: ClusterView, keys: Sequence[bytes]) -> list[bool]:
     """For each key, whether this node is a primary, or may be one because its type is unknown."""
     if len(keys) > 1 and (first := min(keys)) and max(keys).startswith(prefixes_of(first)[0]):
-        return are_held_here(view, [first]) * len(keys)  # all are of one bucket
+        return is_primary_of_all(view, [first]) * len(keys)  # all are of one bucket
     return [view.me in primaries or not primaries for primaries in primaries_of(view, keys)]

@@ -25,8 +25,8 @@ from dynamo.node.streaming.copy_budget import (
     PAGE_BYTES_MIN,
     CopyBudget,
 )
-from dynamo.node.streaming.primaries import are_held_here
-from dynamo.node.streaming.state_puller import StatePuller, state_units
+from dynamo.node.streaming.primaries import is_primary_of_all
+from dynamo.node.streaming.state_puller import StatePuller, state_cost_units
 from dynamo.rpc.messages.anti_entropy import RangePage, ReadRange
 from dynamo.rpc.messages.replicas import MISSING
 from dynamo.storage.engine import KEY_BYTES_MAX
@@ -114,8 +114,8 @@ class RangeStreamer(Part):
         def read() -> RangePage:
             return self._page(partition, *self._objects.read_range(start, stop, *limits))
 
-        respond = partial(self._objects.steps.answer, read, asked.respond)
-        if self._budget.has_clients or self._objects.fetcher.is_needed:
+        respond = partial(self._objects.steps.run_and_respond, read, asked.respond)
+        if self._budget.has_clients or self._objects.fetcher.is_fetch_needed:
             self._objects.prefetch_range(start, stop, *limits, respond)
         else:
             respond()
@@ -123,7 +123,7 @@ class RangeStreamer(Part):
     def _page(
         self, partition: int, keys: list[bytes], states: list[bytes], rest: bytes
     ) -> RangePage:
-        pause_ms = self._budget.charge_ms(partition, state_units(states))
+        pause_ms = self._budget.charge_ms(partition, state_cost_units(states))
         if states and len(states[-1]) > self._page_bytes_max:
             states[-1] = MISSING  # too large for a page; the receiver fetches it separately
         return RangePage(keys, states, rest, pause_ms)
@@ -140,7 +140,7 @@ class RangeStreamer(Part):
         size_bytes = self._paced(partition, self._asked_bytes, self._needed_bytes)
         request = ReadRange(*wanted, size_bytes, self._view.ring.epoch)
         clock_s = asyncio.get_running_loop().time
-        began_s, pace = clock_s(), self._budget.pace_of(partition)
+        began_s, pace = clock_s(), self._budget.transfer_kind_of(partition)
         own: list[tuple[bytes, bytes]] = []
 
         def states_in(page: RangePage) -> list[tuple[bytes, bytes]]:
@@ -148,7 +148,7 @@ class RangeStreamer(Part):
             return own
 
         try:
-            page = await self._puller.merged(source, request, states_in, pace)
+            page = await self._puller.ask_and_merge(source, request, states_in, pace)
         except DynamoError:
             self._asked_bytes = PAGE_BYTES_MIN
             raise
@@ -156,16 +156,18 @@ class RangeStreamer(Part):
         if page.rest:
             # Ask for at most twice this page's size. Small keys gain nothing from larger pages, as
             # their time goes into merging rather than round trips.
-            needed_bytes = self._budget.needed_bytes(clock_s() - began_s)
+            needed_bytes = self._budget.min_rate_page_bytes(clock_s() - began_s)
             self._needed_bytes = min(needed_bytes, 2 * sum(map(len, page.states)))
         states, rest = [state for _, state in own], page.rest
         if last := page.keys[-1:]:
-            if not all(are_held_here(self._view, last)):  # skip the rest of a bucket not held here
+            if not all(
+                is_primary_of_all(self._view, last)
+            ):  # skip the rest of a bucket not held here
                 bucket = wanted.start[:PARTITION_BYTES] + prefixes_of(last[0])[0]
                 rest = rest and max(rest, after_prefix(bucket) or b"")
             elif page.states[-1] == MISSING:
                 states.append(await self._puller.pull_large(source, last[0], pace))
-        await self._budget.pause(partition, state_units(states), page.pause_ms)
+        await self._budget.pause(partition, state_cost_units(states), page.pause_ms)
         # A damaged storage key at the source may point backwards. The stream then ends, and the
         # comparison that follows fetches the remaining keys.
         return len(states), Range(rest, wanted.stop) if rest > wanted.start else None
@@ -174,6 +176,6 @@ class RangeStreamer(Part):
         if len(page.keys) != len(page.states):
             raise ProtocolError("not a page of keys with their states")
         rows = compress(
-            zip(page.keys, page.states, strict=True), are_held_here(self._view, page.keys)
+            zip(page.keys, page.states, strict=True), is_primary_of_all(self._view, page.keys)
         )
         return [row for row in rows if row[1] != MISSING]

@@ -53,7 +53,7 @@ class Refiller(Part):
     ) -> None:
         self._view = view
         self._refill = stores.refill
-        self._inflow = stores.inflow
+        self._catch_up_tracker = stores.catch_up_tracker
         self._copier = copier
         self._meter = meter
         self._counters = ctx.counters
@@ -79,8 +79,8 @@ class Refiller(Part):
     def note_chunk_progress(self) -> None:
         """Note that a page of chunks has arrived, which is progress if a refill is running."""
         if self._partitions:
-            self._inflow.note()
-            self._meter.note()
+            self._catch_up_tracker.note_bulk_page()
+            self._meter.record_page()
 
     def _left_s(self) -> int:
         """Estimate the time left, assuming that the other partitions are like the finished ones."""
@@ -89,11 +89,11 @@ class Refiller(Part):
         if not filled:
             return 0
         keys = sum(filled) + sum(left)
-        return self._meter.left_s(keys, sum(filled) * len(left) // len(filled) - sum(left))
+        return self._meter.remaining_s(keys, sum(filled) * len(left) // len(filled) - sum(left))
 
     async def step(self) -> None:
         """Try once to copy each partition from each source that is not finished yet."""
-        left = await self._refill.sources()
+        left = await self._refill.wait_for_sources()
         ring, sources = self._view.ring, defaultdict[int, list[NodeId]](list)
         for source in left:
             for partition in self._refill.partitions_of(source):
@@ -116,14 +116,14 @@ class Refiller(Part):
         unheard = {n for p, nodes in sources.items() for n in {*nodes} - self._partitions[p].copied}
         for source in left:
             if source not in unheard and ring is self._view.ring:
-                self._refill.compared(source)
+                self._refill.record_source_done(source)
         if self._refill.is_over:
             self._partitions.clear()
             self._meter.reset()
         await asyncio.sleep(RETRY_S)
 
     def _progress_of(self, partition: int) -> _PartitionRefill:
-        stage = self._view.placement.born_ms, self._view.ring.changed(partition)
+        stage = self._view.placement.born_ms, self._view.ring.last_change_epoch(partition)
         known = self._partitions.get(partition)
         return known if known and known.stage == stage else _PartitionRefill(stage)
 
@@ -132,11 +132,12 @@ class Refiller(Part):
             return source in self._view.reachable
 
         def count(keys: int) -> None:
-            self._inflow.note()  # also without keys: comparing a large partition takes seconds
+            # Also without keys: comparing a large partition takes seconds.
+            self._catch_up_tracker.note_bulk_page()
             if keys:
                 progress.keys += keys
                 self._counters.exchange_keys_pulled += keys
-                self._meter.note()
+                self._meter.record_page()
 
         progress = self._partitions[partition]
         if source in progress.copied:

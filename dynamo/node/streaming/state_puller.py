@@ -15,13 +15,13 @@ from typing import Any, Final
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, Corrupted, DeadlineExceeded, DynamoError, ProtocolError
-from dynamo.node.calls import Send, checked
+from dynamo.node.calls import Send, raise_if_error
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
-from dynamo.rpc.messages.anti_entropy import ReadStates, StatesHeld
+from dynamo.rpc.messages.anti_entropy import ReadStates, StatesReply
 from dynamo.rpc.messages.base import R, Request
-from dynamo.rpc.messages.chunks import Pace
-from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
+from dynamo.rpc.messages.chunks import TransferKind
+from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaGet
 from dynamo.storage.objects import ObjectStore
 
 PAGE_KEYS_MAX: Final = 32
@@ -41,7 +41,7 @@ PAUSE_S_MAX: Final = 10.0
 _States = list[tuple[bytes, bytes]]
 """Encoded keys with their states."""
 
-FetchChunksAndMerge = Callable[[NodeId, _States, float, Pace], Awaitable[None]]
+FetchChunksAndMerge = Callable[[NodeId, _States, float, TransferKind], Awaitable[None]]
 """Fetches the chunks of states, then merges them. Arguments: peer, states, arrival time, pace."""
 
 
@@ -77,10 +77,12 @@ class StatePuller(Part):
             listener()
 
     def _on_read(self, request: ReadStates, asked: IncomingCall) -> None:
-        respond = partial(self._objects.steps.answer, partial(self._states, request), asked.respond)
+        respond = partial(
+            self._objects.steps.run_and_respond, partial(self._states, request), asked.respond
+        )
         self._objects.prefetch(request.keys[:PAGE_KEYS_MAX], self.page_bytes_max, respond)
 
-    def _states(self, request: ReadStates) -> StatesHeld:
+    def _states(self, request: ReadStates) -> StatesReply:
         states: list[bytes] = []
         size_bytes = 0
         for key in request.keys[:PAGE_KEYS_MAX]:
@@ -88,12 +90,14 @@ class StatePuller(Part):
             if size_bytes + len(state) > self.page_bytes_max:
                 # A state larger than a page is charged to the pacer now; the peer fetches it
                 # separately.
-                return StatesHeld(states, self._charge_ms(request, states or [state]))
+                return StatesReply(states, self._charge_ms(request, states or [state]))
             size_bytes += len(state)
             states.append(state)
-        return StatesHeld(states, self._charge_ms(request, states))
+        return StatesReply(states, self._charge_ms(request, states))
 
-    async def pull(self, peer: NodeId, keys: Sequence[bytes], pace: Pace = Pace.REPAIR) -> int:
+    async def pull(
+        self, peer: NodeId, keys: Sequence[bytes], pace: TransferKind = TransferKind.REPAIR
+    ) -> int:
         """Merge what a peer holds of these keys, durably. Returns how many of them it held.
 
         Raises:
@@ -101,8 +105,8 @@ class StatePuller(Part):
         """
         pulled = start = 0
         while page := [*keys[start : start + PAGE_KEYS_MAX]]:
-            request = ReadStates(page, pace is Pace.REFILL)
-            held = await self.merged(peer, request, partial(_states_in, page), pace)
+            request = ReadStates(page, pace is TransferKind.REFILL)
+            held = await self.ask_and_merge(peer, request, partial(_states_in, page), pace)
             states = held.states or [await self.pull_large(peer, page[0], pace)]
             start += len(states)
             pulled += len(states) - states.count(MISSING)
@@ -110,24 +114,30 @@ class StatePuller(Part):
                 await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
         return pulled
 
-    async def pull_large(self, peer: NodeId, key: bytes, pace: Pace) -> bytes:
+    async def pull_large(self, peer: NodeId, key: bytes, pace: TransferKind) -> bytes:
         """Fetch and merge one state of any size; return it or `MISSING`. Only chunks are paced."""
 
-        def states_in(held: CopyHeld) -> _States:
+        def states_in(held: CopyReply) -> _States:
             return [] if held.data == MISSING else [(key, held.data)]
 
         try:
-            return (await self.merged(peer, ReplicaGet(key, "", False), states_in, pace)).data
+            return (
+                await self.ask_and_merge(peer, ReplicaGet(key, "", False), states_in, pace)
+            ).data
         except Corrupted:
             return MISSING
 
     def _charge_ms(self, request: ReadStates, states: Sequence[bytes]) -> int:
         """Charge a page to this node's pacer. Returns how long to wait before the next one."""
-        pace = Pace.REFILL if request.is_refill else Pace.REPAIR
-        return charge_ms(self._ctx, pace, state_units(states))
+        pace = TransferKind.REFILL if request.is_refill else TransferKind.REPAIR
+        return charge_ms(self._ctx, pace, state_cost_units(states))
 
-    async def merged(
-        self, peer: NodeId, request: Request[R], states_in: Callable[[R], _States], pace: Pace
+    async def ask_and_merge(
+        self,
+        peer: NodeId,
+        request: Request[R],
+        states_in: Callable[[R], _States],
+        pace: TransferKind,
     ) -> R:
         """Ask a peer, and return its reply once the states in it are merged and on disk.
 
@@ -166,7 +176,7 @@ class StatePuller(Part):
                 # It is in flight until it is merged, and its key may be collected meanwhile.
                 if arrived_s < until_s <= clock_s():
                     raise DeadlineExceeded(definite=True)
-                self._objects.fetcher.require([key for key, _ in states])
+                self._objects.fetcher.require_cached([key for key, _ in states])
                 self._objects.merge_batch(states, lambda error: end(error or reply))
             except ChunksMissing:
                 refused.append((reply, arrived_s))
@@ -175,26 +185,28 @@ class StatePuller(Part):
                 end(error)
 
         self._send(peer, request, self._call_timeout_s, on_reply)
-        answer = checked(await ended)
+        answer = raise_if_error(await ended)
         for reply, arrived_s in refused:
             await self._fetch_chunks_and_merge(peer, states_in(reply), arrived_s, pace)
         return answer
 
 
-def _states_in(keys: Sequence[bytes], held: StatesHeld) -> _States:
+def _states_in(keys: Sequence[bytes], held: StatesReply) -> _States:
     if len(held.states) > len(keys):
         raise ProtocolError(f"{len(held.states)} states are no answer for {len(keys)} keys")
     return [(key, state) for key, state in zip(keys, held.states, strict=False) if state != MISSING]
 
 
-def charge_ms(ctx: NodeContext, pace: Pace, units: float) -> int:
+def charge_ms(ctx: NodeContext, pace: TransferKind, units: float) -> int:
     """Charge a page of states or chunks to the pacer. Returns how long to wait before the next."""
-    if pace is Pace.REPAIR:
+    if pace is TransferKind.REPAIR:
         return ctx.pacer.charge_ms(units)
-    rate_min = ctx.config.refill_bytes_per_s_min / UNIT_BYTES if pace is Pace.REFILL else 0.0
+    rate_min = (
+        ctx.config.refill_bytes_per_s_min / UNIT_BYTES if pace is TransferKind.REFILL else 0.0
+    )
     return ctx.pacer.charge_copy_ms(units, rate_min) if pace else 0
 
 
-def state_units(states: Sequence[bytes]) -> float:
+def state_cost_units(states: Sequence[bytes]) -> float:
     """The cost, in pacer units, of reading or storing these states or chunks."""
     return max(len(states) / PAGE_KEYS_MAX, sum(map(len, states)) / UNIT_BYTES)

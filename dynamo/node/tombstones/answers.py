@@ -11,19 +11,19 @@ from dynamo.core.objects.dead_keys import is_collectable
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.stores.removal_tracker import ProcessTimestamp
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.tombstones import (
     HeldPartitions,
-    TombstoneAsk,
+    TombstoneCheck,
     TombstoneClock,
+    TombstoneClockPoll,
     TombstoneCollect,
     TombstonePartitions,
-    TombstoneRound,
     TombstonesKept,
-    TombstoneStands,
+    TombstoneStates,
 )
 from dynamo.rpc.server import Respond
 from dynamo.storage.records import PARTITION_BYTES
@@ -102,15 +102,15 @@ class TombstoneAnswers(Part):
         self._hints = stores.hints
         self._trees = stores.trees
         self._watch = stores.watch
-        self._cluster_ms = time.passed_ms
+        self._cluster_ms = time.majority_passed_ms
         self._forget_detached = forget_detached
         self._has_detached = has_detached
 
     def handlers(self) -> Handlers:
         return {
-            TombstoneRound: lambda _, asked: self._when_durable(asked.respond, self._clock()),
+            TombstoneClockPoll: lambda _, asked: self._when_durable(asked.respond, self._clock()),
             TombstonePartitions: lambda request, asked: self._partitions(request, asked.respond),
-            TombstoneAsk: answered_by(self._standings),
+            TombstoneCheck: immediate_handler(self._statements),
             TombstoneCollect: lambda request, asked: self._collect(request, asked.respond),
         }
 
@@ -129,11 +129,11 @@ class TombstoneAnswers(Part):
 
         def on_commit(error: StorageError | None) -> None:
             if error is None:
-                self._objects.steps.answer(answer, respond)
+                self._objects.steps.run_and_respond(answer, respond)
             else:
                 respond(error)
 
-        self._trees.barrier(on_commit)
+        self._trees.call_when_durable(on_commit)
 
     def _held_partitions(self, request: TombstonePartitions) -> list[int]:
         """The partitions in which this node may have held something since the given round."""
@@ -141,21 +141,21 @@ class TombstoneAnswers(Part):
             return request.partitions
         since = ProcessTimestamp(request.process, request.since_ms)
         # A replica probably holds keys of the partition, so it is listed without a check.
-        n = max(self._trees.ns(), default=0)
+        n = max(self._trees.n_vals(), default=0)
         held: list[int] = []
         unclear: list[int] = []
         for partition in request.partitions:
             if (
                 (n and self._view.me in self._view.ring.preference_list(partition, n).primaries)
-                or self._watch.keeps_hints(partition)
+                or self._watch.may_have_hints(partition)
                 or not self._watch.is_partition_quiet(partition, since)
             ):
                 held.append(partition)
             else:
                 unclear.append(partition)
-        return held + self._objects.not_empty(unclear)
+        return held + self._objects.non_empty_partitions(unclear)
 
-    def _standings(self, request: TombstoneAsk) -> TombstoneStands:
+    def _statements(self, request: TombstoneCheck) -> TombstoneStates:
         """The state of some deleted keys on this node.
 
         Raises:
@@ -168,8 +168,8 @@ class TombstoneAnswers(Part):
         for key in keys:
             self._forget_detached(key)
         storage_keys = objects.storage_keys_of(keys)
-        rows = zip(keys, request.digests, objects.newest_at(storage_keys), strict=True)
-        standings = [
+        rows = zip(keys, request.digests, objects.newest_states_at(storage_keys), strict=True)
+        states = [
             _SETTLED
             if state and digest_of(state) == wanted and is_collectable(state, now_ms)
             else self._mismatch_state(key, wanted, state)
@@ -177,21 +177,21 @@ class TombstoneAnswers(Part):
         ]
         # Check for recent removals only after the reads above, because a damaged record that they
         # find counts as a removed value.
-        unquiet = self._watch.unquiet(
+        unquiet = self._watch.recently_removed_keys(
             storage_keys, ProcessTimestamp(request.process, request.since_ms)
         )
         prefixes = {storage_key[:PARTITION_BYTES] for storage_key in storage_keys}
-        hinted = tuple(one for one in prefixes if self._watch.keeps_hints(int.from_bytes(one)))
+        hinted = tuple(one for one in prefixes if self._watch.may_have_hints(int.from_bytes(one)))
         if hinted:
-            objects.steps.require(Table.HINTS, [*self._hints.storage_keys_of(keys)])
+            objects.steps.require_cached(Table.HINTS, [*self._hints.storage_keys_of(keys)])
         for at, storage_key in enumerate(storage_keys) if unquiet or hinted else ():
-            if standings[at] != _SETTLED:
+            if states[at] != _SETTLED:
                 continue
             if storage_key.startswith(hinted) and self._hints.has_hint(keys[at]):
-                standings[at] = TombstoneState.HINT
+                states[at] = TombstoneState.HINT
             elif storage_key in unquiet:
-                standings[at] = TombstoneState.SETTLING
-        return TombstoneStands(standings)
+                states[at] = TombstoneState.SETTLING
+        return TombstoneStates(states)
 
     def _mismatch_state(self, key: bytes, wanted: bytes, state: bytes) -> TombstoneState:
         """The answer for a key whose local state is not the dead state with the digest `wanted`."""
@@ -230,7 +230,7 @@ def _is_agreed(digests: Mapping[bytes, bytes], now_ms: int, key: bytes, state: b
     return digest_of(state) == digests[key] and is_collectable(state, now_ms)
 
 
-def _check_digests(request: TombstoneAsk | TombstoneCollect) -> None:
+def _check_digests(request: TombstoneCheck | TombstoneCollect) -> None:
     _check_count(request.keys, KEYS_MAX, "deleted keys")
     if len(request.digests) != len(request.keys):
         raise BadRequest(f"{len(request.keys)} keys and {len(request.digests)} digests")

@@ -100,14 +100,14 @@ from dynamo.errors import DynamoError, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Allowance
+from dynamo.node.pacing import MinimumRate
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
 from dynamo.node.tombstones.questions import SETTLING, CollectableKey, TombstoneQuestions
-from dynamo.node.tombstones.rounds import ClockRounds, Round
+from dynamo.node.tombstones.rounds import ClockPoll, ClockPoller
 from dynamo.storage.tables import Table
-from dynamo.storage.tombstones import DuePage, KeyList
+from dynamo.storage.tombstones import DeadKeyList, DuePage
 
 log = logging.getLogger(__name__)
 
@@ -133,18 +133,18 @@ SWITCHED_OFF = "collection is switched off"
 class TombstoneInquiry(Protocol):
     """Asks the nodes whether dead keys can be collected, and collects them (`questions.py`)."""
 
-    def obstacle(self, state: bytes) -> str: ...
+    def why_not_collectable(self, state: bytes) -> str: ...
 
     async def collect(self, collectable: Sequence[CollectableKey]) -> dict[bytes, str]: ...
 
 
-class Proof(Protocol):
+class SharedBucketCheck(Protocol):
     """Establishes that the dead keys of a bucket shared with other regions can be collected."""
 
-    settled: Round | None
+    settled: ClockPoll | None
     obstacle: str
 
-    def questions(self, partitions: Sequence[int], settled: Round, /) -> TombstoneInquiry: ...
+    def new_inquiry(self, partitions: Sequence[int], settled: ClockPoll, /) -> TombstoneInquiry: ...
 
 
 class _CollectionBatch(NamedTuple):
@@ -154,7 +154,7 @@ class _CollectionBatch(NamedTuple):
     """
 
     questions: TombstoneInquiry
-    settled: Round
+    settled: ClockPoll
     collectable: list[CollectableKey]
 
 
@@ -173,10 +173,10 @@ class TombstoneCollector(Part):
         view: ClusterView,
         time: ClusterTime,
         stores: Stores,
-        store: KeyList,
-        rounds: ClockRounds,
-        questions: Callable[[Sequence[int], Round], TombstoneQuestions],
-        allowance: Allowance,
+        store: DeadKeyList,
+        rounds: ClockPoller,
+        questions: Callable[[Sequence[int], ClockPoll], TombstoneQuestions],
+        allowance: MinimumRate,
     ) -> None:
         """Prepare the collector; `step` runs it.
 
@@ -190,8 +190,8 @@ class TombstoneCollector(Part):
             questions: makes the questions about keys of some partitions.
             allowance: the minimum rate, whatever the pacer allows.
         """
-        self.cross_region_proofs: list[Callable[[bytes], Proof | None]] = []
-        self.waiting_for = Counter[Proof | None]()
+        self.cross_region_proofs: list[Callable[[bytes], SharedBucketCheck | None]] = []
+        self.waiting_for = Counter[SharedBucketCheck | None]()
         self._view = view
         self._store = store
         self._objects = stores.objects
@@ -202,7 +202,7 @@ class TombstoneCollector(Part):
         self._pacer = ctx.pacer
         self._allowance = allowance
         self._counters = ctx.counters
-        self._cluster_ms = time.passed_ms
+        self._cluster_ms = time.majority_passed_ms
         self._collects = ctx.config.tombstone_collection
         self._waiting: TombstoneTally | None = None
 
@@ -210,15 +210,15 @@ class TombstoneCollector(Part):
         return {"tombstones": self.step}
 
     @property
-    def held(self) -> int:
+    def tombstone_count(self) -> int:
         """Number of tombstones on this node, including those that others collect."""
-        return self._store.held
+        return self._store.entry_count
 
     def report(self) -> TombstoneReport:
         """How many tombstones this node holds, and why they are not collected yet."""
-        waiting, held = self._waiting or TombstoneTally(), self.held
+        waiting, held = self._waiting or TombstoneTally(), self.tombstone_count
         owned = self._count_owned() if held <= COUNTED_MAX else waiting.owned
-        waits = waiting.waits()
+        waits = waiting.waiting_by_reason()
         # The keys deleted since the last check; before the first check, all keys.
         others = owned - sum(wait.count for wait in waits)
         if others > 0:
@@ -234,7 +234,7 @@ class TombstoneCollector(Part):
         )
 
     def _count_owned(self) -> int:
-        self._store.require_all()
+        self._store.require_all_cached()
         return sum(
             len(self._store.page(partition, b"", COUNTED_MAX)[0])
             for partition in self._store.partitions()
@@ -248,7 +248,7 @@ class TombstoneCollector(Part):
     async def step(self) -> None:
         """Check all tombstones, collect what is possible, and pause."""
         try:
-            await self.look()
+            await self.scan()
         except DynamoError as error:  # probably the disk
             log.warning("tombstones could not be checked", extra={"reason": str(error)})
         await asyncio.sleep(self._pause_s())
@@ -256,27 +256,30 @@ class TombstoneCollector(Part):
     def _pause_s(self) -> float:
         return PAUSE_S
 
-    async def look(self) -> None:
+    async def scan(self) -> None:
         """Check the tombstones of all partitions that this node owns, and collect what is possible.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        found, left = TombstoneTally(), Counter[Proof | None]()
-        owned = filter(self._owns, self._store.partitions()) if self._store.held else None
-        while owned and (partitions := await self._steps.take(owned, PARTITIONS_MAX)):
+        found, left = TombstoneTally(), Counter[SharedBucketCheck | None]()
+        owned = filter(self._owns, self._store.partitions()) if self._store.entry_count else None
+        while owned and (partitions := await self._steps.take_items(owned, PARTITIONS_MAX)):
             await self._check(partitions, found, left)
         self._waiting, self.waiting_for = found, left
         if found.collected:
             log.info("tombstones collected", extra={"keys": found.collected})
 
     async def _check(
-        self, partitions: Sequence[int], found: TombstoneTally, left: Counter[Proof | None]
+        self,
+        partitions: Sequence[int],
+        found: TombstoneTally,
+        left: Counter[SharedBucketCheck | None],
     ) -> None:
         """Check and collect the tombstones of some partitions."""
-        checks: dict[Proof | None, _CollectionBatch | None] = {}
+        checks: dict[SharedBucketCheck | None, _CollectionBatch | None] = {}
 
-        async def finish(proof: Proof | None) -> None:
+        async def finish(proof: SharedBucketCheck | None) -> None:
             if (batch := checks.pop(proof)) and batch.collectable:
                 left[proof] -= await self._collect_all(batch.questions, batch.collectable, found)
 
@@ -289,8 +292,8 @@ class TombstoneCollector(Part):
             for proof, check in [*checks.items()]:
                 if check is None or check.settled is not (proof or self._rounds).settled:
                     await finish(proof)
-            found.found(len(listed), page.oldest_ms)
-            by_proof = defaultdict[Proof | None, dict[bytes, bytes]](dict)
+            found.add_uncollected(len(listed), page.oldest_ms)
+            by_proof = defaultdict[SharedBucketCheck | None, dict[bytes, bytes]](dict)
             for storage_key, key in listed.items():
                 by_proof[self._proof_of(key)][storage_key] = key
             # Fix each proof's clock round before any await, so that the round is not newer than the
@@ -300,7 +303,7 @@ class TombstoneCollector(Part):
                 left[proof] += len(keys)
                 check, obstacle = checks[proof], (proof or self._rounds).obstacle
                 if obstacle or check is None:
-                    found.wait(keys.values(), obstacle or SETTLING)
+                    found.add_waiting(keys.values(), obstacle or SETTLING)
                     continue
                 await self._steps.run(self._require, keys, check)
                 check.collectable.extend(self._collectable(partition, keys, check, found))
@@ -312,20 +315,22 @@ class TombstoneCollector(Part):
         for proof in [*checks]:
             await finish(proof)
 
-    def _proof_of(self, key: bytes) -> Proof | None:
+    def _proof_of(self, key: bytes) -> SharedBucketCheck | None:
         for proof_of in self.cross_region_proofs:
             if (proof := proof_of(key)) is not None:
                 return proof
         return None
 
-    def _begin(self, proof: Proof | None, partitions: Sequence[int]) -> _CollectionBatch | None:
+    def _begin(
+        self, proof: SharedBucketCheck | None, partitions: Sequence[int]
+    ) -> _CollectionBatch | None:
         """Start a batch of keys to collect; None while the grace period has not passed.
 
         `proof` is that of a shared bucket, or None for keys of this region only.
         """
         if (settled := (proof or self._rounds).settled) is None:
             return None
-        questions = (proof.questions if proof else self._questions)(partitions, settled)
+        questions = (proof.new_inquiry if proof else self._questions)(partitions, settled)
         return _CollectionBatch(questions, settled, [])
 
     async def _paced(self, partitions: Iterable[int]) -> AsyncIterator[tuple[int, DuePage]]:
@@ -335,7 +340,7 @@ class TombstoneCollector(Part):
             after, more = b"", True
             while more:
                 page = await self._steps.run(
-                    self._store.due, partition, after, CHECKED_AT_ONCE, self._due_ms()
+                    self._store.due_page, partition, after, CHECKED_AT_ONCE, self._due_ms()
                 )
                 after, more = page.end, page.end != b""
                 yield partition, page
@@ -349,10 +354,10 @@ class TombstoneCollector(Part):
         return NEVER_MS
 
     def _require(self, keys: Mapping[bytes, bytes], check: _CollectionBatch) -> None:
-        """`StepRunner.require` for the objects that `_collectable` reads."""
+        """`StepRunner.require_cached` for the objects that `_collectable` reads."""
         if self._steps.may_restart:
-            settling = self._watch.unquiet(keys, check.settled.clocks[self._view.me])
-            self._steps.require(Table.OBJECTS, [one for one in keys if one not in settling])
+            settling = self._watch.recently_removed_keys(keys, check.settled.clocks[self._view.me])
+            self._steps.require_cached(Table.OBJECTS, [one for one in keys if one not in settling])
 
     def _collectable(
         self,
@@ -366,20 +371,23 @@ class TombstoneCollector(Part):
         `keys` maps storage keys to encoded keys.
         """
         since = check.settled.clocks[self._view.me]
-        now_ms, settling = max(self._cluster_ms(), 0), self._watch.unquiet(keys, since)
-        found.wait([keys[storage_key] for storage_key in sorted(settling)], SETTLING)
+        now_ms, settling = (
+            max(self._cluster_ms(), 0),
+            self._watch.recently_removed_keys(keys, since),
+        )
+        found.add_waiting([keys[storage_key] for storage_key in sorted(settling)], SETTLING)
         quiet = [storage_key for storage_key in keys if storage_key not in settling]
-        for storage_key, state in zip(quiet, self._objects.newest_at(quiet), strict=True):
+        for storage_key, state in zip(quiet, self._objects.newest_states_at(quiet), strict=True):
             key, at_ms = keys[storage_key], death_ms(state) if state else None
             # the key does not belong in this list
-            if at_ms is None or not self._store.is_for(at_ms):
+            if at_ms is None or not self._store.is_entry_for(at_ms):
                 found.owned -= 1
                 if state == (self._objects.get(key) or b""):
-                    self._store.strike(key, _removed)
+                    self._store.remove_wrong_entry(key, _removed)
             elif at_ms > now_ms:
                 found.owned -= 1
-            elif obstacle := check.questions.obstacle(state):
-                found.wait([key], obstacle)
+            elif obstacle := check.questions.why_not_collectable(state):
+                found.add_waiting([key], obstacle)
             else:
                 yield CollectableKey(key, partition, digest_of(state))
 
@@ -393,7 +401,7 @@ class TombstoneCollector(Part):
         await self._pacer.admit(len(collectable), rate_min=self._allowance.rate)
         waits = await questions.collect(collectable)
         for key, reason in waits.items():
-            found.wait([key], reason)
+            found.add_waiting([key], reason)
         collected = len(collectable) - len(waits)
         found.owned -= collected
         found.collected += collected

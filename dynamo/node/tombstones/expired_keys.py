@@ -39,7 +39,7 @@ class ExpiredKeyCollector(TombstoneCollector):
 
     def metrics(self) -> Sequence[Metric]:
         return [
-            Gauge("expiring_keys", "keys with a TTL, expired or not", lambda: self.held),
+            Gauge("expiring_keys", "keys with a TTL, expired or not", lambda: self.tombstone_count),
             Gauge("expired_keys_waiting", "expired keys not collected", lambda: self.waiting.keys),
             Gauge(
                 "expired_bytes_waiting",
@@ -49,9 +49,9 @@ class ExpiredKeyCollector(TombstoneCollector):
         ]
 
     def _pause_s(self) -> float:
-        return min(max(self.held / ENTRIES_PER_PAUSE_S, PAUSE_S_MIN), PAUSE_S_MAX)
+        return min(max(self.tombstone_count / ENTRIES_PER_PAUSE_S, PAUSE_S_MIN), PAUSE_S_MAX)
 
-    async def look(self) -> None:
+    async def scan(self) -> None:
         """Collect the expired keys that all nodes confirm, and count the remaining ones.
 
         Raises:
@@ -62,12 +62,14 @@ class ExpiredKeyCollector(TombstoneCollector):
             return
         self._skips, self._store.earliest_ms = 0, NEVER_MS
         if self._collects:
-            await super().look()
+            await super().scan()
         self.waiting = await self._count_waiting()
 
     async def _count_waiting(self) -> ExpiredKeys:
-        partitions = await self._steps.take(self._store.partitions()) if self.held else []
-        sample = partitions[:: 1 + self.held // COUNTED_ENTRIES]
+        partitions = (
+            await self._steps.take_items(self._store.partitions()) if self.tombstone_count else []
+        )
+        sample = partitions[:: 1 + self.tombstone_count // COUNTED_ENTRIES]
         keys = size_bytes = 0
         async for _, expired in self._paced(sample):
             keys += len(expired.rows)

@@ -11,9 +11,9 @@ from functools import partial
 
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings, has_one_sibling
 from dynamo.core.ids import decode_key
-from dynamo.core.objects.conflicts import hidden_by_the_dead
+from dynamo.core.objects.conflicts import values_hidden_by_dead_ones
 from dynamo.errors import CodecError
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.storage.objects import ObjectStore
@@ -26,7 +26,14 @@ async def drop_hidden_values(
     if not encoded or has_one_sibling(encoded):
         return
     with suppress(CodecError):  # reads report a malformed value
-        state, properties = decode_siblings(encoded), view.properties.of(decode_key(key)[:2])
-        hidden = properties and hidden_by_the_dead(state, properties.conflicts, time.passed_ms())
-        if hidden and objects.newest(key) == encoded:
-            await committed(partial(objects.merge, key, encode_siblings(state.supersede(hidden))))
+        state, properties = (
+            decode_siblings(encoded),
+            view.properties.properties_of(decode_key(key)[:2]),
+        )
+        hidden = properties and values_hidden_by_dead_ones(
+            state, properties.conflicts, time.majority_passed_ms()
+        )
+        if hidden and objects.newest_state(key) == encoded:
+            await await_commit(
+                partial(objects.merge, key, encode_siblings(state.supersede(hidden)))
+            )

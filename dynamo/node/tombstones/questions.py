@@ -11,15 +11,15 @@ from dynamo.errors import DynamoError
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.tombstones.answers import TombstoneState
-from dynamo.node.tombstones.rounds import Round
+from dynamo.node.tombstones.rounds import ClockPoll
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.tombstones import (
     HeldPartitions,
-    TombstoneAsk,
+    TombstoneCheck,
     TombstoneCollect,
     TombstonePartitions,
     TombstonesKept,
-    TombstoneStands,
+    TombstoneStates,
 )
 
 SETTLING: Final = "settling"
@@ -69,7 +69,7 @@ class TombstoneQuestions:
         view: ClusterView,
         send: Send,
         partitions: Sequence[int],
-        settled: Round,
+        settled: ClockPoll,
         *,
         call_timeout_s: float,
     ) -> None:
@@ -89,7 +89,7 @@ class TombstoneQuestions:
         self._call_timeout_s = call_timeout_s
         self._holders: dict[int, list[NodeId]] | None = None
 
-    def obstacle(self, state: bytes) -> str:
+    def why_not_collectable(self, state: bytes) -> str:
         """Why a deleted or expired state cannot be collected, whatever the nodes hold.
 
         Always "" here. Only buckets shared with other regions have such reasons.
@@ -137,7 +137,7 @@ class TombstoneQuestions:
     ) -> dict[bytes, str]:
         """Ask all nodes that may hold something of these keys. Returns the keys that must wait."""
         waits: dict[bytes, str] = {}
-        questions: dict[NodeId, TombstoneAsk] = {}
+        questions: dict[NodeId, TombstoneCheck] = {}
         clocks = self._settled_round.clocks
         for partition, primaries, keys, digests in self._groups(collectable):
             if not primaries:
@@ -146,7 +146,7 @@ class TombstoneQuestions:
                 waits |= dict.fromkeys(keys, "its partition is moving")
                 continue
             for node in dict.fromkeys([*primaries, *holders[partition]]):
-                question = questions.setdefault(node, TombstoneAsk([], [], *clocks[node]))
+                question = questions.setdefault(node, TombstoneCheck([], [], *clocks[node]))
                 question.keys += keys
                 question.digests += digests if node in primaries else [b""] * len(keys)
         replies = await call_all(self._send, questions, self._call_timeout_s)
@@ -196,13 +196,13 @@ class TombstoneQuestions:
 
 def _obstacles(node: NodeId, keys: Sequence[bytes], reply: Reply | DynamoError) -> dict[bytes, str]:
     """The keys that must wait because of the answer of one node, with the reasons."""
-    if not isinstance(reply, TombstoneStands):
+    if not isinstance(reply, TombstoneStates):
         return dict.fromkeys(keys, f"{node} did not answer")
-    if len(reply.standings) != len(keys):
+    if len(reply.states) != len(keys):
         return dict.fromkeys(keys, f"{node} gave an invalid answer")
     settled = TombstoneState.SETTLED
     return {
-        key: _REASONS.get(standing, "{} gave an unknown reason").format(node)
-        for key, standing in zip(keys, reply.standings, strict=True)
-        if standing != settled
+        key: _REASONS.get(state, "{} gave an unknown reason").format(node)
+        for key, state in zip(keys, reply.states, strict=True)
+        if state != settled
     }

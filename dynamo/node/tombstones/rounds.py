@@ -17,7 +17,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.removal_tracker import ProcessTimestamp
-from dynamo.rpc.messages.tombstones import TombstoneClock, TombstoneRound
+from dynamo.rpc.messages.tombstones import TombstoneClock, TombstoneClockPoll
 
 ROUNDS_PER_WAIT: Final = 10
 """How often all clocks are polled per `settle_s`. More polls notice its end sooner."""
@@ -35,7 +35,7 @@ A paused process may report a stale clock in the first (step 4 of the proof in `
 """
 
 
-class Round(NamedTuple):
+class ClockPoll(NamedTuple):
     """The result of one poll of all nodes' clocks.
 
     Attributes:
@@ -47,7 +47,7 @@ class Round(NamedTuple):
     clocks: Mapping[NodeId, ProcessTimestamp]
 
 
-class ClockRounds(Part):
+class ClockPoller(Part):
     """Polls the clocks of all nodes, to tell when the grace period for tombstones has passed.
 
     Attributes:
@@ -74,14 +74,14 @@ class ClockRounds(Part):
             is_needed: whether there are tombstones; without any, no node is asked.
             settle_s: each of the two waiting periods in which messages in flight expire.
         """
-        self.settled: Round | None = None
+        self.settled: ClockPoll | None = None
         self.obstacle = ""
         self._view = view
         self._send = send
         self._is_needed = is_needed
         self._settle_ms = settle_s * 1000
         self._call_timeout_s = ctx.config.replica_timeout_s
-        self._past: deque[Round] = deque(maxlen=ROUNDS_MAX)
+        self._past: deque[ClockPoll] = deque(maxlen=ROUNDS_MAX)
 
     def jobs(self) -> Mapping[str, Job]:
         return {"rounds for tombstones": self.step}
@@ -99,19 +99,19 @@ class ClockRounds(Part):
     async def step(self) -> None:
         """Poll the clocks of all nodes if there are keys to collect, then sleep."""
         if self._is_needed():
-            await self.ask()
+            await self.poll_clocks()
         await asyncio.sleep(self._interval_s)
 
-    async def ask(self) -> None:
+    async def poll_clocks(self) -> None:
         """Poll the clocks of all nodes once. The round counts only if all of them answer."""
-        asked = [record.node_id for record in self._view.membership.present()]
+        asked = [record.node_id for record in self._view.membership.present_members()]
         away = [node for node in asked if node not in self._view.reachable]
         if away:
             self.obstacle = f"{away[0]} cannot be reached"
             return
         members = self._view.members_hash
         replies = await call_all(
-            self._send, dict.fromkeys(asked, TombstoneRound()), self._call_timeout_s
+            self._send, dict.fromkeys(asked, TombstoneClockPoll()), self._call_timeout_s
         )
         clocks: dict[NodeId, ProcessTimestamp] = {}
         for node, reply in replies.items():
@@ -123,9 +123,9 @@ class ClockRounds(Part):
                 return
             clocks[node] = ProcessTimestamp(reply.process, reply.clock_ms)
         self.obstacle = ""
-        self._add(Round(members, clocks))
+        self._add(ClockPoll(members, clocks))
 
-    def _add(self, latest: Round) -> None:
+    def _add(self, latest: ClockPoll) -> None:
         if self._past and not _has_same_processes(self._past[-1], latest):
             self._past.clear()
         self._past.append(latest)
@@ -140,7 +140,7 @@ class ClockRounds(Part):
                 return begin - TURNS
         return None
 
-    def _is_apart(self, begin: Round, end: Round) -> bool:
+    def _is_apart(self, begin: ClockPoll, end: ClockPoll) -> bool:
         """Whether every node's clock has advanced by `settle_s` between two rounds."""
         return all(
             end.clocks[node].clock_ms - since.clock_ms >= self._settle_ms
@@ -148,7 +148,7 @@ class ClockRounds(Part):
         )
 
 
-def _has_same_processes(before: Round, after: Round) -> bool:
+def _has_same_processes(before: ClockPoll, after: ClockPoll) -> bool:
     """Whether the same processes answered both rounds, with the same members."""
     return before.members == after.members and all(
         after.clocks[node].process == since.process for node, since in before.clocks.items()

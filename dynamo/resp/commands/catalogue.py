@@ -4,9 +4,9 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any, Final
 
-from dynamo.core.commands.command import SYNTAX, CommandPlan, CommandSpec, Words, ready
-from dynamo.core.commands.patterns import Pattern
-from dynamo.core.commands.replies import Failure, Reply, StatusReply, unsupported
+from dynamo.core.commands.command import SYNTAX, CommandPlan, CommandSpec, Words, constant_plan
+from dynamo.core.commands.patterns import GlobPattern
+from dynamo.core.commands.replies import Failure, Reply, StatusReply, unsupported_error
 from dynamo.core.datatypes.content import parse_number
 from dynamo.core.users.permissions import Permission
 from dynamo.resp.commands.command import RedisClient
@@ -22,7 +22,7 @@ _KEY_COUNT_AT: Final = 2  # the index of `numkeys` in EVAL
 _CATEGORIES: Final = {b"write": b"@write", b"readonly": b"@read", b"admin": b"@admin"}
 
 
-class Catalogue:
+class CommandCatalogue:
     """Implements the subcommands of COMMAND, which describe the command table."""
 
     def __init__(self, rows: Callable[[], Sequence[CommandSpec[Any]]]) -> None:
@@ -49,11 +49,13 @@ class Catalogue:
 
     def info(self, _: RedisClient, words: Words) -> CommandPlan:
         """COMMAND, and COMMAND INFO [name ...]."""
-        return ready([self._descriptions.get(name.lower()) for name in words[2:]] or self._commands)
+        return constant_plan(
+            [self._descriptions.get(name.lower()) for name in words[2:]] or self._commands
+        )
 
     def count(self, _: RedisClient, __: Words) -> CommandPlan:
         """COMMAND COUNT."""
-        return ready(len(self._commands))
+        return constant_plan(len(self._commands))
 
     def names(self, client: RedisClient, words: Words) -> CommandPlan:
         """COMMAND LIST [FILTERBY PATTERN pattern]."""
@@ -62,9 +64,9 @@ class Catalogue:
             if len(words) != 5 or words[2].upper() != b"FILTERBY":
                 raise Failure(SYNTAX)
             if words[3].upper() != b"PATTERN":
-                raise unsupported("COMMAND LIST filters only by PATTERN")
+                raise unsupported_error("COMMAND LIST filters only by PATTERN")
             pattern = words[4].lower()
-        matches = Pattern(pattern, client.pace).matches_key
+        matches = GlobPattern(pattern, client.work_counter).matches_key
         return CommandPlan((), lambda _: [*filter(matches, self._rows_by_name)])
 
     def keys(self, _: RedisClient, words: Words) -> CommandPlan:
@@ -81,7 +83,7 @@ class Catalogue:
             row.require_arity(words)
         except Failure:
             raise Failure("ERR Invalid number of arguments specified for command") from None
-        return ready(keys_in(row, words))
+        return constant_plan(keys_in(row, words))
 
 
 def keys_in(row: CommandSpec[Any], words: Words) -> Words:

@@ -8,8 +8,8 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from dynamo.core.commands.command import SYNTAX, CommandPlan, Words, integer, ready
-from dynamo.core.commands.replies import OK, Failure, Prose, Reply, quoted
+from dynamo.core.commands.command import SYNTAX, CommandPlan, Words, constant_plan, parse_integer
+from dynamo.core.commands.replies import OK, Failure, Reply, VerbatimString, quote_argument
 from dynamo.core.users.permissions import Permission
 from dynamo.resp.commands.command import ConnectionBacklog, RedisClient
 
@@ -29,16 +29,18 @@ _TYPES: Final[dict[bytes, Callable[[RedisClient], bool]]] = {
 def set_info(client: RedisClient, words: Words) -> CommandPlan:
     """CLIENT SETINFO LIB-NAME name, or LIB-VER version."""
     if (attribute := words[2].lower()) not in (b"lib-name", b"lib-ver"):
-        raise Failure(f"ERR Unrecognized option '{quoted(words[2])}'")
+        raise Failure(f"ERR Unrecognized option '{quote_argument(words[2])}'")
     client.library[attribute] = words[3][:_LIBRARY_BYTES_MAX]
-    return ready(OK)
+    return constant_plan(OK)
 
 
 def info(client: RedisClient, _: Words) -> CommandPlan:
     """CLIENT INFO."""
-    client.pace.steps += _LINE_STEPS
+    client.work_counter.steps += _LINE_STEPS
     connected = client.totals.clients.get(client.number)
-    return ready(Prose(_client_line(client, connected[1]() if connected else _NO_BACKLOG)))
+    return constant_plan(
+        VerbatimString(_client_line(client, connected[1]() if connected else _NO_BACKLOG))
+    )
 
 
 async def list_clients(client: RedisClient, words: Words) -> Reply:
@@ -49,9 +51,9 @@ async def list_clients(client: RedisClient, words: Words) -> Reply:
         if is_wanted(other) and (sees_all or _user(other) == _user(client)):
             lines.append(_client_line(other, backlog()))
             client.memory.add(len(lines[-1]))
-        client.pace.steps += _LINE_STEPS
-        await client.pace.pause()
-    return Prose(b"".join(lines))
+        client.work_counter.steps += _LINE_STEPS
+        await client.work_counter.pause()
+    return VerbatimString(b"".join(lines))
 
 
 def _parse_filter(options: Words) -> Callable[[RedisClient], bool]:
@@ -60,16 +62,16 @@ def _parse_filter(options: Words) -> Callable[[RedisClient], bool]:
             return lambda _: True
         case [b"TYPE", name]:
             if name.lower() not in _TYPES:
-                raise Failure(f"ERR Unknown client type '{quoted(name)}'")
+                raise Failure(f"ERR Unknown client type '{quote_argument(name)}'")
             return _TYPES[name.lower()]
         case [b"ID", *words] if words:
-            numbers = {integer(word, "ERR Invalid client ID") for word in words}
+            numbers = {parse_integer(word, "ERR Invalid client ID") for word in words}
             return lambda client: client.number in numbers
     raise Failure(SYNTAX)
 
 
 def _user(client: RedisClient) -> str | None:
-    return client.api.logins.name_of(client.credentials)
+    return client.api.logins.known_user_name(client.credentials)
 
 
 def _client_line(client: RedisClient, backlog: ConnectionBacklog) -> bytes:

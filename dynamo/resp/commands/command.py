@@ -13,7 +13,7 @@ from dynamo.api.pops import Waiter
 from dynamo.api.work_budget import WorkBudget
 from dynamo.core.commands.channels import Topic
 from dynamo.core.commands.command import Words
-from dynamo.core.commands.replies import Reply, Several
+from dynamo.core.commands.replies import Reply, ReplySequence
 from dynamo.core.ids import KEY_BYTES_MAX, TAG_BYTE, Bucket, Key, encode_key
 from dynamo.core.users.permissions import ANY, Permission, Scope
 from dynamo.core.users.rates import RateLimiter
@@ -60,7 +60,7 @@ class ConnectionTotals:
     input_bytes: int = 0
 
     @property
-    def open(self) -> int:
+    def open_count(self) -> int:
         """How many clients are connected."""
         return len(self.clients)
 
@@ -112,7 +112,7 @@ class RedisClient:
     is_node_stopping: bool = False
     waiter: Waiter | None = None
     on_wait: Callable[[], None] = lambda: None
-    pace: WorkBudget = field(default_factory=WorkBudget)
+    work_counter: WorkBudget = field(default_factory=WorkBudget)
     subscriptions: dict[Topic, None] = field(default_factory=dict)
     outlet: SubscriberConnection | None = None
     mailbox: Mailbox | None = None
@@ -134,7 +134,7 @@ class RedisClient:
     def publish(self, channel: bytes, message: bytes) -> int:
         """Publish a message whose grant was checked. Returns the number of receivers."""
         self.published += 1
-        return self.api.pubsub.publish(channel, message, self.deliveries, self.pace)
+        return self.api.pubsub.publish(channel, message, self.deliveries, self.work_counter)
 
     def key(self, name: bytes) -> Key:
         """A key of the selected database.
@@ -159,7 +159,7 @@ class RedisClient:
         """The cluster's time in microseconds."""
         return 1000 * self.now_ms()
 
-    def seed(self) -> int:
+    def new_seed(self) -> int:
         """A seed for commands that choose at random."""
         return self.api.random_bits(63)
 
@@ -171,4 +171,4 @@ Runner: TypeAlias = Callable[[RedisClient, Words], Awaitable[Reply]]
 def hang_up(client: RedisClient) -> Reply:
     """Close without a reply. Unlike an error, this makes a client try its next Sentinel."""
     client.is_closing = True
-    return Several(())
+    return ReplySequence(())

@@ -5,9 +5,23 @@ from typing import Final
 
 from dynamo.api.databases import DATABASES
 from dynamo.api.logins import LoginCredentials
-from dynamo.core.commands.command import SYNTAX, CommandPlan, Words, integer, ready, wrong_count
-from dynamo.core.commands.patterns import Pattern
-from dynamo.core.commands.replies import OK, Failure, Reply, StatusReply, quoted, unsupported
+from dynamo.core.commands.command import (
+    SYNTAX,
+    CommandPlan,
+    Words,
+    constant_plan,
+    parse_integer,
+    wrong_arity_error,
+)
+from dynamo.core.commands.patterns import GlobPattern
+from dynamo.core.commands.replies import (
+    OK,
+    Failure,
+    Reply,
+    StatusReply,
+    quote_argument,
+    unsupported_error,
+)
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import NotLoggedIn
 from dynamo.resp import activity
@@ -40,7 +54,7 @@ async def hello(client: RedisClient, words: Words) -> Reply:
         return hang_up(client)
     protocol, name, login = client.protocol, client.name, None
     if len(words) > 1:
-        protocol = integer(words[1], "ERR Protocol version is not an integer or out of range")
+        protocol = parse_integer(words[1], "ERR Protocol version is not an integer or out of range")
         if protocol not in (2, 3):
             raise Failure("NOPROTO unsupported protocol version")
     at = 2
@@ -50,7 +64,7 @@ async def hello(client: RedisClient, words: Words) -> Reply:
         elif words[at].upper() == b"SETNAME" and at + 1 < len(words):
             name, at = _checked_name(words[at + 1]), at + 2
         else:
-            raise Failure(f"ERR Syntax error in HELLO option '{quoted(words[at])}'")
+            raise Failure(f"ERR Syntax error in HELLO option '{quote_argument(words[at])}'")
     if login is not None:
         await _log_in(client, *login)
     elif check := client.api.logins.check(client.credentials, client.origin, (), ANY, keys=0):
@@ -86,7 +100,7 @@ async def _log_in(client: RedisClient, user: bytes, password: bytes) -> None:
         if user != _DEFAULT_USER:
             raise Failure(f'{_WRONG_PASSWORD} This node has logins = "off".')
         return
-    credentials = LoginCredentials(quoted(user), password)
+    credentials = LoginCredentials(quote_argument(user), password)
     try:
         if check := logins.check(credentials, client.origin, (), ANY, keys=0):
             await check
@@ -98,7 +112,7 @@ async def _log_in(client: RedisClient, user: bytes, password: bytes) -> None:
 
 async def select(client: RedisClient, words: Words) -> Reply:
     """SELECT database."""
-    number = integer(words[1])
+    number = parse_integer(words[1])
     if not -(2**31) <= number < 2**31:
         raise Failure("ERR value is out of range, value must between -2147483648 and 2147483647")
     if not 0 <= number < len(DATABASES):
@@ -110,7 +124,7 @@ async def select(client: RedisClient, words: Words) -> Reply:
 async def reset(client: RedisClient, _: Words) -> Reply:
     """RESET: restore the state of a new connection. The session has already discarded any MULTI."""
     client.name, client.protocol, client.database, client.credentials = None, 2, DATABASES[0], None
-    if subscriptions.end_all(client):
+    if subscriptions.unsubscribe_all(client):
         await client.api.pubsub.confirmed()
     return StatusReply(b"RESET")
 
@@ -118,18 +132,18 @@ async def reset(client: RedisClient, _: Words) -> Reply:
 def ping(client: RedisClient, words: Words) -> CommandPlan:
     """PING [message], and ECHO message."""
     if len(words) > 2:
-        raise wrong_count("ping")
+        raise wrong_arity_error("ping")
     if client.is_in_subscriber_mode:
-        return ready([b"pong", b"".join(words[1:])])
-    return ready(words[1] if len(words) == 2 else StatusReply(b"PONG"))
+        return constant_plan([b"pong", b"".join(words[1:])])
+    return constant_plan(words[1] if len(words) == 2 else StatusReply(b"PONG"))
 
 
 def config_get(client: RedisClient, words: Words) -> CommandPlan:
     """CONFIG GET pattern [pattern ...]."""
     if len(words) > 2 + 16:
-        raise unsupported("CONFIG GET takes at most 16 patterns")
-    patterns = [Pattern(word.lower(), client.pace) for word in words[2:]]
-    policy = client.api.databases.eviction(client.database)
+        raise unsupported_error("CONFIG GET takes at most 16 patterns")
+    patterns = [GlobPattern(word.lower(), client.work_counter) for word in words[2:]]
+    policy = client.api.databases.eviction_policy(client.database)
     settings = _SETTINGS | {b"maxmemory-policy": policy.encode()}
     found = (name for pattern in patterns for name in pattern.select(settings))
     return CommandPlan((), lambda _: {name: settings[name] for name in found})
@@ -138,12 +152,12 @@ def config_get(client: RedisClient, words: Words) -> CommandPlan:
 def set_name(client: RedisClient, words: Words) -> CommandPlan:
     """CLIENT SETNAME name."""
     client.name = _checked_name(words[2])
-    return ready(OK)
+    return constant_plan(OK)
 
 
 def _checked_name(name: bytes) -> bytes | None:
     if not re.fullmatch(rb"[!-~]*", name):
         raise Failure("ERR Client names cannot contain spaces, newlines or special characters.")
     if len(name) > 1024:
-        raise unsupported("a client's name has at most 1024 bytes")
+        raise unsupported_error("a client's name has at most 1024 bytes")
     return name or None

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from dynamo.core.commands.command import CommandPlan, Words
-from dynamo.core.commands.replies import Prose, Reply
+from dynamo.core.commands.replies import Reply, VerbatimString
 from dynamo.core.reports.keyspace import KeyCount
 from dynamo.core.users.permissions import Permission
 from dynamo.resp.commands.command import RedisClient
@@ -29,7 +29,7 @@ def info(client: RedisClient, words: Words) -> CommandPlan:
         texts = []
         for title in titles:
             fields = _SECTIONS[title](client)
-            client.pace.steps += _FIELD_STEPS * len(fields)
+            client.work_counter.steps += _FIELD_STEPS * len(fields)
             lines = (f"{name}:{value}\r\n" for name, value in fields.items())
             texts.append(f"# {title}\r\n{''.join(lines)}")
         text = "\r\n".join(texts)
@@ -37,7 +37,7 @@ def info(client: RedisClient, words: Words) -> CommandPlan:
         # without a role.
         if len(words) == 1 and client.library.get(b"lib-name", b"").startswith(b"ioredis"):
             text = text.replace("role:master\r\n", "")
-        return Prose(text.encode())
+        return VerbatimString(text.encode())
 
     return CommandPlan((), render)
 
@@ -50,7 +50,7 @@ def prefetch_counts(
     async def count() -> None:
         if check is not None:
             await check
-        await client.api.databases.count()
+        await client.api.databases.refresh_key_counts()
 
     return count() if {"Keyspace", "Dynamo"} & {*_section_titles(words)} else check
 
@@ -86,7 +86,7 @@ def _memory_section(client: RedisClient) -> _Fields:
         "used_memory_human": f"{memory_bytes / 2**20:.2f}M",
         "used_memory_rss": memory_bytes,
         "maxmemory": 0,
-        "maxmemory_policy": client.api.databases.eviction(client.database),
+        "maxmemory_policy": client.api.databases.eviction_policy(client.database),
     }
 
 
@@ -155,11 +155,11 @@ def _scopes_section(client: RedisClient) -> _Fields:
 _SECTIONS: Final[dict[str, Callable[[RedisClient], _Fields]]] = {
     "Server": _server_section,
     "Clients": lambda client: {
-        "connected_clients": client.totals.open,
+        "connected_clients": client.totals.open_count,
         "blocked_clients": client.api.pops.blocked_clients,
     },
     "Memory": _memory_section,
-    "Persistence": lambda client: {"loading": int(not client.api.serving)},
+    "Persistence": lambda client: {"loading": int(not client.api.is_serving)},
     "Stats": _stats_section,
     "Replication": lambda _: {"role": "master", "connected_slaves": 0},
     "Commandstats": _commandstats_section,

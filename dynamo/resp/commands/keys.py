@@ -4,8 +4,8 @@ from functools import partial
 
 from dynamo.api.databases import DATABASES
 from dynamo.core.commands.command import SYNTAX, Words
-from dynamo.core.commands.keys import cursor_of, scan_options
-from dynamo.core.commands.patterns import Pattern
+from dynamo.core.commands.keys import parse_cursor, parse_scan_options
+from dynamo.core.commands.patterns import GlobPattern
 from dynamo.core.commands.replies import OK, Failure, Reply
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
 
@@ -19,8 +19,8 @@ async def rename(client: RedisClient, words: Words) -> Reply:
 
 async def scan(client: RedisClient, words: Words) -> Reply:
     """SCAN cursor [MATCH pattern] [COUNT n] [TYPE kind]."""
-    cursor = cursor_of(words[1])
-    count, pattern, kind = scan_options(client, words[2:], takes_type=True)
+    cursor = parse_cursor(words[1])
+    count, pattern, kind = parse_scan_options(client, words[2:], takes_type=True)
     cursor, names = await _scan_page(client, cursor, count, pattern)
     if kind is not None:
         names = await client.api.databases.filter_by_kind(client.database, names, kind)
@@ -29,12 +29,12 @@ async def scan(client: RedisClient, words: Words) -> Reply:
 
 async def keys(client: RedisClient, words: Words) -> Reply:
     """KEYS pattern."""
-    _, names = await _scan_page(client, 0, None, Pattern(words[1], client.pace))
+    _, names = await _scan_page(client, 0, None, GlobPattern(words[1], client.work_counter))
     return names
 
 
 async def _scan_page(
-    client: RedisClient, cursor: int, count: int | None, pattern: Pattern
+    client: RedisClient, cursor: int, count: int | None, pattern: GlobPattern
 ) -> tuple[int, list[bytes]]:
     select = partial(_matching_names, client, pattern)
     return await client.api.databases.scan(
@@ -44,7 +44,7 @@ async def _scan_page(
 
 async def dbsize(client: RedisClient, _: Words) -> Reply:
     """DBSIZE."""
-    return await client.api.databases.size(client.database)
+    return await client.api.databases.count_keys(client.database)
 
 
 async def flush(client: RedisClient, words: Words) -> Reply:
@@ -56,11 +56,13 @@ async def flush(client: RedisClient, words: Words) -> Reply:
     return OK
 
 
-async def _matching_names(client: RedisClient, pattern: Pattern, names: list[bytes]) -> list[bytes]:
+async def _matching_names(
+    client: RedisClient, pattern: GlobPattern, names: list[bytes]
+) -> list[bytes]:
     found = []
     for name in names:
         if pattern.matches_key(name):
             found.append(name)
-        if client.pace.is_due:
-            await client.pace.pause()
+        if client.work_counter.is_due:
+            await client.work_counter.pause()
     return found

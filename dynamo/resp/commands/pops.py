@@ -10,7 +10,7 @@ from dynamo.errors import NotReady
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient, Runner, hang_up
 
 
-def runner(row: CommandSpec[Caller]) -> Runner | None:
+def pop_runner_for(row: CommandSpec[Caller]) -> Runner | None:
     """The runner for a blocking or multi-key pop; None for any other command."""
     return partial(_run, row, PARSERS[row.name]) if row.name in PARSERS else None
 
@@ -21,8 +21,8 @@ async def _run(
     request, logins, waiter = parse(client, words), client.api.logins, Waiter()
     login = client.credentials, client.origin
     # The first key is already charged to the rate limit.
-    logins.count(*login, len(request.keys) - 1)
-    check = partial(logins.check, *login, row.needs_for(words), client.database, keys=0)
+    logins.charge_for_keys(*login, len(request.keys) - 1)
+    check = partial(logins.check, *login, row.required_permissions(words), client.database, keys=0)
     if request.wait_s:
         client.waiter = waiter
     try:

@@ -4,8 +4,8 @@ from collections.abc import Awaitable, Sequence
 from typing import Final
 
 from dynamo.api.pipeline_order import withheld_error
-from dynamo.core.commands.command import SYNTAX, CommandPlan, Words, integer
-from dynamo.core.commands.replies import OK, Encoded, Failure, Reply, unsupported
+from dynamo.core.commands.command import SYNTAX, CommandPlan, Words, parse_integer
+from dynamo.core.commands.replies import OK, EncodedReply, Failure, Reply, unsupported_error
 from dynamo.core.commands.scripts import NOT_COMPILED
 from dynamo.core.datatypes.operations import Outcome, Result, Script
 from dynamo.core.users.permissions import Permission
@@ -21,7 +21,7 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
     """EVAL script count [key ...] [argument ...], EVALSHA with a SHA-1, and their _RO forms."""
     scripts, name = client.api.scripts, words[0].lower()
     scripts.require_usable()
-    count = integer(words[2])
+    count = parse_integer(words[2])
     if count > len(words) - 3:
         raise Failure("ERR Number of keys can't be greater than number of args")
     if count < 0:
@@ -31,12 +31,14 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
         raise Failure("NOSCRIPT No matching script. Please use EVAL.")
     keys, arguments = tuple(words[3 : 3 + count]), tuple(words[3 + count :])
     if len(set(keys)) > 1:
-        raise unsupported(
+        raise unsupported_error(
             "a script can have only one key, since keys are on different nodes;"
             " use fields of one hash"
         )
     if keys and not keys[0]:
-        raise unsupported("the key in KEYS is empty; name a key, or give 0 as the number of keys")
+        raise unsupported_error(
+            "the key in KEYS is empty; name a key, or give 0 as the number of keys"
+        )
     on_keys = client.api.logins.granted_permissions(
         client.credentials, _KEY_PERMISSIONS, client.database
     )
@@ -45,7 +47,7 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
         try:
-            result = outcomes[0] if keys else scripts.run_without_key(script, client.pace)
+            result = outcomes[0] if keys else scripts.run_without_key(script, client.work_counter)
         except Overloaded as error:
             return reply_to(error)
         assert isinstance(result, Result), "a script is an update"
@@ -54,9 +56,9 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
         if result.messages and client.has_failed_write and not keys:
             return reply_to(withheld_error())
         for channel, message in result.messages:  # the script's write is acknowledged by now
-            client.api.logins.charge(client.credentials)
+            client.api.logins.charge_after_work(client.credentials)
             client.publish(channel, message)
-        return Encoded(result.packed)
+        return EncodedReply(result.packed)
 
     return CommandPlan([(client.key(keys[0]), script)] if keys else (), render)
 
@@ -71,7 +73,9 @@ def prefetch_script(
         if check is not None:
             await check
         scripts.require_usable()
-        client.api.logins.count(client.credentials, client.origin, 1)  # the fetch reads one key
+        client.api.logins.charge_for_keys(
+            client.credentials, client.origin, 1
+        )  # the fetch reads one key
         await scripts.fetch([sha], TIMEOUT_S / 4)
 
     return fetch() if scripts.cached_source(sha) is None else check

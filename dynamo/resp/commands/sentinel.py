@@ -16,7 +16,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from dynamo.core.commands.command import Words
-from dynamo.core.commands.replies import Encoded, Failure, Reply, quoted
+from dynamo.core.commands.replies import EncodedReply, Failure, Reply, quote_argument
 from dynamo.core.ids import Address, NodeId
 from dynamo.resp.commands import subscriptions
 from dynamo.resp.commands.command import RedisClient, Runner, hang_up
@@ -59,11 +59,11 @@ def _subcommand_runner(render: Callable[[RedisClient, Sequence[_Server]], Reply]
         if len(words) > 2 and words[2] != api.cluster_name.encode():
             raise Failure(
                 f"ERR No such master with that name: this cluster is '{api.cluster_name}',"
-                f" not '{quoted(words[2])}'"
+                f" not '{quote_argument(words[2])}'"
             )
         if servers := _ranked_servers(client, api.readiness.redis_nodes()):
             return render(client, servers)
-        if api.serving:
+        if api.is_serving:
             # Raise instead of hanging up, since no other node could serve the client either.
             api.databases.require_usable()
         return hang_up(client)
@@ -115,7 +115,7 @@ sentinels: Final = _subcommand_runner(_sentinels)
 replicas: Final = _subcommand_runner(_replicas)
 
 
-async def address(client: RedisClient, words: Words) -> Reply:
+async def get_master_address(client: RedisClient, words: Words) -> Reply:
     """SENTINEL GET-MASTER-ADDR-BY-NAME name.
 
     Returns null for an unknown name, as clients expect.
@@ -124,10 +124,10 @@ async def address(client: RedisClient, words: Words) -> Reply:
         return await _address(client, words)
     except Failure:
         api, asked = client.api, words[2][:128].decode(errors="replace")
-        if not client.totals.log_rates.take("master", 1, api.stopwatch_s()):
+        if not client.totals.log_rates.try_acquire("master", 1, api.stopwatch_s()):
             fields = {"client": client.origin.host, "asked": asked, "master": api.cluster_name}
             log.warning("a Redis client asks Sentinel for an unknown master", extra=fields)
-        return Encoded(b"*-1\r\n") if client.protocol == 2 else None
+        return EncodedReply(b"*-1\r\n") if client.protocol == 2 else None
 
 
 def send_events(

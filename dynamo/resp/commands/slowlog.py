@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final
 
-from dynamo.core.commands.command import CommandPlan, Words, integer
-from dynamo.core.commands.replies import OK, Failure, Lazy, Reply
+from dynamo.core.commands.command import CommandPlan, Words, parse_integer
+from dynamo.core.commands.replies import OK, Failure, LazyArray, Reply
 from dynamo.core.users.permissions import Permission
 from dynamo.resp.activity import Call, SlowCommand
 from dynamo.resp.commands.catalogue import keys_in
@@ -58,12 +58,12 @@ def get(client: RedisClient, words: Words) -> CommandPlan:
     """SLOWLOG GET [count]; -1 for all."""
     if len(words) > 3:
         raise Failure("ERR wrong number of arguments for 'slowlog|get' command")
-    if (count := integer(words[2], _WRONG_COUNT) if len(words) == 3 else 10) < -1:
+    if (count := parse_integer(words[2], _WRONG_COUNT) if len(words) == 3 else 10) < -1:
         raise Failure(_WRONG_COUNT)
 
     def render(_: object) -> Reply:
         entries = [*islice(client.totals.activity.slow, None if count < 0 else count)]
-        return Lazy(len(entries), (_entry_reply(client, entry) for entry in entries))
+        return LazyArray(len(entries), (_entry_reply(client, entry) for entry in entries))
 
     return CommandPlan((), render)
 

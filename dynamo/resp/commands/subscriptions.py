@@ -16,7 +16,14 @@ from dynamo.api.pubsub import Delivery, Recipient
 from dynamo.core.commands import channels
 from dynamo.core.commands.channels import SENTINEL_CHANNELS, SENTINEL_EVENTS, Topic
 from dynamo.core.commands.command import CommandPlan, Words
-from dynamo.core.commands.replies import Failure, Push, Reply, Several, quoted, unsupported
+from dynamo.core.commands.replies import (
+    Failure,
+    Push,
+    Reply,
+    ReplySequence,
+    quote_argument,
+    unsupported_error,
+)
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import Overloaded, PermissionDenied
 from dynamo.resp.commands.command import RedisClient, Runner
@@ -50,7 +57,7 @@ def admit_publish(
         client.api.pubsub.require_usable()
         channels.require_publishable(words[1], words[2])
         _check_publish(client, words[1])
-        client.api.logins.count(client.credentials, client.origin, 1)
+        client.api.logins.charge_for_keys(client.credentials, client.origin, 1)
 
     async def admit_after(login: Awaitable[None]) -> None:
         await login
@@ -83,14 +90,16 @@ def publish(client: RedisClient, words: Words) -> CommandPlan:
     return CommandPlan((), render)
 
 
-def introspect(client: RedisClient, words: Words) -> CommandPlan:
+def pubsub(client: RedisClient, words: Words) -> CommandPlan:
     """PUBSUB CHANNELS, NUMSUB and NUMPAT."""
     client.api.pubsub.require_usable()
-    client.api.logins.count(client.credentials, client.origin, 1)
+    client.api.logins.charge_for_keys(client.credentials, client.origin, 1)
 
     def render(_: object) -> Reply:
         try:
-            return client.api.pubsub.introspect(client.credentials, words, client.pace)
+            return client.api.pubsub.answer_pubsub_command(
+                client.credentials, words, client.work_counter
+            )
         except Failure as failure:
             return failure.with_traceback(None)
 
@@ -106,18 +115,18 @@ def subscribe(*, is_pattern: bool) -> Runner:
     async def run(client: RedisClient, words: Words) -> Reply:
         api, topics = client.api, [Topic(name, is_pattern) for name in words[1:]]
         if is_pattern and sum(map(len, words)) > _PATTERNS_BYTES_MAX:
-            raise unsupported(f"a PSUBSCRIBE has at most {_PATTERNS_BYTES_MAX} bytes")
+            raise unsupported_error(f"a PSUBSCRIBE has at most {_PATTERNS_BYTES_MAX} bytes")
         of_cluster = [topic for topic in topics if _is_cluster_topic(client, topic)]
-        api.logins.count(client.credentials, client.origin, len(of_cluster))
+        api.logins.charge_for_keys(client.credentials, client.origin, len(of_cluster))
         api.pubsub.subscribe(_recipient(client), client.credentials, of_cluster)
         confirmed = []
         for topic in topics:
             client.subscriptions[topic] = None
             confirmed.append(Push([words[0].lower(), topic.name, len(client.subscriptions)]))
         if of_cluster:
-            client.open_mailbox().hold()
+            client.open_mailbox().hold_messages()
             await api.pubsub.confirmed()
-        return Several(confirmed)
+        return ReplySequence(confirmed)
 
     return run
 
@@ -136,12 +145,12 @@ def _is_cluster_topic(client: RedisClient, topic: Topic) -> bool:
             return True
         return False
     if topic.name.startswith(_NOTIFICATIONS):
-        raise unsupported(
-            f"nothing would arrive on '{quoted(topic.name)}': this store has no keyspace"
+        raise unsupported_error(
+            f"nothing would arrive on '{quote_argument(topic.name)}': this store has no keyspace"
             " notifications; PUBLISH after the write instead"
         )
     pubsub.require_usable()
-    channels.require_short(topic.name)
+    channels.require_short_name(topic.name)
     pubsub.check_subscribe(client.credentials, client.origin, topic)
     return True
 
@@ -159,7 +168,7 @@ def unsubscribe(*, is_pattern: bool) -> Runner:
             confirmed.append(Push([words[0].lower(), topic.name, len(held)]))
         if _end(client, topics):
             await client.api.pubsub.confirmed()
-        return Several(confirmed or [Push([words[0].lower(), None, len(held)])])
+        return ReplySequence(confirmed or [Push([words[0].lower(), None, len(held)])])
 
     return run
 
@@ -170,7 +179,7 @@ def renew_login(client: RedisClient) -> None:
         client.api.pubsub.renew_login(_recipient(client), client.credentials)
 
 
-def end_all(client: RedisClient) -> bool:
+def unsubscribe_all(client: RedisClient) -> bool:
     """End a connection's subscriptions. Returns whether any of them was cluster-wide."""
     topics, client.subscriptions = [*client.subscriptions], {}
     return _end(client, topics)
@@ -185,7 +194,7 @@ def _recipient(client: RedisClient) -> Recipient:
     return Recipient(client.open_mailbox().receive, client.outlet.abort)
 
 
-def require_allowed(client: RedisClient, command: str) -> None:
+def require_allowed_for_subscriber(client: RedisClient, command: str) -> None:
     """In RESP2 subscriber mode, refuse commands whose replies would look like messages."""
     if client.is_in_subscriber_mode and command not in _WHILE_SUBSCRIBED:
         raise Failure(

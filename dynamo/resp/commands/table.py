@@ -5,9 +5,9 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import astuple, replace
 
-from dynamo.core.commands.command import CommandSpec, Words, ready, wrong_count
+from dynamo.core.commands.command import CommandSpec, Words, constant_plan, wrong_arity_error
 from dynamo.core.commands.keys import memory_usage
-from dynamo.core.commands.replies import Failure, quoted, unsupported
+from dynamo.core.commands.replies import Failure, quote_argument, unsupported_error
 from dynamo.core.commands.table import ON_KEYS
 from dynamo.core.users.permissions import Permission
 from dynamo.resp.commands import (
@@ -23,7 +23,7 @@ from dynamo.resp.commands import (
     subscriptions,
     watching,
 )
-from dynamo.resp.commands.catalogue import Catalogue
+from dynamo.resp.commands.catalogue import CommandCatalogue
 from dynamo.resp.commands.command import RedisClient, Runner
 
 _Check: TypeAlias = Awaitable[None] | None
@@ -57,7 +57,7 @@ _LIST: Final = (Permission.LIST_KEYS,)
 _OBSERVE: Final = (Permission.OBSERVE,)
 _OPERATE: Final = (Permission.OPERATE,)
 
-_CATALOGUE: Final = Catalogue(lambda: COMMANDS)
+_CATALOGUE: Final = CommandCatalogue(lambda: COMMANDS)
 
 COMMANDS: Final[tuple[Command, ...]] = (
     Command("hello", -1, _ANYONE, run=handshake.hello, changes_connection=True),
@@ -69,8 +69,8 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("echo", 2, _LOGIN, handshake.ping),
     Command("client|setinfo", 4, _LOGIN, clients.set_info),
     Command("client|setname", 3, _LOGIN, handshake.set_name),
-    Command("client|getname", 2, _LOGIN, lambda client, _: ready(client.name)),
-    Command("client|id", 2, _LOGIN, lambda client, _: ready(client.number)),
+    Command("client|getname", 2, _LOGIN, lambda client, _: constant_plan(client.name)),
+    Command("client|id", 2, _LOGIN, lambda client, _: constant_plan(client.number)),
     Command("config|get", -3, _LOGIN, handshake.config_get),
     Command("multi", 1, _LOGIN, changes_connection=True),
     Command("exec", -1, _LOGIN),  # any arity, since a malformed EXEC must also end the MULTI
@@ -89,20 +89,20 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("command|count", 2, _LOGIN, _CATALOGUE.count),
     Command("command|list", -2, _LOGIN, _CATALOGUE.names),
     Command("command|getkeys", -4, _LOGIN, _CATALOGUE.keys),
-    Command("command|docs", -2, _LOGIN, lambda _, __: ready({})),
+    Command("command|docs", -2, _LOGIN, lambda _, __: constant_plan({})),
     # as a Sentinel
-    Command("sentinel|get-master-addr-by-name", 3, _LOGIN, run=sentinel.address),
+    Command("sentinel|get-master-addr-by-name", 3, _LOGIN, run=sentinel.get_master_address),
     Command("sentinel|master", 3, _LOGIN, run=sentinel.master),
     Command("sentinel|masters", 2, _LOGIN, run=sentinel.masters),
     Command("sentinel|sentinels", 3, _LOGIN, run=sentinel.sentinels),
     Command("sentinel|replicas", 3, _LOGIN, run=sentinel.replicas),
     Command("sentinel|slaves", 3, _LOGIN, run=sentinel.replicas),
-    Command("role", 1, _LOGIN, lambda _, __: ready([b"master", 0, []])),
+    Command("role", 1, _LOGIN, lambda _, __: constant_plan([b"master", 0, []])),
     # publish and subscribe; these commands check their channel grants themselves
     Command("publish", 3, _LOGIN, subscriptions.publish, waits_for=subscriptions.admit_publish),
-    Command("pubsub|channels", -2, _LOGIN, subscriptions.introspect),
-    Command("pubsub|numsub", -2, _LOGIN, subscriptions.introspect),
-    Command("pubsub|numpat", 2, _LOGIN, subscriptions.introspect),
+    Command("pubsub|channels", -2, _LOGIN, subscriptions.pubsub),
+    Command("pubsub|numsub", -2, _LOGIN, subscriptions.pubsub),
+    Command("pubsub|numpat", 2, _LOGIN, subscriptions.pubsub),
     Command("subscribe", -2, _LOGIN, run=subscriptions.subscribe(is_pattern=False)),
     Command("psubscribe", -2, _LOGIN, run=subscriptions.subscribe(is_pattern=True)),
     Command("unsubscribe", -1, _LOGIN, run=subscriptions.unsubscribe(is_pattern=False)),
@@ -110,7 +110,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     # keys
     Command("memory|usage", -3, _GET, memory_usage, keys=(2, 2, 1)),
     *(
-        replace(Command(*astuple(row)), run=sets.RUNNERS.get(row.name) or pops.runner(row))
+        replace(Command(*astuple(row)), run=sets.RUNNERS.get(row.name) or pops.pop_runner_for(row))
         for row in ON_KEYS
     ),
     # scripts
@@ -167,7 +167,7 @@ _PLAIN: Final = {name: _BY_NAME[name] for name in _BY_NAME.keys() - _FAMILIES if
 _REASONS: Final = {name.encode(): why for names, why in _REFUSED.items() for name in names.split()}
 
 
-def find(words: Words) -> Command:
+def find_command(words: Words) -> Command:
     """Look up a command in the command table.
 
     Raises:
@@ -181,25 +181,25 @@ def find(words: Words) -> Command:
 
 def _subcommand(name: bytes, words: Words) -> Command:
     if name in _REASONS:
-        raise unsupported(f"{name.upper().decode()} is not supported: {_REASONS[name]}")
+        raise unsupported_error(f"{name.upper().decode()} is not supported: {_REASONS[name]}")
     if name in _NO_CLUSTER:
         raise Failure("ERR This instance has cluster support disabled")
     if name not in _FAMILIES:
-        shown = "".join(f"'{quoted(word)}' " for word in words[1:9])[:160]
-        raise unsupported(
-            f"unknown command '{quoted(words[0])}', with args beginning with: {shown}"
+        shown = "".join(f"'{quote_argument(word)}' " for word in words[1:9])[:160]
+        raise unsupported_error(
+            f"unknown command '{quote_argument(words[0])}', with args beginning with: {shown}"
         )
     if len(words) == 1:
         if name in _BY_NAME:
             return _BY_NAME[name]
-        raise wrong_count(name.decode())
+        raise wrong_arity_error(name.decode())
     if (command := _BY_NAME.get(b"%b|%b" % (name, words[1].lower()))) is None:
         known = ", ".join(one.decode() for one in _BY_NAME if one.startswith(name + b"|"))
-        why = f"unknown subcommand '{quoted(words[1])}'. This store has {known}."
+        why = f"unknown subcommand '{quote_argument(words[1])}'. This store has {known}."
         if [word.lower() for word in words[:3]] == [b"config", b"set", b"maxmemory-policy"]:
             why += (
                 " To evict keys of database N, run:"
                 """ dynamo bucket update --type redis N '{"eviction":"allkeys-random"}'"""
             )
-        raise Failure(f"ERR {why}") if name == b"client" else unsupported(why)
+        raise Failure(f"ERR {why}") if name == b"client" else unsupported_error(why)
     return command

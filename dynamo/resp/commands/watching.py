@@ -9,9 +9,16 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from dynamo.core.commands.command import CommandPlan, Words, ready
-from dynamo.core.commands.replies import NO_ARRAY, OK, Failure, Reply, quoted, unsupported
-from dynamo.core.datatypes.operations import CheckVersion, Look, Outcome
+from dynamo.core.commands.command import CommandPlan, Words, constant_plan
+from dynamo.core.commands.replies import (
+    NO_ARRAY,
+    OK,
+    Failure,
+    Reply,
+    quote_argument,
+    unsupported_error,
+)
+from dynamo.core.datatypes.operations import CheckVersion, Outcome, ReadKey
 from dynamo.core.ids import Key
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient, WatchedKey
 
@@ -24,10 +31,10 @@ async def watch(client: RedisClient, words: Words) -> Reply:
     kept = before if before and before.version is not None else None
     client.watched = WatchedKey(key, None)
     if len({*words[1:]}) > 1 or (kept and kept.key != key):
-        raise unsupported(f"a connection can WATCH only one key, {_ACROSS_KEYS}")
+        raise unsupported_error(f"a connection can WATCH only one key, {_ACROSS_KEYS}")
     if kept is None:
         deadline_s = asyncio.get_running_loop().time() + TIMEOUT_S
-        [found] = await client.api.databases.run_all([(key, [CheckVersion()])], deadline_s)
+        [found] = await client.api.databases.run_steps([(key, [CheckVersion()])], deadline_s)
         kept = WatchedKey(key, found.number)
     client.watched = kept
     return OK
@@ -36,7 +43,7 @@ async def watch(client: RedisClient, words: Words) -> Reply:
 def unwatch(client: RedisClient, _: Words) -> CommandPlan:
     """UNWATCH."""
     client.watched = None
-    return ready(OK)
+    return constant_plan(OK)
 
 
 def with_ordered_reads(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
@@ -44,7 +51,7 @@ def with_ordered_reads(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
 
     A plain quorum read could return a write that is ordered after the EXEC, and so escapes WATCH.
     """
-    reads = any(key == watched.key and type(one) is Look for key, one in plan.steps)
+    reads = any(key == watched.key and type(one) is ReadKey for key, one in plan.steps)
     return (
         _with_version_check(plan, watched.key, None)
         if reads and watched.version is not None
@@ -57,10 +64,10 @@ def plan_if_unchanged(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
     if watched.version is None:
         raise Failure("EXECABORT Transaction discarded because its WATCH has failed.")
     for key, operation in plan.steps:
-        if key != watched.key and type(operation) is not Look:
-            raise unsupported(
+        if key != watched.key and type(operation) is not ReadKey:
+            raise unsupported_error(
                 f"the MULTI had no effect: it can write only the watched key, and not"
-                f" '{quoted(key.key)}', {_ACROSS_KEYS}"
+                f" '{quote_argument(key.key)}', {_ACROSS_KEYS}"
             )
     return _with_version_check(plan, watched.key, watched.version)
 

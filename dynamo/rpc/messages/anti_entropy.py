@@ -2,9 +2,9 @@
 
 from dynamo.rpc.messages.base import (
     ANY_EPOCH,
-    Awaits,
     EpochCheck,
     Items,
+    Precondition,
     Reply,
     Request,
     reply,
@@ -28,7 +28,7 @@ class TreeDigests(Reply):
     ns: Items[int]
 
 
-@request(8, fence=EpochCheck.ALL, is_write=False, awaits=Awaits.WITNESSES)
+@request(8, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.WITNESSES)
 class ReadTrees(Request[TreeDigests]):
     """Reads digests from the peer's hash trees.
 
@@ -61,7 +61,7 @@ class TreeKeys(Reply):
     last: bytes
 
 
-@request(9, fence=EpochCheck.ALL, is_write=False, awaits=Awaits.WITNESSES, is_step=True)
+@request(9, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.WITNESSES, is_step=True)
 class ListTreeKeys(Request[TreeKeys]):
     """Lists the keys below nodes of the peer's hash trees.
 
@@ -83,7 +83,7 @@ class ListTreeKeys(Request[TreeKeys]):
 
 
 @reply(87)
-class StatesHeld(Reply):
+class StatesReply(Reply):
     """A node's copies of the first of the keys asked for, as many as fit into one message.
 
     Attributes:
@@ -96,8 +96,8 @@ class StatesHeld(Reply):
     pause_ms: int
 
 
-@request(26, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.WITNESSES, added=1)
-class ReadStates(Request[StatesHeld]):
+@request(26, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.WITNESSES, added=1)
+class ReadStates(Request[StatesReply]):
     """Reads the peer's copies of several keys.
 
     Attributes:
@@ -110,7 +110,7 @@ class ReadStates(Request[StatesHeld]):
 
 
 @reply(88)
-class DigestsHeld(Reply):
+class DigestsReply(Reply):
     """The digests of a node's copies, which are on its disk.
 
     Attributes:
@@ -120,8 +120,8 @@ class DigestsHeld(Reply):
     digests: Items[int]
 
 
-@request(27, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, is_step=True)
-class ReadDigests(Request[DigestsHeld]):
+@request(27, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, is_step=True)
+class ReadDigests(Request[DigestsReply]):
     """Reads the digests of the peer's copies of several keys.
 
     Attributes:
@@ -139,7 +139,7 @@ class PartitionPage(Reply):
         keys: encoded keys.
         digests: the digest of each key.
         last: the storage key to continue after; b"" on the last page.
-        pause_ms: as in `StatesHeld`.
+        pause_ms: as in `StatesReply`.
     """
 
     keys: Items[bytes]
@@ -148,7 +148,7 @@ class PartitionPage(Reply):
     pause_ms: int
 
 
-@request(32, fence=EpochCheck.KNOWN, is_write=False, awaits=Awaits.WITNESSES)
+@request(32, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.WITNESSES)
 class ListPartition(Request[PartitionPage]):
     """Lists all keys of a partition with their digests.
 
@@ -173,7 +173,7 @@ class RangePage(Reply):
         keys: encoded keys.
         states: encoded; the last is `MISSING` if it is too large for a page.
         rest: the storage key at which the next page starts; b"" on the last page.
-        pause_ms: as in `StatesHeld`.
+        pause_ms: as in `StatesReply`.
     """
 
     keys: Items[bytes]
@@ -182,7 +182,7 @@ class RangePage(Reply):
     pause_ms: int
 
 
-@request(36, fence=EpochCheck.KNOWN, is_write=False, awaits=Awaits.WITNESSES, level=2)
+@request(36, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.WITNESSES, level=2)
 class ReadRange(Request[RangePage]):
     """Reads the peer's copies in a range of storage keys (`storage/records.py`).
 
@@ -199,8 +199,8 @@ class ReadRange(Request[RangePage]):
     epoch: int
 
 
-@request(225, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
-class ReadRoot(Request[DigestsHeld]):
+@request(225, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+class ReadRoot(Request[DigestsReply]):
     """Reads one digest of all that the peer durably holds of a partition; none if it is unknown."""
 
     partition: int

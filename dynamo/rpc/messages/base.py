@@ -57,7 +57,7 @@ class EpochCheck(enum.Enum):
     ALL = enum.auto()
 
 
-class Awaits(enum.Enum):
+class Precondition(enum.Enum):
     """What the receiver waits for before it handles a request.
 
     Attributes:
@@ -97,7 +97,7 @@ class Request(Message, Generic[R]):
 
     fence: ClassVar[EpochCheck]
     is_write: ClassVar[bool]
-    awaits: ClassVar[Awaits]
+    awaits: ClassVar[Precondition]
     is_step: ClassVar[bool]
     level: ClassVar[int]
     added: ClassVar[int]
@@ -115,7 +115,7 @@ def request(
     *,
     fence: EpochCheck,
     is_write: bool,
-    awaits: Awaits,
+    awaits: Precondition,
     is_step: bool = False,
     level: int = 1,
     added: int = 0,
@@ -139,7 +139,7 @@ def request(
         fields = set(cls.__struct_fields__)
         if ("epoch" in fields) == (fence is EpochCheck.NONE):
             raise TypeError(f"{cls.__name__} needs both an epoch and a fence, or neither")
-        if awaits in (Awaits.CLOCKS, Awaits.STATES) and not {"key", "keys"} & fields:
+        if awaits in (Precondition.CLOCKS, Precondition.STATES) and not {"key", "keys"} & fields:
             raise TypeError(f"{cls.__name__} awaits objects, but names no key")
         if hidden := fields & Request.__annotations__.keys():
             raise TypeError(f"{cls.__name__} has fields that its declaration would hide: {hidden}")

@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Items, Request, request
+from dynamo.rpc.messages.base import Done, EpochCheck, Items, Precondition, Request, request
 
 
 class Ticket(Struct, frozen=True, array_like=True, gc=False):
@@ -21,7 +21,7 @@ class Ticket(Struct, frozen=True, array_like=True, gc=False):
     since_ms: int
 
 
-@request(140, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(140, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class ChangeTickets(Request[Done]):
     """Changes the sender's tickets at a primary of their keys, and renews their lease.
 
@@ -35,7 +35,7 @@ class ChangeTickets(Request[Done]):
     withdrawn: Items[int]
 
 
-@request(141, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(141, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class WakeTickets(Request[Done]):
     """Wakes blocked clients by ticket number: the sender has an element for each one to pop."""
 

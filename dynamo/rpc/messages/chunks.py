@@ -2,10 +2,19 @@
 
 import enum
 
-from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import (
+    Done,
+    EpochCheck,
+    Items,
+    Precondition,
+    Reply,
+    Request,
+    reply,
+    request,
+)
 
 
-class Pace(enum.IntEnum):
+class TransferKind(enum.IntEnum):
     """Which rate limit applies to a transfer of data between nodes.
 
     Attributes:
@@ -21,7 +30,7 @@ class Pace(enum.IntEnum):
     REFILL = 3
 
 
-@request(210, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(210, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class OfferChunks(Request[Done]):
     """Puts encoded chunks into the peer's cache, for the heads in the next message."""
 
@@ -29,7 +38,7 @@ class OfferChunks(Request[Done]):
 
 
 @reply(211)
-class ChunksWanted(Reply):
+class MissingChunksReply(Reply):
     """The reply to `FillTries`: which chunks of a large collection the peer still needs.
 
     Attributes:
@@ -46,8 +55,10 @@ class ChunksWanted(Reply):
     took_ms: int = 0
 
 
-@request(212, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.STATES, is_step=True, level=4)
-class FillTries(Request[ChunksWanted]):
+@request(
+    212, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.STATES, is_step=True, level=4
+)
+class FillTries(Request[MissingChunksReply]):
     """Sends chunks of a large collection to the peer, before the head that refers to them.
 
     The peer stores them, and keeps the tries under `roots` from being freed for `pin_s` seconds.
@@ -60,15 +71,17 @@ class FillTries(Request[ChunksWanted]):
 
 
 @reply(213)
-class ChunksHeld(Reply):
+class ChunksReply(Reply):
     """Encoded chunks, parents first, and how long the requester waits before asking again."""
 
     chunks: Items[bytes]
     pause_ms: int = 0
 
 
-@request(214, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES, is_step=True, level=4)
-class ReadChunks(Request[ChunksHeld]):
+@request(
+    214, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.STATES, is_step=True, level=4
+)
+class ReadChunks(Request[ChunksReply]):
     """Reads the chunks among `ids` that the peer has, last id first, until a page is full.
 
     Attributes:
@@ -86,10 +99,12 @@ class ReadChunks(Request[ChunksHeld]):
     is_deep: bool
     bytes_max: int
     pin_s: int
-    pace: Pace = Pace.NONE
+    pace: TransferKind = TransferKind.NONE
 
 
-@request(217, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, is_step=True, level=5)
+@request(
+    217, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, is_step=True, level=5
+)
 class StoreCollectionHint(Request[Done]):
     """Stores a large collection's root record, without its chunks, as a hint for `target`.
 
@@ -101,8 +116,8 @@ class StoreCollectionHint(Request[Done]):
     target: str
 
 
-@request(215, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
-class RegionFill(Request[ChunksWanted]):
+@request(215, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=4)
+class RegionFillTries(Request[MissingChunksReply]):
     """`FillTries` for a key of the shared bucket `origin`, at one primary in another region."""
 
     origin: bytes
@@ -111,8 +126,8 @@ class RegionFill(Request[ChunksWanted]):
     chunks: Items[bytes]
 
 
-@request(216, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
-class RegionChunks(Request[ChunksHeld]):
+@request(216, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+class RegionReadChunks(Request[ChunksReply]):
     """`ReadChunks` for a key of the shared bucket `origin`, at any primary in another region."""
 
     origin: bytes

@@ -4,9 +4,9 @@ from typing import Final
 
 from dynamo.rpc.messages.base import (
     ANY_EPOCH,
-    Awaits,
     EpochCheck,
     Items,
+    Precondition,
     Reply,
     Request,
     reply,
@@ -36,7 +36,7 @@ class KeysPage(Reply):
     last: bytes
 
 
-@request(7, fence=EpochCheck.PARTITION, is_write=False, awaits=Awaits.NOTHING, is_step=True)
+@request(7, fence=EpochCheck.PARTITION, is_write=False, awaits=Precondition.NOTHING, is_step=True)
 class ListKeys(Request[KeysPage]):
     """Lists the keys that the peer holds of one bucket in one partition.
 
@@ -77,7 +77,9 @@ class RowsPage(Reply):
     until: bytes
 
 
-@request(58, fence=EpochCheck.ALL, is_write=False, awaits=Awaits.NOTHING, is_step=True, level=3)
+@request(
+    58, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.NOTHING, is_step=True, level=3
+)
 class FindRows(Request[RowsPage]):
     """Runs a query on the peer's own copies in some partitions.
 
@@ -116,7 +118,7 @@ class KeysCounted(Reply):
     rest: bytes
 
 
-@request(239, fence=EpochCheck.PARTITION, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(239, fence=EpochCheck.PARTITION, is_write=False, awaits=Precondition.NOTHING, level=4)
 class CountKeys(Request[KeysCounted]):
     """Counts a page of the peer's keys that `ListKeys` would list. The first `start` is b""."""
 

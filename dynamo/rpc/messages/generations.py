@@ -1,6 +1,6 @@
 """Flushes of buckets (`core/objects/generations.py`)."""
 
-from dynamo.rpc.messages.base import Awaits, EpochCheck, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import EpochCheck, Items, Precondition, Reply, Request, reply, request
 
 
 @reply(236)
@@ -14,7 +14,7 @@ class GenerationsStored(Reply):
     may_lack: bool
 
 
-@request(235, fence=EpochCheck.ALL, is_write=True, awaits=Awaits.NOTHING, level=4)
+@request(235, fence=EpochCheck.ALL, is_write=True, awaits=Precondition.NOTHING, level=4)
 class StoreGenerations(Request[GenerationsStored]):
     """Asks a node to store bucket generations, given as encoded facts."""
 
@@ -23,15 +23,15 @@ class StoreGenerations(Request[GenerationsStored]):
 
 
 @reply(238)
-class GenerationHeld(Reply):
+class GenerationReply(Reply):
     """The number of the highest generation that a flush quorum of a region knows."""
 
     number: int
 
 
-@request(237, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
-class RegionGeneration(Request[GenerationHeld]):
-    """Asks another region to store a bucket's generation number (`Flusher.answer`).
+@request(237, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=4)
+class RegionGeneration(Request[GenerationReply]):
+    """Asks another region's `Flusher` to store a bucket's generation number.
 
     FLUSHDB empties a bucket by starting a new generation (`core/objects/generations.py`).
 

@@ -1,6 +1,6 @@
 """Reads of large collections by nodes that hold no copy of them."""
 
-from dynamo.rpc.messages.base import Awaits, EpochCheck, Reply, Request, reply, request
+from dynamo.rpc.messages.base import EpochCheck, Precondition, Reply, Request, reply, request
 
 
 @reply(206)
@@ -18,7 +18,9 @@ class MembersSelected(Reply):
     is_merging: bool = False
 
 
-@request(205, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES, is_step=True, level=4)
+@request(
+    205, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.STATES, is_step=True, level=4
+)
 class SelectMembers(Request[MembersSelected]):
     """Runs packed queries on the members of a large collection, at the cluster time `now_ms`.
 

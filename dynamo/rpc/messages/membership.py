@@ -4,30 +4,39 @@ from typing import Annotated
 
 import msgspec
 
-from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import (
+    Done,
+    EpochCheck,
+    Items,
+    Precondition,
+    Reply,
+    Request,
+    reply,
+    request,
+)
 
 
-@request(1, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(1, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class Heartbeat(Request[Done]):
     """Checks that the peer answers."""
 
 
 @reply(147)
-class Delay(Reply):
+class DelayReply(Reply):
     """A node's round-trip time to a majority plus its commit time (`core/cluster/lag.py`)."""
 
     delay_ms: int
 
 
-@request(146, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=5)
-class CompareDelay(Request[Delay]):
+@request(146, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=5)
+class CompareDelay(Request[DelayReply]):
     """Asks for the peer's delay, and tells it whether the sender lags."""
 
     is_lagging: bool
 
 
-@request(52, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
-class ShowMark(Request[Done]):
+@request(52, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=2)
+class ReportLineage(Request[Done]):
     """Reports the latest point in the sender's lineage (`core/cluster/lineage.py`)."""
 
     start: bytes
@@ -42,7 +51,7 @@ class GossipDigest(Reply):
     versions: Items[bytes]
 
 
-@request(5, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(5, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class GossipOffer(Request[GossipDigest]):
     """Starts push-pull gossip with the hash of all facts."""
 
@@ -56,7 +65,7 @@ class GossipFacts(Reply):
     facts: Items[bytes]
 
 
-@request(6, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(6, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class GossipExchange(Request[GossipFacts]):
     """Sends facts that the peer lacks and asks for others.
 
@@ -73,7 +82,7 @@ class GossipExchange(Request[GossipFacts]):
 
 
 @reply(78)
-class TypeHeld(Reply):
+class BucketTypeReply(Reply):
     """The bucket type as a node knows it, and the members it knows at that moment.
 
     Attributes:
@@ -85,8 +94,8 @@ class TypeHeld(Reply):
     members: Items[bytes]
 
 
-@request(16, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING)
-class ConfirmType(Request[TypeHeld]):
+@request(16, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING)
+class ConfirmType(Request[BucketTypeReply]):
     """Asks the peer to store this bucket type on its disk.
 
     Attributes:
@@ -107,7 +116,7 @@ class LevelPrepared(Reply):
     members: Items[str]
 
 
-@request(49, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=2)
+@request(49, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=2)
 class PrepareLevel(Request[LevelPrepared]):
     """Asks the peer to lock out programs that do not know a level."""
 
@@ -121,7 +130,7 @@ class WallClock(Reply):
     wall_ms: int
 
 
-@request(30, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
+@request(30, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=2)
 class AskTime(Request[WallClock]):
     """Reads the peer's wall clock (`node/membership/cluster_time.py`)."""
 
@@ -134,11 +143,11 @@ class RedisAddress(Reply):
     port: Annotated[int, msgspec.Meta(ge=0, le=65535)]
 
 
-@request(61, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(61, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
 class AskRedisAddress(Request[RedisAddress]):
     """Asks whether the peer takes Redis clients (`node/extensions/redis_addresses.py`)."""
 
 
-@request(62, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=5)
+@request(62, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=5)
 class WithdrawRedisAddress(Request[Done]):
     """Announces that the sender is about to stop, so Redis clients should not be sent to it."""

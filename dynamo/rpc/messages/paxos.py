@@ -5,27 +5,27 @@ from typing import Annotated
 from msgspec import Meta
 
 from dynamo.core.versioning.stamps import TERM_BYTES
-from dynamo.rpc.messages.base import Awaits, EpochCheck, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import EpochCheck, Items, Precondition, Reply, Request, reply, request
 
 
 @reply(150)
-class Promised(Reply):
+class PromisesReply(Reply):
     """A node's Paxos promises: the term of each requested partition, and its floor for stamps."""
 
     terms: Items[Annotated[bytes, Meta(max_length=TERM_BYTES)]]
     floor_us: Annotated[int, Meta(ge=0)]
 
 
-@request(151, fence=EpochCheck.KNOWN, is_write=False, awaits=Awaits.NOTHING, level=4)
-class ReadPromises(Request[Promised]):
+@request(151, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.NOTHING, level=4)
+class ReadPromises(Request[PromisesReply]):
     """Asks for the Paxos terms that a node has promised for these partitions."""
 
     partitions: Items[int]
     epoch: int
 
 
-@request(152, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
-class EndTerm(Request[Promised]):
+@request(152, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+class EndTerm(Request[PromisesReply]):
     """Asks a node to stop coordinating a partition. It answers when its updates have ended."""
 
     partition: int

@@ -1,9 +1,9 @@
 """Deciding and spreading placements."""
 
-from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Reply, Request, reply, request
+from dynamo.rpc.messages.base import Done, EpochCheck, Precondition, Reply, Request, reply, request
 
 
-@request(22, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(22, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class LearnPlacement(Request[Done]):
     """Tells the peer a placement. Answered once it uses it or a newer one.
 
@@ -15,7 +15,7 @@ class LearnPlacement(Request[Done]):
 
 
 @reply(84)
-class PlacementHeld(Reply):
+class PlacementReply(Reply):
     """The placement that a node uses.
 
     Attributes:
@@ -25,13 +25,13 @@ class PlacementHeld(Reply):
     fact: bytes
 
 
-@request(23, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
-class ReadPlacement(Request[PlacementHeld]):
+@request(23, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
+class ReadPlacement(Request[PlacementReply]):
     """Asks for the placement that the peer uses."""
 
 
 @reply(85)
-class VoteGiven(Reply):
+class VoteReply(Reply):
     """A node's Paxos vote on the next placement, which it has stored durably.
 
     Attributes:
@@ -52,8 +52,8 @@ class VoteGiven(Reply):
     placement: bytes
 
 
-@request(24, fence=EpochCheck.ALL, is_write=True, awaits=Awaits.NOTHING)
-class AskVote(Request[VoteGiven]):
+@request(24, fence=EpochCheck.ALL, is_write=True, awaits=Precondition.NOTHING)
+class AskVote(Request[VoteReply]):
     """Asks the peer to vote on the next placement.
 
     Attributes:
@@ -70,26 +70,26 @@ class AskVote(Request[VoteGiven]):
 
 
 @reply(97)
-class PlanHeld(Reply):
+class PlanReply(Reply):
     """A plan's changes in JSON (`core/rebalancing/changes.py`); b"" if the node did not make it."""
 
     changes: bytes
 
 
-@request(33, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
-class ReadPlan(Request[PlanHeld]):
+@request(33, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
+class ReadPlan(Request[PlanReply]):
     """Asks for the changes of a plan, if the peer made it."""
 
     plan: str
 
 
 @reply(86)
-class ProgressMade(Reply):
+class ProgressReply(Reply):
     """A node's part in the current move, encoded (`core/rebalancing/move_progress.py`)."""
 
     progress: bytes
 
 
-@request(25, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, is_step=True)
-class ReadProgress(Request[ProgressMade]):
+@request(25, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, is_step=True)
+class ReadProgress(Request[ProgressReply]):
     """Asks how far the peer's part in the current move is."""

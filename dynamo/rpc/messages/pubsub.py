@@ -1,6 +1,15 @@
 """Messages for publish and subscribe (`node/extensions/pubsub/`)."""
 
-from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import (
+    Done,
+    EpochCheck,
+    Items,
+    Precondition,
+    Reply,
+    Request,
+    reply,
+    request,
+)
 
 
 @reply(131)
@@ -18,7 +27,7 @@ class SubscriptionChanges(Reply):
     has_more: bool
 
 
-@request(130, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(130, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class PollSubscriptions(Request[SubscriptionChanges]):
     """Confirms the last answer, and is answered when the receiver's subscriptions change.
 
@@ -29,8 +38,8 @@ class PollSubscriptions(Request[SubscriptionChanges]):
     is_first: bool
 
 
-@request(132, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
-class Deliver(Request[Done]):
+@request(132, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+class DeliverMessages(Request[Done]):
     """Messages for the subscribers of a node.
 
     Attributes:
@@ -44,11 +53,11 @@ class Deliver(Request[Done]):
     messages: Items[tuple[bytes, bytes]]
 
 
-@request(135, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(135, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class RegionDeliver(Request[Done]):
     """Messages on shared channels, for the subscribers of all nodes of another region."""
 
-    batch: Deliver
+    batch: DeliverMessages
 
 
 @reply(134)
@@ -58,6 +67,6 @@ class ChannelPrefixes(Reply):
     prefixes: Items[bytes]
 
 
-@request(133, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=4)
+@request(133, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class RegionChannels(Request[ChannelPrefixes]):
     """Asks another region which channels it shares with this one."""

@@ -9,19 +9,19 @@ Release 0.3.0 skips the fields that have a default here, and does not send them.
 
 from msgspec import field
 
-from dynamo.rpc.messages.anti_entropy import DigestsHeld
+from dynamo.rpc.messages.anti_entropy import DigestsReply
 from dynamo.rpc.messages.base import (
     ANY_EPOCH,
-    Awaits,
     Done,
     EpochCheck,
     Items,
+    Precondition,
     Reply,
     Request,
     reply,
     request,
 )
-from dynamo.rpc.messages.replicas import CopyHeld
+from dynamo.rpc.messages.replicas import CopyReply
 from dynamo.rpc.messages.tombstones import TombstonesKept
 
 
@@ -37,7 +37,7 @@ class Pong(Reply):
         mark: the highest rollback counter that all nodes there have stored.
         is_apart: the contact reaches fewer than half of its region's nodes.
         now_ms: the answering region's cluster time, by which its values expire.
-        offer: a hash of the contact's `SharesHeld`.
+        offer: a hash of the contact's `SharesReply`.
     """
 
     origins: Items[bytes]
@@ -49,13 +49,13 @@ class Pong(Reply):
     offer: bytes = b""
 
 
-@request(160, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(160, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
 class RegionPing(Request[Pong]):
     """Shows whether the link works."""
 
 
 @reply(181)
-class SharesHeld(Reply):
+class SharesReply(Reply):
     """What a region shares with the asker.
 
     Attributes:
@@ -69,8 +69,8 @@ class SharesHeld(Reply):
     authority: str = ""
 
 
-@request(161, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
-class RegionShares(Request[SharesHeld]):
+@request(161, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+class RegionShares(Request[SharesReply]):
     """Asks what a region shares with the asker."""
 
 
@@ -85,7 +85,7 @@ class RegionStored(Reply):
     lack_chunks: Items[int] = field(default_factory=list)
 
 
-@request(162, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=3)
+@request(162, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=3)
 class RegionPut(Request[Done | RegionStored]):
     """Merges states into their primaries. The answer may be `RegionStored` only if `is_timed`.
 
@@ -100,7 +100,7 @@ class RegionPut(Request[Done | RegionStored]):
 
 
 @reply(201)
-class Assembled(Reply):
+class AssemblyProgress(Reply):
     """How much of a large state has arrived.
 
     Attributes:
@@ -114,8 +114,8 @@ class Assembled(Reply):
     took_ms: int = 0
 
 
-@request(202, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=4)
-class RegionPiece(Request[Assembled]):
+@request(202, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=4)
+class RegionPiece(Request[AssemblyProgress]):
     """A piece of a large state (`regions/sending/pieces.py`), which the receiving node relays.
 
     Attributes:
@@ -137,8 +137,8 @@ class RegionPiece(Request[Assembled]):
     data: bytes
 
 
-@request(163, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
-class RegionSearch(Request[CopyHeld]):
+@request(163, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+class RegionSearch(Request[CopyReply]):
     """Searches another region for a version of a key that a session saw; see `SessionEntry`."""
 
     origin: bytes
@@ -148,7 +148,7 @@ class RegionSearch(Request[CopyHeld]):
 
 
 @reply(182)
-class Owners(Reply):
+class OwnersReply(Reply):
     """The first reachable primary of each partition, or a write quorum of its primaries.
 
     Attributes:
@@ -164,8 +164,8 @@ class Owners(Reply):
     epoch: int = ANY_EPOCH
 
 
-@request(164, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
-class RegionOwners(Request[Owners]):
+@request(164, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+class RegionOwners(Request[OwnersReply]):
     """Asks another region which of its nodes anti-entropy should compare each partition with.
 
     With the `origin` id of a shared bucket, it asks for a write quorum instead of one node.
@@ -174,12 +174,12 @@ class RegionOwners(Request[Owners]):
     origin: bytes = b""
 
 
-@request(165, fence=EpochCheck.ALL, is_write=False, awaits=Awaits.NOTHING, level=3)
-class RegionTrees(Request[DigestsHeld]):
+@request(165, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.NOTHING, level=3)
+class RegionTrees(Request[DigestsReply]):
     """Reads digests from a node's trees of a share. The contact passes it on; see `ReadTrees`.
 
-    `node` and `epoch` are from `Owners`. Where the nodes of a quorum differ, a placeholder digest
-    is returned.
+    `node` and `epoch` are from `OwnersReply`. Where the nodes of a quorum differ, a placeholder
+    digest is returned.
     """
 
     origin: bytes
@@ -189,8 +189,10 @@ class RegionTrees(Request[DigestsHeld]):
     epoch: int = ANY_EPOCH
 
 
-@request(166, fence=EpochCheck.KEYS, is_write=False, awaits=Awaits.NOTHING, is_step=True, level=3)
-class RegionDigests(Request[DigestsHeld]):
+@request(
+    166, fence=EpochCheck.KEYS, is_write=False, awaits=Precondition.NOTHING, is_step=True, level=3
+)
+class RegionDigests(Request[DigestsReply]):
     """Reads the digests of a node's copies of some keys. The contact passes it on.
 
     If `node` is "", each is the digest that a write quorum holds, or 0.
@@ -203,14 +205,14 @@ class RegionDigests(Request[DigestsHeld]):
 
 
 @reply(183)
-class Flushed(Reply):
+class BarrierReached(Reply):
     """Whether the asker has all writes acknowledged before its first request with this ticket."""
 
     is_done: bool
 
 
-@request(167, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
-class RegionFlush(Request[Flushed]):
+@request(167, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+class RegionBarrier(Request[BarrierReached]):
     """Asks a region to send all that the asker lacks of a share. It is repeated until done."""
 
     origin: bytes
@@ -218,7 +220,7 @@ class RegionFlush(Request[Flushed]):
 
 
 @reply(184)
-class Clocks(Reply):
+class RegionClocks(Reply):
     """The clocks of all nodes of a region, which agree on members and stored region config.
 
     Attributes:
@@ -240,23 +242,23 @@ class Clocks(Reply):
     stragglers_ms: int
 
 
-@request(168, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
-class RegionRound(Request[Clocks]):
+@request(168, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+class RegionClockPoll(Request[RegionClocks]):
     """Asks a region to read the clocks of all its nodes (`node/tombstones/rounds.py`)."""
 
     origin: bytes
 
 
 @reply(185)
-class Obstacles(Reply):
+class CollectionBlockers(Reply):
     """For each dead key, why it cannot be collected yet; "" if it can."""
 
     reasons: Items[str]
 
 
-@request(169, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
-class RegionAsk(Request[Obstacles]):
-    """Asks whether a region has held exactly these dead states since the given `Clocks`."""
+@request(169, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+class RegionTombstoneCheck(Request[CollectionBlockers]):
+    """Asks whether a region has held exactly these dead states since the given `RegionClocks`."""
 
     origin: bytes
     keys: Items[bytes]
@@ -267,7 +269,7 @@ class RegionAsk(Request[Obstacles]):
     clocks_ms: Items[int]
 
 
-@request(170, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.NOTHING, level=3)
+@request(170, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=3)
 class RegionCollect(Request[TombstonesKept]):
     """`TombstoneCollect` for all primaries in a region."""
 
@@ -277,14 +279,14 @@ class RegionCollect(Request[TombstonesKept]):
 
 
 @reply(186)
-class InnerActors(Reply):
+class PausedActors(Reply):
     """The actors (writer ids) that a region's nodes drew during the pause named in the request."""
 
     actors: Items[bytes]
 
 
-@request(171, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
-class RegionInner(Request[InnerActors]):
+@request(171, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+class ReadPausedActors(Request[PausedActors]):
     """Asks for the actors created while a region was paused (`regions/actor_renewal.py`).
 
     `seal` identifies the pause.
@@ -294,7 +296,7 @@ class RegionInner(Request[InnerActors]):
 
 
 @reply(187)
-class Passes(Reply):
+class ComparisonProgress(Reply):
     """The progress of a node's passes: its full comparisons of a share with another region.
 
     Attributes:
@@ -312,11 +314,11 @@ class Passes(Reply):
     problem: str = ""
 
 
-@request(172, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
-class ReadPasses(Request[Passes]):
+@request(172, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+class ReadComparisonProgress(Request[ComparisonProgress]):
     """Reads a peer's progress in comparing a shared bucket with another region.
 
-    The peer keeps comparing until `Passes.done` is at least `wanted`.
+    The peer keeps comparing until `ComparisonProgress.done` is at least `wanted`.
     """
 
     origin: bytes
@@ -325,21 +327,21 @@ class ReadPasses(Request[Passes]):
 
 
 @reply(188)
-class Delivered(Reply):
+class DeliveryProgress(Reply):
     """The time before which all writes acknowledged by a node reached the region; 0 if unknown."""
 
     at_ms: int
 
 
-@request(173, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
-class ReadDelivered(Request[Delivered]):
+@request(173, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+class ReadDeliveryProgress(Request[DeliveryProgress]):
     """Asks up to which time a peer's writes have reached a region."""
 
     region: str
 
 
 @reply(189)
-class Prospect(Reply):
+class RegionChangeReadiness(Reply):
     """What a node contributes to a change of the region config.
 
     Attributes:
@@ -353,14 +355,19 @@ class Prospect(Reply):
     report: bytes
 
 
-@request(174, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, is_step=True, level=3)
-class ReadProspect(Request[Prospect]):
-    """Reads a peer's `Prospect`. `prefix` is a prefix of encoded keys; b"" for none."""
+@request(
+    174, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, is_step=True, level=3
+)
+class ReadChangeReadiness(Request[RegionChangeReadiness]):
+    """Reads a peer's `RegionChangeReadiness`.
+
+    `prefix` is a prefix of encoded keys; b"" for none.
+    """
 
     prefix: bytes
 
 
-@request(175, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=3)
+@request(175, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
 class StoreRollbackCounters(Request[Done]):
     """Asks a peer to store the regions' rollback counters. Answered once they are durable."""
 

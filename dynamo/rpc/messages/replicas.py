@@ -4,10 +4,10 @@ from msgspec import field
 
 from dynamo.rpc.messages.base import (
     ANY_EPOCH,
-    Awaits,
     Done,
     EpochCheck,
     Items,
+    Precondition,
     Reply,
     Request,
     reply,
@@ -21,13 +21,13 @@ KEYS_MAX = 64
 """The most keys in a batch. More would save little, and the first would wait longer."""
 
 
-def if_any(entries: list[bytes]) -> list[bytes]:
+def empty_if_all_blank(entries: list[bytes]) -> list[bytes]:
     """The ballots or stamps of a batch, or an empty list if no key has one."""
     return entries if any(entries) else []
 
 
 @reply(65)
-class CopyHeld(Reply):
+class CopyReply(Reply):
     """A node's copy of a key.
 
     Attributes:
@@ -41,7 +41,7 @@ class CopyHeld(Reply):
 
 
 @reply(83)
-class HeldLarge(Reply):
+class LargeCopyReply(Reply):
     """The state is too large for one message: it must be read with `ReplicaGetPart`.
 
     Attributes:
@@ -55,13 +55,13 @@ class HeldLarge(Reply):
     3,
     fence=EpochCheck.KEY,
     is_write=False,
-    awaits=Awaits.STATES,
+    awaits=Precondition.STATES,
     is_step=True,
-    or_else=HeldLarge,
+    or_else=LargeCopyReply,
     added=1,
 )
-class ReplicaGet(Request[CopyHeld]):
-    """Reads the peer's copy of `key`. A large copy is answered with `HeldLarge`.
+class ReplicaGet(Request[CopyReply]):
+    """Reads the peer's copy of `key`. A large copy is answered with `LargeCopyReply`.
 
     Attributes:
         key: encoded key.
@@ -79,7 +79,7 @@ class ReplicaGet(Request[CopyHeld]):
     ballot: bytes = b""
 
 
-@request(2, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.STATES, is_step=True, added=1)
+@request(2, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.STATES, is_step=True, added=1)
 class ReplicaPut(Request[Done]):
     """Merges `state` into the peer's copy of `key`. Answered once it is durable.
 
@@ -100,11 +100,11 @@ class ReplicaPut(Request[Done]):
 
 
 @reply(100)
-class CopiesHeld(Reply):
+class CopiesReply(Reply):
     """A node's copies of several keys.
 
     Attributes:
-        data: for each key, as in `CopyHeld`.
+        data: for each key, as in `CopyReply`.
         skipped: positions of the keys that have to be read with `ReplicaGet` instead: their copies
             are large, unreadable or may lack writes, or their ballots are not promised.
     """
@@ -113,8 +113,10 @@ class CopiesHeld(Reply):
     skipped: Items[int]
 
 
-@request(41, fence=EpochCheck.KEYS, is_write=False, awaits=Awaits.CLOCKS, is_step=True, added=1)
-class ReplicaGets(Request[CopiesHeld]):
+@request(
+    41, fence=EpochCheck.KEYS, is_write=False, awaits=Precondition.CLOCKS, is_step=True, added=1
+)
+class ReplicaGets(Request[CopiesReply]):
     """A batch of `ReplicaGet`s, none for a hint. Large states are skipped.
 
     `ballots` is empty if no key has one.
@@ -136,7 +138,9 @@ class PutsFailed(Reply):
     definite: Items[bool]
 
 
-@request(40, fence=EpochCheck.KEYS, is_write=True, awaits=Awaits.STATES, is_step=True, added=1)
+@request(
+    40, fence=EpochCheck.KEYS, is_write=True, awaits=Precondition.STATES, is_step=True, added=1
+)
 class ReplicaPuts(Request[Done | PutsFailed]):
     """A batch of `ReplicaPut`s, none for a hint. `stamps` is empty if no key has one."""
 
@@ -147,14 +151,14 @@ class ReplicaPuts(Request[Done | PutsFailed]):
 
 
 @reply(79)
-class HeldPart(Reply):
+class CopyPartReply(Reply):
     """One part of an encoded state.
 
     Attributes:
         data: the part; b"" if the state is shorter than that.
         size_bytes: the size of the whole state.
         version: a digest of the state's clock; parts belong together if it is the same.
-        may_lack: as in `CopyHeld`.
+        may_lack: as in `CopyReply`.
     """
 
     data: bytes
@@ -163,8 +167,10 @@ class HeldPart(Reply):
     may_lack: bool
 
 
-@request(17, fence=EpochCheck.KEY, is_write=False, awaits=Awaits.STATES, is_step=True, added=1)
-class ReplicaGetPart(Request[HeldPart]):
+@request(
+    17, fence=EpochCheck.KEY, is_write=False, awaits=Precondition.STATES, is_step=True, added=1
+)
+class ReplicaGetPart(Request[CopyPartReply]):
     """Reads one part of the peer's large copy of `key`.
 
     Attributes:
@@ -182,7 +188,7 @@ class ReplicaGetPart(Request[HeldPart]):
     ballot: bytes = b""
 
 
-@request(21, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.STATES, added=1)
+@request(21, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.STATES, added=1)
 class ReplicaPutPart(Request[Done]):
     """One part of a state that is too large for one message.
 
@@ -224,7 +230,7 @@ class PutDone(Reply):
     receipt: str
 
 
-@request(4, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.NOTHING, added=1)
+@request(4, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING, added=1)
 class ForwardPut(Request[PutDone], omit_defaults=True):
     """Asks a primary of `key` to coordinate a write.
 
@@ -268,7 +274,7 @@ class UpdateDone(Reply):
     receipt: str
 
 
-@request(44, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.NOTHING, level=2)
+@request(44, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING, level=2)
 class ForwardUpdate(Request[UpdateDone]):
     """Asks a primary of `key` to coordinate an update of a data type.
 
@@ -301,13 +307,13 @@ WriteDone = PutDone | UpdateDone
 
 
 @reply(91)
-class ClocksHeld(Reply):
+class ClocksReply(Reply):
     """The clocks of everything that a node holds of a key.
 
     Attributes:
         stands_in_for: for each clock, the node that the hint is for; "" for the own copy.
         clocks: encoded.
-        may_lack: as in `CopyHeld`.
+        may_lack: as in `CopyReply`.
     """
 
     stands_in_for: Items[str]
@@ -315,8 +321,10 @@ class ClocksHeld(Reply):
     may_lack: bool
 
 
-@request(31, fence=EpochCheck.KEY, is_write=False, awaits=Awaits.CLOCKS, is_step=True, level=2)
-class FindCopies(Request[ClocksHeld]):
+@request(
+    31, fence=EpochCheck.KEY, is_write=False, awaits=Precondition.CLOCKS, is_step=True, level=2
+)
+class FindCopies(Request[ClocksReply]):
     """Asks what the peer holds of an encoded key, as its own copy or as hints."""
 
     key: bytes

@@ -4,20 +4,20 @@ from typing import Annotated
 
 import msgspec
 
-from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Reply, Request, reply, request
+from dynamo.rpc.messages.base import Done, EpochCheck, Precondition, Reply, Request, reply, request
 
 REQUEST_ID_CHARS_MAX = 128
 
 
 @reply(112)
-class ReportMade(Reply):
+class ReportReply(Reply):
     """A node's part of a report, in JSON."""
 
     body: bytes
 
 
-@request(48, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, is_step=True)
-class AskReport(Request[ReportMade]):
+@request(48, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, is_step=True)
+class AskReport(Request[ReportReply]):
     """Asks for the peer's part of a report for operators.
 
     Attributes:
@@ -29,7 +29,7 @@ class AskReport(Request[ReportMade]):
     key: bytes
 
 
-@request(51, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=2)
+@request(51, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=2)
 class LogRequest(Request[Done]):
     """Asks a replica to log the id of a client's request, with the version that it holds.
 

@@ -1,6 +1,6 @@
 """Messages about the free disk space of replicas (`node/extensions/space/quorum_space.py`)."""
 
-from dynamo.rpc.messages.base import Awaits, Done, EpochCheck, Reply, Request, reply, request
+from dynamo.rpc.messages.base import Done, EpochCheck, Precondition, Reply, Request, reply, request
 
 
 @reply(231)
@@ -20,14 +20,16 @@ class SpaceForKey(Reply):
     is_short: bool
 
 
-@request(230, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, is_step=True, level=5)
+@request(
+    230, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, is_step=True, level=5
+)
 class ReadSpace(Request[SpaceForKey]):
     """Asks a replica how much space it has for `key`, an encoded key."""
 
     key: bytes
 
 
-@request(232, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING, level=5)
+@request(232, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=5)
 class AllowDiskReserve(Request[Done]):
     """Lets the writes of an encoded key use the replica's disk reserve for a short time.
 

@@ -1,6 +1,6 @@
 """Collecting tombstones (`node/tombstones/collector.py`)."""
 
-from dynamo.rpc.messages.base import Awaits, EpochCheck, Items, Reply, Request, reply, request
+from dynamo.rpc.messages.base import EpochCheck, Items, Precondition, Reply, Request, reply, request
 
 
 @reply(80)
@@ -18,8 +18,8 @@ class TombstoneClock(Reply):
     clock_ms: int
 
 
-@request(18, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
-class TombstoneRound(Request[TombstoneClock]):
+@request(18, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
+class TombstoneClockPoll(Request[TombstoneClock]):
     """Reads the peer's clock. Answered once all earlier writes are durable."""
 
 
@@ -30,7 +30,7 @@ class HeldPartitions(Reply):
     partitions: Items[int]
 
 
-@request(19, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)
+@request(19, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class TombstonePartitions(Request[HeldPartitions]):
     """Asks in which of these partitions the peer holds any key.
 
@@ -46,14 +46,14 @@ class TombstonePartitions(Request[HeldPartitions]):
 
 
 @reply(82)
-class TombstoneStands(Reply):
+class TombstoneStates(Reply):
     """A `TombstoneState` for each of the deleted keys asked about."""
 
-    standings: Items[int]
+    states: Items[int]
 
 
-@request(20, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES, is_step=True)
-class TombstoneAsk(Request[TombstoneStands]):
+@request(20, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.STATES, is_step=True)
+class TombstoneCheck(Request[TombstoneStates]):
     """Asks whether the peer has held exactly these states of deleted keys since a moment.
 
     Attributes:
@@ -80,7 +80,7 @@ class TombstonesKept(Reply):
     keys: Items[bytes]
 
 
-@request(15, fence=EpochCheck.NONE, is_write=True, awaits=Awaits.STATES, is_step=True)
+@request(15, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.STATES, is_step=True)
 class TombstoneCollect(Request[TombstonesKept]):
     """Asks the peer to collect those deleted keys whose states are exactly these.
 

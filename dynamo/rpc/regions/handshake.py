@@ -1,4 +1,4 @@
-"""The handshake between regions. Each end checks the other's `Greeting` against its config.
+"""The handshake between regions. Each end checks the other's `RegionHello` against its config.
 
     dialler    [version, "region", greeting]
     listener   [version, true, greeting], or a refusal as in `rpc/handshake.py`
@@ -11,14 +11,14 @@ from typing import Annotated
 
 import msgspec
 
-from dynamo.core.cluster.levels import Program
+from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.cluster.peer_admission import MembershipStatement
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.facts import RegionFacts
 from dynamo.core.regions.region_config import Name, RegionId
 from dynamo.errors import HandshakeRefused, ProtocolError
-from dynamo.rpc.frames import Body, frame
-from dynamo.rpc.handshake import HelloVerdict, PeerProcess, parts_of
+from dynamo.rpc.frames import Body, encode_frame
+from dynamo.rpc.handshake import HelloVerdict, PeerProcess, split_first_frame
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
 
 # A dialler recognises a permanent refusal by these exact texts, which release 0.3.0 sends too.
@@ -29,7 +29,7 @@ _RESTORED = (
 )
 
 
-class Greeting(msgspec.Struct, frozen=True):
+class RegionHello(msgspec.Struct, frozen=True):
     """How a node identifies itself in the handshake with another region.
 
     Attributes:
@@ -60,13 +60,13 @@ def peer_name(region: RegionId, node: str, slot: int) -> NodeId:
     return NodeId(f"{region}/{node}/{slot}")
 
 
-def region_and_node(peer: NodeId) -> tuple[RegionId, str]:
+def split_peer_name(peer: NodeId) -> tuple[RegionId, str]:
     """The inverse of `peer_name`."""
     region, node, _ = peer.split("/")
     return RegionId(region), node
 
 
-class RegionGreeter:
+class RegionHandshakeParty:
     """This node's part of handshakes with other regions, which it dials as `NAME/SLOT`.
 
     Attributes:
@@ -79,7 +79,7 @@ class RegionGreeter:
         self,
         node_id: NodeId,
         facts: RegionFacts,
-        program: Callable[[], Program],
+        program: Callable[[], ReleaseInfo],
         unfit: Callable[[], str],
         *,
         has_tls: bool,
@@ -96,11 +96,11 @@ class RegionGreeter:
             NodeId, int
         ] = {}  # in the last hello, by the name dialled
 
-    def refusal(self, region: RegionId, node: str, name: str = "that region") -> str:
+    def why_refused(self, region: RegionId, node: str, name: str = "that region") -> str:
         """Why this node does not talk to a node of another region now; "" if it does."""
         region_config = self._facts.region_config
         known, here = region_config.regions.get(region), region_config.name or "this cluster"
-        if not region_config.me and self._facts.fences.restored:
+        if not region_config.me and self._facts.fences.prefixes_fenced_by_restore:
             return (
                 "a backup or clone runs at its address: `dynamo region remove` it here, and let it"
                 " join as a new region"
@@ -115,13 +115,13 @@ class RegionGreeter:
             return f"{node} was removed from {known.card.name}"
         return self._unfit()
 
-    def _check_greeting(self, theirs: Greeting, proven: str | None) -> str:
+    def _check_greeting(self, theirs: RegionHello, proven: str | None) -> str:
         region_config, counters, mine = (
             self._facts.region_config,
             self._facts.rollback_counters,
             self._program(),
         )
-        if refusal := self.refusal(theirs.region, theirs.node, theirs.name):
+        if refusal := self.why_refused(theirs.region, theirs.node, theirs.name):
             return refusal
         if self._has_tls and f"{theirs.region}/{theirs.node}" not in (proven or "").split():
             return f"{theirs.node} has shown no certificate of {theirs.name}"
@@ -150,8 +150,10 @@ class RegionGreeter:
             self._program(),
         )
         who = region_config.me, region_config.name, self.node_id, region, slot
-        mine = Greeting(*who, program.can, program.at, counters.own, counters.stored.get(region, 0))
-        return frame(msgspec.msgpack.encode((PROTOCOL_VERSION, kind, mine)))
+        mine = RegionHello(
+            *who, program.can, program.at, counters.own, counters.stored.get(region, 0)
+        )
+        return encode_frame(msgspec.msgpack.encode((PROTOCOL_VERSION, kind, mine)))
 
     # -- the dialler --
 
@@ -159,12 +161,12 @@ class RegionGreeter:
         """Never refuses: the certificate is checked later, with the node's greeting."""
         return ""
 
-    def hello(self, wanted: NodeId) -> bytes:
+    def encode_hello(self, wanted: NodeId) -> bytes:
         """Encode the hello, the first frame that the dialling node sends."""
         name, slot = wanted.split("/")
         self._rollback_counters_sent[wanted] = self._facts.rollback_counters.own
         return self._frame(
-            "region", self._facts.region_config.named(name) or RegionId(""), int(slot)
+            "region", self._facts.region_config.region_named(name) or RegionId(""), int(slot)
         )
 
     def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> PeerProcess:
@@ -174,18 +176,18 @@ class RegionGreeter:
             HandshakeRefused: one end refuses the other.
             ProtocolError: it is no answer.
         """
-        _, rest = parts_of(body, "answer to a hello")
+        _, rest = split_first_frame(body, "answer to a hello")
         if len(rest) > 1 and rest[0] is False:
             raise self._refusal_error(
                 wanted, proven, "".join(filter(str.isprintable, str(rest[1])[:500]))
             )
         theirs = _greeting_in(rest, True)
-        if theirs.region != self._facts.region_config.named(wanted.split("/")[0]):
+        if theirs.region != self._facts.region_config.region_named(wanted.split("/")[0]):
             raise HandshakeRefused(f"another cluster listens at the address of {wanted}")
         if refusal := self._check_greeting(theirs, proven):
             raise self._refusal_error(wanted, proven, refusal)
         self.answered[wanted] = theirs.region, theirs.node
-        return PeerProcess(b"", theirs.node, Program(can=theirs.can, at=theirs.at))
+        return PeerProcess(b"", theirs.node, ReleaseInfo(can=theirs.can, at=theirs.at))
 
     def _refusal_error(self, wanted: NodeId, proven: str | None, reason: str) -> HandshakeRefused:
         """The error for a refused dial.
@@ -193,7 +195,7 @@ class RegionGreeter:
         Records a permanent refusal if it is provably the region's.
         """
         region_config, name = self._facts.region_config, wanted.split("/")[0]
-        region = region_config.named(name) or RegionId("")
+        region = region_config.region_named(name) or RegionId("")
         is_proven = any(one.startswith(f"{region}/") for one in (proven or "").split())
         is_for_good = reason in (
             _REMOVED.format(name, region_config.name),
@@ -211,34 +213,34 @@ class RegionGreeter:
 
     # -- the listener --
 
-    def judge(self, body: Body, proven: str | None) -> HelloVerdict:
+    def judge_hello(self, body: Body, proven: str | None) -> HelloVerdict:
         """Decide whether to accept a hello.
 
         Raises:
             ProtocolError: the frame is not a region's hello.
         """
-        version, rest = parts_of(body, "hello")
+        version, rest = split_first_frame(body, "hello")
         if version != PROTOCOL_VERSION:
             return HelloVerdict(None, f"{self.node_id} speaks protocol version {PROTOCOL_VERSION}")
         theirs = _greeting_in(rest, "region")
         if refusal := self._check_greeting(theirs, proven):
             return HelloVerdict(None, refusal)
-        process = PeerProcess(b"", theirs.node, Program(can=theirs.can, at=theirs.at))
+        process = PeerProcess(b"", theirs.node, ReleaseInfo(can=theirs.can, at=theirs.at))
         return HelloVerdict(peer_name(theirs.region, theirs.node, theirs.slot), "", process=process)
 
     def last_start_of(self, node: NodeId) -> bytes:
         """Always empty: the starts of other regions' nodes are not tracked."""
         return b""
 
-    def welcome(self, node: NodeId, standing: MembershipStatement | None) -> bytes:
+    def encode_welcome(self, node: NodeId, statement: MembershipStatement | None) -> bytes:
         """The listener's frame that accepts a dialler."""
-        return self._frame(True, region_and_node(node)[0], 0)
+        return self._frame(True, split_peer_name(node)[0], 0)
 
 
-def _greeting_in(parts: list[object], kind: str | bool) -> Greeting:
+def _greeting_in(parts: list[object], kind: str | bool) -> RegionHello:
     try:
         if len(parts) > 1 and parts[0] == kind:
-            return msgspec.convert(parts[1], Greeting)
+            return msgspec.convert(parts[1], RegionHello)
     except msgspec.ValidationError as error:
         raise ProtocolError(f"no greeting of a region: {error!s:.100}") from error
     raise ProtocolError("no greeting of a region: link_port and rpc_port are different ports")

@@ -27,7 +27,7 @@ class RegionWire(Wire, Protocol):
         """The certificate authority for this region's card; "" without TLS."""
         ...
 
-    def renewed(self, card: Card, offered: str) -> str:
+    def renewed_authority(self, card: Card, offered: str) -> str:
         """The authority of a card, with the renewals that its region offers."""
         ...
 
@@ -39,7 +39,7 @@ class RegionWire(Wire, Protocol):
         """Trust the regions that `cards` returns. It is called for each connection."""
         ...
 
-    def proven_by(self, transport: asyncio.BaseTransport) -> str | None:
+    def proven_names(self, transport: asyncio.BaseTransport) -> str | None:
         """`REGION/NODE` for each region that vouches for the other end; None without TLS."""
         ...
 
@@ -64,7 +64,7 @@ class PlainRegionWire:
     def authority(self) -> str:
         return ""
 
-    def renewed(self, card: Card, offered: str) -> str:
+    def renewed_authority(self, card: Card, offered: str) -> str:
         return card.authority
 
     def valid_until_s(self, card: Card) -> int | None:
@@ -73,7 +73,7 @@ class PlainRegionWire:
     def trust(self, cards: Callable[[], Sequence[Card]]) -> None:
         pass
 
-    def proven_by(self, transport: asyncio.BaseTransport) -> str | None:
+    def proven_names(self, transport: asyncio.BaseTransport) -> str | None:
         return None
 
 
@@ -89,14 +89,14 @@ class TlsRegionWire(TcpWire):
     def authority(self) -> str:
         return self._trust.authority()
 
-    def renewed(self, card: Card, offered: str) -> str:
+    def renewed_authority(self, card: Card, offered: str) -> str:
         return renewed_authority(card, offered)
 
     def valid_until_s(self, card: Card) -> int | None:
         return authority_until_s(card.authority)
 
-    def proven_by(self, transport: asyncio.BaseTransport) -> str | None:
-        return self._trust.proven_by(transport)
+    def proven_names(self, transport: asyncio.BaseTransport) -> str | None:
+        return self._trust.proven_names(transport)
 
     def trust(self, cards: Callable[[], Sequence[Card]]) -> None:
         self._trust.cards = cards

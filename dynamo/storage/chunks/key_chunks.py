@@ -134,7 +134,7 @@ class KeyChunks:
 
     # -- reading ---------------------------------------------------------------------------------
 
-    def stored(self, chunk_id: ChunkId) -> bytes | None:
+    def stored_chunk(self, chunk_id: ChunkId) -> bytes | None:
         """An encoded chunk that is on the disk or on its way there."""
         for batch in self._pending:
             if chunk_id in batch.puts:
@@ -146,8 +146,8 @@ class KeyChunks:
         return data
 
     def find(self, chunk_id: ChunkId) -> bytes | None:
-        """An encoded chunk from the cache, or else one that is `stored`."""
-        if (data := self._cache.get(chunk_id)) is None and (data := self.stored(chunk_id)):
+        """An encoded chunk from the cache, or else one that is `stored_chunk`."""
+        if (data := self._cache.get(chunk_id)) is None and (data := self.stored_chunk(chunk_id)):
             self._cache.put(chunk_id, data)
         return data
 
@@ -155,7 +155,7 @@ class KeyChunks:
         """A decoded chunk, which the caller must not change. Raises `ChunksMissing`."""
         if (chunk := self._cache.get_decoded(chunk_id)) is not None:
             return chunk
-        read = self.stored if self._cache.is_overfull else self.find
+        read = self.stored_chunk if self._cache.is_overfull else self.find
         if (data := self._cache.get(chunk_id) or read(chunk_id)) is None:
             raise ChunksMissing(ids=(chunk_id,))
         return self._cache.decode(chunk_id, data)
@@ -164,17 +164,17 @@ class KeyChunks:
         """Continue a walk for one turn of the event loop. Returns the chunks that `others` lack."""
         found: dict[ChunkId, bytes] = {}
         try:
-            found.update(islice(walk.not_in(others, self, SLICE_BYTES), SLICE_CHUNKS))
+            found.update(islice(walk.next_chunks_not_in(others, self, SLICE_BYTES), SLICE_CHUNKS))
         except PageMiss:
             if not found:  # otherwise the slice ends here, since the walk has passed these chunks
-                self.require(islice(reversed(walk.waiting), SLICE_CHUNKS))
+                self.require_cached(islice(reversed(walk.waiting), SLICE_CHUNKS))
                 raise
         return found
 
-    def require(self, ids: Iterable[ChunkId]) -> None:
-        """`StepRunner.require` for some chunks."""
+    def require_cached(self, ids: Iterable[ChunkId]) -> None:
+        """`StepRunner.require_cached` for some chunks."""
         if (steps := self._table.engine.steps).may_restart:
-            steps.require(Table.CHUNKS, [self.prefix + chunk_id for chunk_id in ids])
+            steps.require_cached(Table.CHUNKS, [self.prefix + chunk_id for chunk_id in ids])
 
     def add(self, chunk_id: ChunkId, data: bytes, chunk: TrieChunk) -> None:
         """Cache a chunk made by an update. It is stored and sent with a head that refers to it."""
@@ -201,7 +201,7 @@ class KeyChunks:
         """The tries with no missing chunk: those of the newest head and complete pins (rule 1)."""
         return TrieSet(self.load, partial=[*newest, *self._pinned_roots(are_complete=True)])
 
-    def needed(self) -> TrieSet:
+    def needed_roots(self) -> TrieSet:
         """The tries that must be kept: those of durable and pending heads, and of pins (rule 3)."""
         heads = [self._table.durable_roots(self.storage_key), *self._pending_heads()]
         whole = [root for roots in heads for root in roots] + self._pinned_roots(are_complete=True)
@@ -245,7 +245,7 @@ class KeyChunks:
 
     def _added(self, before: Roots, after: Roots) -> dict[ChunkId, bytes]:
         walk, added, foreign = TrieWalk(after), {}, 0
-        for chunk_id, data in walk.not_in(self._trusted(before), self):
+        for chunk_id, data in walk.next_chunks_not_in(self._trusted(before), self):
             added[chunk_id] = data
             foreign += chunk_id not in self._cache.receivers
             if walk.lacking or foreign > RECEIVED_MAX:
@@ -257,7 +257,10 @@ class KeyChunks:
     # -- pins ------------------------------------------------------------------------------------
 
     def pin(self, roots: Roots, for_s: float, *, awaits_head: bool) -> Pin:
-        """Create or renew a pin. It protects the chunks that `roots` reach; `fill` stores more."""
+        """Create or renew a pin.
+
+        It protects the chunks that `roots` reach; `store_pinned_slice` stores more.
+        """
         if (pin := self.pins.get(name := tuple(roots))) is None:
             if len(self.pins) >= PINS_MAX:
                 self.unpin(min(self.pins, key=lambda one: self.pins[one].until_s))
@@ -267,7 +270,7 @@ class KeyChunks:
         pin.awaits_head &= awaits_head
         return pin
 
-    def fill(self, roots: Roots, on_done: OnCommit) -> None:
+    def store_pinned_slice(self, roots: Roots, on_done: OnCommit) -> None:
         """Store the next slice of a pin's available chunks. Any error removes the pin.
 
         `on_done` is called when they are on the disk, perhaps at once.
@@ -321,14 +324,14 @@ class KeyChunks:
             self.garbage.waiting |= dict.fromkeys(ids, "")
         self._table.on_change(self)
 
-    def free(self, on_done: OnCommit) -> None:
+    def free_garbage_slice(self, on_done: OnCommit) -> None:
         """Delete a slice of the garbage. After an error the rest is left to a sweep.
 
         `on_done` is called when it is gone, perhaps at once.
         """
         walk = self.garbage
         try:
-            ids = [*self.next_slice(walk, self.needed())]
+            ids = [*self.next_slice(walk, self.needed_roots())]
             if ids:
                 self.commit(ChunkBatch(None, deletes=ids), on_done)
         except DynamoError:
@@ -345,7 +348,7 @@ class KeyChunks:
 
     # -- commits ---------------------------------------------------------------------------------
 
-    def operations(self, batch: ChunkBatch) -> list[Operation]:
+    def engine_operations(self, batch: ChunkBatch) -> list[Operation]:
         """The engine operations that store and delete the chunks of a batch."""
         storage_key, prefix = self.storage_key, self.prefix
         deletes = [DeleteRow(Table.CHUNKS, prefix + chunk_id) for chunk_id in batch.deletes]
@@ -353,13 +356,13 @@ class KeyChunks:
 
     def commit(self, batch: ChunkBatch, on_done: OnCommit) -> None:
         """Commit a batch without a head. Raises `Overloaded`."""
-        operations = self.operations(batch)
+        operations = self.engine_operations(batch)
         if self._table.space.is_reserve_allowed(self.storage_key):
             operations = RemovalBatch(operations)
-        self._table.engine.commit(operations, partial(self.ended, batch, on_done))
-        self.queued(batch)
+        self._table.engine.commit(operations, partial(self.on_batch_ended, batch, on_done))
+        self.on_batch_queued(batch)
 
-    def queued(self, batch: ChunkBatch) -> None:
+    def on_batch_queued(self, batch: ChunkBatch) -> None:
         """Record that the engine has queued a batch."""
         self._pending.append(batch)
         if batch.roots is not None:
@@ -369,7 +372,9 @@ class KeyChunks:
                     del self.pins[roots]
         self._table.on_change(self)
 
-    def ended(self, batch: ChunkBatch, then: OnCommit | None, error: StorageError | None) -> None:
+    def on_batch_ended(
+        self, batch: ChunkBatch, then: OnCommit | None, error: StorageError | None
+    ) -> None:
         """Record that a batch was committed or has failed, and pass the outcome to `then`."""
         self._pending.remove(batch)
         if error is not None:

@@ -1,4 +1,4 @@
-"""The table of chunks, as a `Companion` of the objects: no head is stored without its chunks."""
+"""The table of chunks, as a `DerivedTable` of the objects: no head is stored without its chunks."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
 
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.errors import StorageError
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkTable, KeyChunks, Roots
@@ -56,11 +56,11 @@ class ChunkStore:
         self._queued: dict[int, _Planned] = {}  # by the id of the list of changes
         self.sweep_later(b"")  # the last process may have left garbage
 
-    def of(self, key: bytes) -> KeyChunks:
+    def chunks_of(self, key: bytes) -> KeyChunks:
         """The chunks of an encoded key."""
-        return self.at(self._storage_key_of(key))
+        return self.chunks_at(self._storage_key_of(key))
 
-    def at(self, storage_key: bytes) -> KeyChunks:
+    def chunks_at(self, storage_key: bytes) -> KeyChunks:
         """The chunks of the object with this storage key."""
         if (chunks := self._keys.get(storage_key)) is None:
             chunks = self._keys[storage_key] = KeyChunks(self._table, storage_key)
@@ -74,7 +74,7 @@ class ChunkStore:
             )
             self.has_work.set()
 
-    async def freed(self, evicted: Iterable[bytes], timeout_s: float) -> None:
+    async def wait_until_freed(self, evicted: Iterable[bytes], timeout_s: float) -> None:
         """Unpin the chunks of evicted keys (encoded), and wait until they are deleted."""
         keys = [*filter(None, map(self.busy.get, map(self._storage_key_of, evicted)))]
         for chunks in keys:
@@ -87,7 +87,11 @@ class ChunkStore:
 
     def _roots_at(self, storage_key: bytes) -> Roots:
         record = self.engine.get(Table.OBJECTS, storage_key)
-        return () if record is None else roots_of(unseal(storage_key, PARTITION_BYTES, record)[1])
+        return (
+            ()
+            if record is None
+            else roots_of_encoded(unseal(storage_key, PARTITION_BYTES, record)[1])
+        )
 
     def _note(self, chunks: KeyChunks) -> None:
         self.exist = True
@@ -104,7 +108,9 @@ class ChunkStore:
 
     # -- with the objects ------------------------------------------------------------------------
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
+    def add_derived_operations(
+        self, changes: Sequence[ObjectChange], batch: list[Operation]
+    ) -> OnQueued:
         """Add operations that store the chunks of the new heads and delete the unreferenced ones.
 
         Raises:
@@ -113,21 +119,21 @@ class ChunkStore:
         """
         if self.exist and self.engine.steps.may_restart:
             unread = [row_prefix(one.storage_key) for one in changes if one.before is UNREAD]
-            self.engine.steps.require_ranges(
+            self.engine.steps.require_ranges_cached(
                 *[KeyRange(Table.CHUNKS, one, after_prefix(one), 1, values=False) for one in unread]
             )
         planned: _Planned = []
         for change in changes:
-            after = roots_of(change.after) if change.after and not change.is_plain else []
+            after = roots_of_encoded(change.after) if change.after and not change.is_plain else []
             if not (after or self.exist):
                 continue
-            before = roots_of(change.before)
+            before = roots_of_encoded(change.before)
             is_unknown = change.before is UNREAD and self._has_rows(change.storage_key)
             if after or before or is_unknown or change.storage_key in self.busy:
-                chunks = self.at(change.storage_key)
+                chunks = self.chunks_at(change.storage_key)
                 planned.append((chunks, own := chunks.batch_for_head(before, after), is_unknown))
                 own.is_removal = isinstance(batch, RemovalBatch)
-                batch += chunks.operations(own)
+                batch += chunks.engine_operations(own)
         return partial(self._on_queued, id(changes), planned) if planned else None
 
     def _has_rows(self, storage_key: bytes) -> bool:
@@ -137,16 +143,16 @@ class ChunkStore:
     def _on_queued(self, name: int, planned: _Planned) -> None:
         for chunks, batch, _ in planned:
             self._queued[name] = planned
-            chunks.queued(batch)
+            chunks.on_batch_queued(batch)
 
-    def ended(self, changes: Sequence[ObjectChange], error: StorageError | None) -> None:
-        """Record the outcome of committing changes that were passed to `along`."""
+    def on_commit_ended(self, changes: Sequence[ObjectChange], error: StorageError | None) -> None:
+        """Record the outcome of committing changes that were passed to `add_derived_operations`."""
         for chunks, batch, is_unknown in self._queued.pop(id(changes), ()):
-            chunks.ended(batch, None, error)
+            chunks.on_batch_ended(batch, None, error)
             if is_unknown:
                 chunks.sweep_later()
 
-    def remembers(self, key: bytes) -> bool:
+    def proves_object_exists(self, key: bytes) -> bool:
         """Always false: chunks may exist without a head."""
         return False
 

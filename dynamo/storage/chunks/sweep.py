@@ -31,7 +31,7 @@ class MissingChunk(NamedTuple):
     def is_needed(self) -> bool:
         """Whether the newest head refers to the chunk, and it is still not stored."""
         newest = TrieSet(self.chunks.load, partial=self.chunks.newest_roots())
-        return newest.has(self.id, self.path) and not self.chunks.stored(self.id)
+        return newest.has(self.id, self.path) and not self.chunks.stored_chunk(self.id)
 
 
 def sweep_rows(
@@ -47,15 +47,19 @@ def sweep_rows(
         StorageError: the disk cannot be read.
     """
     by_key = [(name, [*own]) for name, own in groupby(rows, lambda row: storage_key_in(*row))]
-    store.engine.steps.require(Table.OBJECTS, [name for name, _ in by_key if name is not None])
+    store.engine.steps.require_cached(
+        Table.OBJECTS, [name for name, _ in by_key if name is not None]
+    )
     missing, batches = list[MissingChunk](), list[tuple[KeyChunks, ChunkBatch]]()
-    for chunks, own in [(store.at(name), own) for name, own in by_key if name is not None]:
+    for chunks, own in [(store.chunks_at(name), own) for name, own in by_key if name is not None]:
         with suppress(Corrupted):  # the head is lost; its replacement asks for another sweep
             if garbage := _garbage_among(own, chunks, missing):
                 batch = ChunkBatch(None, deletes=garbage)
                 # Queue their children too: a walk from the root stops at a deleted chunk, and the
                 # sweep may already have passed the children.
-                for data in () if chunks.is_idle else filter(None, map(chunks.stored, garbage)):
+                for data in (
+                    () if chunks.is_idle else filter(None, map(chunks.stored_chunk, garbage))
+                ):
                     batch.retired += children_of(data)
                 batches.append((chunks, batch))
     # All is read before the first commit, which ends a step.
@@ -71,18 +75,22 @@ def sweep_rows(
 def missing_roots(chunks: KeyChunks) -> list[MissingChunk]:
     """The roots of the newest head that are not stored."""
     return [
-        MissingChunk(chunks, one, "") for one in chunks.newest_roots() if not chunks.stored(one)
+        MissingChunk(chunks, one, "")
+        for one in chunks.newest_roots()
+        if not chunks.stored_chunk(one)
     ]
 
 
 def _garbage_among(
     rows: Iterable[tuple[bytes, bytes]], chunks: KeyChunks, missing: list[MissingChunk]
 ) -> list[ChunkId]:
-    needed, garbage = chunks.needed(), []
+    needed, garbage = chunks.needed_roots(), []
     missing += missing_roots(chunks)
     for row_key, value in rows:
         chunk_id = row_key[-CHUNK_ID_BYTES:]
-        if not needed.roots or not (data := chunk_in(chunk_id, value) or chunks.stored(chunk_id)):
+        if not needed.roots or not (
+            data := chunk_in(chunk_id, value) or chunks.stored_chunk(chunk_id)
+        ):
             garbage.append(chunk_id)
             continue
         chunk = decode_chunk(data)
@@ -90,11 +98,11 @@ def _garbage_among(
             if not needed.has(chunk_id, chunk.path):
                 garbage.append(chunk_id)
             elif isinstance(chunk, InnerChunk):
-                chunks.require(child.id for child in chunk.slots.values())
+                chunks.require_cached(child.id for child in chunk.slots.values())
                 missing += [
                     MissingChunk(chunks, child.id, chunk.path + digit)
                     for digit, child in chunk.slots.items()
-                    if not chunks.stored(child.id)
+                    if not chunks.stored_chunk(child.id)
                 ]
     return garbage
 

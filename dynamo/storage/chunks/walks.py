@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import filterfalse
 from typing import Protocol
 
-from dynamo.core.chunks.chunk import ChunkId, InnerChunk, Ref, TrieChunk
+from dynamo.core.chunks.chunk import ChunkId, ChunkRef, InnerChunk, TrieChunk
 from dynamo.errors import ChunksMissing, CodecError
 from dynamo.storage.steps import PageMiss
 
@@ -69,7 +69,10 @@ class TrieSet:
                         if type(above) is InnerChunk and above.path == path:
                             alike.append(above)
                         break
-                    if not path.startswith(above.path) or (child := above.towards(path)) is None:
+                    if (
+                        not path.startswith(above.path)
+                        or (child := above.child_for_path(path)) is None
+                    ):
                         break
                     at = child.id
                 else:
@@ -103,7 +106,7 @@ class TrieWalk:
             if chunk_id in self.lacking:
                 self.waiting[chunk_id] = self.lacking.pop(chunk_id)
 
-    def not_in(
+    def next_chunks_not_in(
         self, others: TrieSet, chunks: ChunkFinder, bytes_max: float = math.inf
     ) -> Iterator[tuple[ChunkId, bytes]]:
         """The next chunks that none of the other tries has.
@@ -139,7 +142,7 @@ class TrieWalk:
             visited.add(chunk_id)
             if type(chunk) is InnerChunk:
                 ends, alike = found
-                slots: Iterable[tuple[str, Ref]] = chunk.slots.items()
+                slots: Iterable[tuple[str, ChunkRef]] = chunk.slots.items()
                 for other in alike:
                     slots = filterfalse(other.slots.items().__contains__, slots)
                 for digit, child in slots:

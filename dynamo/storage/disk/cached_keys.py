@@ -19,7 +19,7 @@ class CachedKeys:
         self._pages = pages
         self._cached: dict[Table, set[bytes]] = {table: set() for table in Table}
 
-    def uncached(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
+    def uncached_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
         """As `Engine.uncached_keys`."""
         cached = self._cached[table]
         if cached.issuperset(keys):

@@ -123,7 +123,7 @@ class DataDirectory:
                 self.lineage.write(OF_FORMAT_2)
             if self._format < FORMAT_VERSION:
                 log.info("converting data", extra={"format": self._format, "to": FORMAT_VERSION})
-                reserve.release(self.engine_path)
+                reserve.delete_reserve_file(self.engine_path)
                 _write_format(self.path, self._owner, FORMAT_VERSION)
             moved = sum(move_hints(self.engine_path, self._partitions, map_bytes_max=map_bytes_max))
         except lmdb.MapFullError as error:
@@ -159,7 +159,7 @@ class DataDirectory:
         os.close(self._lock)
 
 
-def further_processes(path: Path) -> dict[int, Path]:
+def other_process_directories(path: Path) -> dict[int, Path]:
     """The data directories of a machine's other processes, nested in `path`, by process number."""
     try:
         found = [file.parent for file in path.glob(f"{PROCESSES}/*/{FORMAT_FILE}")]

@@ -38,7 +38,7 @@ class LineageStore(Protocol):
         """Like `write`, without stopping the event loop. A later `write` wins over it."""
 
 
-def begin(store: LineageStore, drawn: bytes) -> Lineage:
+def store_new_start(store: LineageStore, drawn: bytes) -> Lineage:
     """Store a new start, before other nodes hear of it; `drawn` are `START_BYTES` random bytes.
 
     If the disk is full, the node uses its last start again. A start that other nodes remember and
@@ -51,7 +51,7 @@ def begin(store: LineageStore, drawn: bytes) -> Lineage:
     before = store.read() or Lineage(directory=drawn[ID_BYTES:])
     if before.shut_out:
         return before
-    now = before.started(drawn)
+    now = before.after_start(drawn)
     try:
         store.write(now)
     except StorageError as error:
@@ -67,7 +67,7 @@ def detached_lineage(lineage: Lineage | None, drawn: bytes) -> Lineage:
 
     `drawn` is `ID_BYTES` random bytes.
     """
-    return (lineage or OF_FORMAT_2).detached(drawn)
+    return (lineage or OF_FORMAT_2).after_detach(drawn)
 
 
 class LineageMemory:

@@ -92,7 +92,7 @@ def require_intact(store: Path) -> None:
         "reading the store through before it is used",
         extra={"why": suspicion, "file": data, "bytes": data.stat().st_size},
     )
-    damage = damage_of(data)
+    damage = find_damage(data)
     if damage is None and _is_short(store) and _is_cut_off(store):
         damage = "it ends within a value"
     if damage is not None:
@@ -106,10 +106,10 @@ def why_suspect(store: Path) -> str | None:
         return None
     marker = store / _IN_USE
     try:
-        said = marker.read_bytes()
-        if said == _UNREADABLE:
+        marker_bytes = marker.read_bytes()
+        if marker_bytes == _UNREADABLE:
             return "a node ended as it could not read it"
-        marked_s = float(said)
+        marked_s = float(marker_bytes)
     except (FileNotFoundError, ValueError):
         return "it is shorter than it should be" if _is_short(store) else None
     is_original = abs(marker.stat().st_ctime - marked_s) < _MARKED_S_MAX
@@ -132,7 +132,7 @@ def open_without_lock(store: Path) -> lmdb.Environment:
     )
 
 
-def damage_of(data: Path) -> str | None:
+def find_damage(data: Path) -> str | None:
     """Verify an LMDB data file, and describe the first damage found; None if it is intact."""
     offset = 0
     try:

@@ -19,11 +19,11 @@ import lmdb
 from rich.filesize import decimal
 
 from dynamo.errors import StorageError
-from dynamo.storage.disk.files import flush, sync_directory
+from dynamo.storage.disk.files import fsync_path, sync_directory
 from dynamo.storage.disk.lmdb_check import (
     DATA_FILE,
     TABLES_MAX,
-    damage_of,
+    find_damage,
     open_without_lock,
     require_intact,
 )
@@ -56,7 +56,7 @@ def compact_store(store: Path) -> None:
     try:
         with exit_on_unreadable_page(say_unreadable):
             _copy(store, new)
-        if (damage := damage_of(new)) is not None:
+        if (damage := find_damage(new)) is not None:
             raise StorageError(f"{data} is left as it is, because its copy is damaged: {damage}")
         new.replace(data)
     finally:
@@ -83,7 +83,7 @@ def _copy(store: Path, new: Path) -> None:
                 str(new), 2 * needed_bytes, subdir=False, max_dbs=TABLES_MAX, lock=False, sync=False
             ) as copy:
                 _append_tables(env, copy)
-            flush(file.fileno())
+            fsync_path(file.fileno())
     except lmdb.Error as error:
         raise StorageError(f"cannot compact {store}: {error}") from error
 

@@ -28,7 +28,7 @@ from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
 from dynamo.storage.disk.log.memtable import Memtable
 from dynamo.storage.disk.readers import ReaderThreads
-from dynamo.storage.engine import Batch, CommitCounts, OnCommit, Size
+from dynamo.storage.engine import Batch, CommitCounts, OnCommit, StoreSize
 from dynamo.storage.steps import StepRunner
 from dynamo.storage.tables import KeyRange, Table, TableKeys
 
@@ -115,7 +115,7 @@ class LmdbEngine:
         self._groups: queue.SimpleQueue[list[QueuedCommit] | None] = queue.SimpleQueue()
         self._writer = threading.Thread(target=self._write_groups, name="commit", daemon=True)
         self._writer.start()
-        self._readers = ReaderThreads(path / DATA_FILE, self._set_cold, self._lmdb.pages.misses)
+        self._readers = ReaderThreads(path / DATA_FILE, self._set_cold, self._lmdb.pages.miss_count)
 
     @property
     def failure(self) -> StorageError | None:
@@ -127,10 +127,12 @@ class LmdbEngine:
         self._cached_keys.clear()
 
     def uncached_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
-        return self._cached_keys.uncached(table, keys) if self.is_cold else ()
+        return self._cached_keys.uncached_keys(table, keys) if self.is_cold else ()
 
     def is_range_cached(self, rows: KeyRange) -> bool:
-        return not self.is_cold or self._lmdb.pages.has_range(self._overlay.stored_range(rows))
+        return not self.is_cold or self._lmdb.pages.is_range_cached(
+            self._overlay.stored_range(rows)
+        )
 
     def prefetch(self, keys: TableKeys, bytes_max: int, on_done: Callable[[], None]) -> None:
         def end(touched: TableKeys | None) -> None:
@@ -139,13 +141,13 @@ class LmdbEngine:
 
         unchanged = self._overlay.unchanged_keys
         if stored := {table: some for table in keys if (some := unchanged(table, keys[table]))}:
-            self._readers.run(partial(self._lmdb.touch, stored, bytes_max), end)
+            self._readers.run(partial(self._lmdb.load_into_cache, stored, bytes_max), end)
         else:
             on_done()
 
     def prefetch_ranges(self, ranges: Sequence[KeyRange], on_done: Callable[[], None]) -> None:
         stored = [*map(self._overlay.stored_range, ranges)]
-        self._readers.run(partial(self._lmdb.touch_ranges, stored), lambda _: on_done())
+        self._readers.run(partial(self._lmdb.load_ranges_into_cache, stored), lambda _: on_done())
 
     def read(
         self,
@@ -176,12 +178,12 @@ class LmdbEngine:
         return self._queue.delay_s
 
     @property
-    def size(self) -> Size:
+    def size(self) -> StoreSize:
         """How much is stored: the pages of LMDB's tables, and the memtables."""
         space = self._lmdb.space
         fresh_bytes = sum(memtable.size_bytes for memtable in self._overlay.memtables)
         held_bytes = space.used_bytes + fresh_bytes
-        return Size(
+        return StoreSize(
             held_bytes,
             max(space.data_bytes - fresh_bytes, 0),
             max(space.file_bytes - held_bytes, 0),
@@ -206,11 +208,11 @@ class LmdbEngine:
         self._lmdb.close()
 
     def _start_group(self) -> None:
-        self._groups.put(self._queue.take(_GROUP_BYTES_MAX))
+        self._groups.put(self._queue.take_group(_GROUP_BYTES_MAX))
 
     def _end_group(self, group: list[QueuedCommit], stored: list[Batch], errors: Errors) -> None:
         self._overlay.make_visible(stored)
-        if removed := self._overlay.take_removed():
+        if removed := self._overlay.take_removed_memtables():
             self._removed_memtables.clear()  # frees what `_free_memtables` has not reached
             self._removed_memtables = removed
             self._free_memtables(removed)
@@ -221,11 +223,11 @@ class LmdbEngine:
             self._is_group_under_way = False
             if self._is_closing:
                 self._groups.put(None)
-        self._queue.end(group, errors)
+        self._queue.finish_group(group, errors)
 
     def _free_memtables(self, memtables: list[Memtable]) -> None:
         """Free memtables in steps. All at once would block the event loop for over 10 ms."""
-        if any(memtable.free_some() for memtable in memtables):
+        if any(memtable.free_one_run() for memtable in memtables):
             self._loop.call_soon(self._free_memtables, memtables)
         else:
             memtables.clear()
@@ -252,11 +254,11 @@ class LmdbEngine:
     def _write(self, group: list[QueuedCommit]) -> tuple[list[Batch], Errors]:
         """Store a group; returns the batches that are durable, and the error of each commit."""
         if not group:
-            self._store.rest()
+            self._store.do_idle_step()
         batches = [commit.batch for commit in group]
         errors = self._store.write(batches)
         if any(errors):
             batches = [batch for batch, error in zip(batches, errors, strict=True) if error is None]
         if self.is_cold:
-            self._overlay.load_counted(batches)
+            self._overlay.load_pages_for_counts(batches)
         return batches, errors

@@ -51,7 +51,7 @@ class PageLoader:
         self._pages_read = 0
         self._walkers: dict[Table, tuple[int, TreeWalker]] = {}
 
-    def misses(self) -> int:
+    def miss_count(self) -> int:
         """About how many pages it has read from the disk."""
         return self._pages_read
 
@@ -59,13 +59,13 @@ class PageLoader:
         """The keys whose lookup would wait for the disk."""
         with suppress(*_ERRORS), self._env.begin() as reading:
             walker = self._walker(reading, table)
-            return [key for key in keys if walker.missing_for_key(key, sys.maxsize)]
+            return [key for key in keys if walker.missing_pages_for_key(key, sys.maxsize)]
         return []
 
-    def has_range(self, rows: KeyRange) -> bool:
+    def is_range_cached(self, rows: KeyRange) -> bool:
         """Whether a scan would not wait for the disk."""
         with suppress(*_ERRORS), self._env.begin() as reading:
-            return not any(self._walker(reading, rows.table).missing_in_range(rows))
+            return not any(self._walker(reading, rows.table).missing_pages_in_range(rows))
         return True
 
     def load_keys(self, keys: TableKeys, value_bytes_max: int) -> None:
@@ -74,7 +74,7 @@ class PageLoader:
             walkers = {table: self._walker(reading, table) for table in keys if keys[table]}
             left = [(walker, key) for table, walker in walkers.items() for key in keys[table]]
             for _ in range(_ROUNDS_MAX):
-                found = [walker.missing_for_key(key, value_bytes_max) for walker, key in left]
+                found = [walker.missing_pages_for_key(key, value_bytes_max) for walker, key in left]
                 if not (left := [*compress(left, found)]):
                     return
                 self._read({*filter(None, found)})
@@ -84,7 +84,7 @@ class PageLoader:
         with suppress(*_ERRORS), self._env.begin() as reading:
             left = [(self._walker(reading, rows.table), rows) for rows in ranges]
             for _ in range(_ROUNDS_MAX):
-                found = [[*walker.missing_in_range(rows)] for walker, rows in left]
+                found = [[*walker.missing_pages_in_range(rows)] for walker, rows in left]
                 if not (left := [*compress(left, found)]):
                     return
                 self._read({*chain.from_iterable(found)})

@@ -19,7 +19,7 @@ from typing import Final
 
 import lmdb
 
-from dynamo.errors import NoRoom
+from dynamo.errors import NoDiskSpace
 from dynamo.settings.schema import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.files import NO_SPACE_CODES
@@ -131,7 +131,7 @@ class LmdbSpace:
         """How large map and disk let the file become, less the reserve."""
         disk = os.fstatvfs(self._file)
         on_disk_bytes = max(self.file_bytes, self._allocated_end) + disk.f_bavail * disk.f_frsize
-        return min(self._end_in_map, on_disk_bytes - reserve.disk_bytes(self.partitions))
+        return min(self._end_in_map, on_disk_bytes - reserve.reserved_disk_bytes(self.partitions))
 
     @property
     def keys_at_once_max(self) -> int:
@@ -162,13 +162,13 @@ class LmdbSpace:
             return
         needed_bytes += _STEP_BYTES
         if needed_bytes > (free_bytes := self.free_bytes):
-            raise NoRoom(f"no room on the disk: needed {needed_bytes} bytes, got {free_bytes}")
+            raise NoDiskSpace(f"no room on the disk: needed {needed_bytes} bytes, got {free_bytes}")
         start, end = max(file_bytes, self._allocated_end), file_bytes + needed_bytes
         if _fallocate is not None:
             if _fallocate(self._file, _KEEP_SIZE, start, end - start) == 0:
                 self._allocated_end = end
             elif (code := ctypes.get_errno()) in NO_SPACE_CODES:
-                raise NoRoom(f"no room on the disk: {os.strerror(code)}")
+                raise NoDiskSpace(f"no room on the disk: {os.strerror(code)}")
         self._reserved_end = end
 
     @property

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import lmdb
 
-from dynamo.errors import Corrupted, NoRoom, StartupError, StorageError
+from dynamo.errors import Corrupted, NoDiskSpace, StartupError, StorageError
 from dynamo.storage.disk.files import NO_SPACE_CODES
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_in_use, mark_unused
 from dynamo.storage.disk.lmdb_files import (
@@ -28,7 +28,7 @@ from dynamo.storage.disk.lmdb_files import (
 from dynamo.storage.disk.lmdb_pages import PageLoader
 from dynamo.storage.disk.lmdb_read_ahead import extent_of, read_ahead, read_all_ahead
 from dynamo.storage.disk.lmdb_space import LmdbSpace, map_bytes, pages_bytes
-from dynamo.storage.free_space import is_near, wanted_of
+from dynamo.storage.free_space import is_nearly_full, target_free_bytes
 from dynamo.storage.records import seal, unseal
 from dynamo.storage.tables import KeyRange, Table, TableKeys
 
@@ -163,7 +163,7 @@ class LmdbStore:
         except lmdb.Error as error:
             raise _read_error(table, error) from error
 
-    def count_held(self, table: Table, keys: Iterable[bytes]) -> int:
+    def count_existing(self, table: Table, keys: Iterable[bytes]) -> int:
         """How many of these keys exist. Their values are not read."""
         with self._cursor(table) as cursor:
             return sum(map(cursor.set_key, keys))
@@ -173,7 +173,7 @@ class LmdbStore:
         with self._cursor(table) as cursor:
             return convert(self._value_at(cursor)) if cursor.set_key(key) else None
 
-    def touch(self, keys: TableKeys, bytes_max: int) -> TableKeys:
+    def load_into_cache(self, keys: TableKeys, bytes_max: int) -> TableKeys:
         """Bring values into the system's cache, and return the keys for which it got that far.
 
         Other threads run while the disk is read.
@@ -192,8 +192,8 @@ class LmdbStore:
                     return count
         return len(keys)
 
-    def touch_ranges(self, ranges: Sequence[KeyRange]) -> None:
-        """As `touch`, for scans."""
+    def load_ranges_into_cache(self, ranges: Sequence[KeyRange]) -> None:
+        """As `load_into_cache`, for scans."""
         if self.is_cold:
             self.pages.load_ranges(ranges)
         for rows in ranges:
@@ -242,12 +242,12 @@ class LmdbStore:
             at_cursor = iter(cursor.value, None) if values else repeat(b"")
             yield zip(_keys_between(cursor, start, stop), at_cursor, strict=False)
 
-    def holds(self, table: Table, ranges: Iterable[tuple[bytes, bytes]]) -> list[bool]:
+    def has_keys_in_ranges(self, table: Table, ranges: Iterable[tuple[bytes, bytes]]) -> list[bool]:
         """For each start and stop, whether a key is between them."""
         with self._cursor(table, buffers=False) as cursor:
             return [cursor.set_range(start) and cursor.key() < stop for start, stop in ranges]
 
-    def count(self, table: Table, changes: _Values) -> int:
+    def count_after_changes(self, table: Table, changes: _Values) -> int:
         """How many pairs a table would have after some changes."""
         try:
             with self._env.begin(self._tables[table]) as reading, reading.cursor() as cursor:
@@ -283,7 +283,9 @@ class LmdbStore:
             self._env.reader_check()
             # LMDB joins pages that are nearly empty after a delete, but not after a value shrinks.
             free_bytes = self.space.data_bytes
-            is_tight = is_near(free_bytes, wanted_of(self.space.used_bytes + free_bytes))
+            is_tight = is_nearly_full(
+                free_bytes, target_free_bytes(self.space.used_bytes + free_bytes)
+            )
             with self._env.begin(write=True) as writing:
                 for table, rows in changes.items():
                     db, joins_pages = self._tables[table], is_tight and table is Table.OBJECTS
@@ -301,10 +303,10 @@ class LmdbStore:
                     )
                 used_bytes = self._used_bytes(writing)
                 if not use_reserve and used_bytes - self.space.used_bytes > self.space.data_bytes:
-                    raise NoRoom("no room on the disk, or within map_bytes_max")
+                    raise NoDiskSpace("no room on the disk, or within map_bytes_max")
         except lmdb.Error as error:
             if self._is_out_of_space(error):
-                raise NoRoom(f"no room on the disk: {error}") from error
+                raise NoDiskSpace(f"no room on the disk: {error}") from error
             raise
         self.position = position or self.position
         self.space.measure(used_bytes)

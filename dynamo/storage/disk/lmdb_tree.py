@@ -83,7 +83,7 @@ class TreeWalker:
             self._branches[number] = page
         return page
 
-    def missing_for_key(self, key: bytes, value_bytes_max: int) -> Extent | None:
+    def missing_pages_for_key(self, key: bytes, value_bytes_max: int) -> Extent | None:
         """The next pages that a lookup would wait for, with so much of its value at most."""
         if not self._depth:
             return None
@@ -107,7 +107,7 @@ class TreeWalker:
         extent = first, (PAGE_HEADER_BYTES + min(size_bytes, bytes_max) - 1) // self._page_bytes + 1
         return None if self._is_cached(extent) else extent
 
-    def missing_in_range(self, rows: KeyRange) -> Iterator[Extent]:
+    def missing_pages_in_range(self, rows: KeyRange) -> Iterator[Extent]:
         """The next pages that a scan would wait for. What a missing leaf holds is estimated."""
         if not self._depth:
             return

@@ -32,7 +32,7 @@ def placements_bytes(partitions: int) -> int:
     return _VERSIONS * _PARTITION_BYTES * partitions
 
 
-def disk_bytes(partitions: int) -> int:
+def reserved_disk_bytes(partitions: int) -> int:
     """The disk space that the store leaves free, which is also the size of the reserve file."""
     return max(placements_bytes(partitions), BYTES_MIN)
 
@@ -50,14 +50,14 @@ def require_space(map_bytes_max: int, partitions: int) -> None:
         )
 
 
-def release(store: Path) -> None:
+def delete_reserve_file(store: Path) -> None:
     """Delete the reserve file to free its space."""
     with suppress(OSError):
         (store / _FILE).unlink()
 
 
-def keep(store: Path, partitions: int) -> None:
+def write_reserve_file(store: Path, partitions: int) -> None:
     """Write the reserve file, as far as it fits."""
     with suppress(OSError):
         # Random, because a file system that compresses would reserve nothing for zeros.
-        (store / _FILE).write_bytes(os.urandom(disk_bytes(partitions)))
+        (store / _FILE).write_bytes(os.urandom(reserved_disk_bytes(partitions)))

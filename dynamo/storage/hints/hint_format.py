@@ -144,7 +144,7 @@ def split_row_storage_key(storage_key: bytes) -> tuple[NodeId, int]:
     return target, int.from_bytes(storage_key[-_SEQUENCE_BYTES:], "big")
 
 
-def replacing(
+def replace_hint_operations(
     storage_key: bytes, before: HintRow | None, after: HintRow | None, state: bytes
 ) -> list[Operation]:
     """The operations that replace the hint `before` by `after`. None means no hint."""

@@ -18,7 +18,7 @@ class HintLimits(NamedTuple):
     siblings_max: int
     siblings_bytes_max: int
 
-    def joined(self, held: bytes, incoming: bytes) -> bytes | None:
+    def join_states(self, held: bytes, incoming: bytes) -> bytes | None:
         """Merge two encoded states; None if `incoming` adds nothing to `held`.
 
         Raises:

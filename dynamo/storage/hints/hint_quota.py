@@ -49,7 +49,7 @@ class HintQuota:
         """The fraction of the quota that durable hints use."""
         return self._totals.size_bytes / self.bytes_max
 
-    def is_coming(self, key: bytes) -> bool:
+    def has_reservation(self, key: bytes) -> bool:
         """Whether a hint of an encoded key is on its way to the disk."""
         return any(key in keys for keys in self._pending_keys.values())
 
@@ -85,9 +85,9 @@ class HintQuota:
         return needed_bytes
 
     def _has_space_for(self, target: NodeId) -> bool:
-        if self._totals.of(target).hints or target in self._pending_keys:
+        if self._totals.totals_for(target).hints or target in self._pending_keys:
             return True
-        return len(self._totals.targets().keys() | self._pending_keys.keys()) < TARGETS_MAX
+        return len(self._totals.counts_by_target().keys() | self._pending_keys.keys()) < TARGETS_MAX
 
     def _refusal(self, reason: str) -> HintsFull:
         if self.refused % COMPLAINT_EVERY == 0:

@@ -68,7 +68,7 @@ class HintReader:
                     row = unseal_row(storage_key, sealed)
                 except Corrupted:
                     row = HintRow(target, sequence, sequence, 0, 0, b"")
-                self._totals.changed(HintChange(None, row))
+                self._totals.record_change(HintChange(None, row))
             start = found[-1][0] + b"\x00"
 
     def _storage_key(self, target: NodeId, key: bytes) -> bytes:
@@ -76,31 +76,34 @@ class HintReader:
 
     # -- counted ---------------------------------------------------------------------------------
 
-    def targets(self) -> dict[NodeId, int]:
+    def counts_by_target(self) -> dict[NodeId, int]:
         """How many hints there are, by target."""
-        return self._totals.targets()
+        return self._totals.counts_by_target()
 
-    def held_for(self, target: NodeId) -> TargetTotals:
+    def totals_for(self, target: NodeId) -> TargetTotals:
         """How many hints there are for one node, and how large they are."""
-        return self._totals.of(target)
+        return self._totals.totals_for(target)
 
     @property
-    def hints_held(self) -> int:
+    def hint_count(self) -> int:
         """How many hints there are."""
-        return sum(self.targets().values())
+        return sum(self.counts_by_target().values())
 
     @property
-    def bytes_held(self) -> int:
+    def total_bytes(self) -> int:
         """The total size of the hints' keys and states."""
         return self._totals.size_bytes
 
-    def backlog(self) -> HintBacklog:
-        """Start tracking the hints held now, to wait until they are gone. `forget` ends that."""
-        return self._totals.backlog(self._sequence)
+    def track_backlog(self) -> HintBacklog:
+        """Start tracking the hints held now, to wait until they are gone.
 
-    def forget(self, backlog: HintBacklog) -> None:
+        `untrack_backlog` ends that.
+        """
+        return self._totals.track_backlog(self._sequence)
+
+    def untrack_backlog(self, backlog: HintBacklog) -> None:
         """Stop tracking a backlog."""
-        self._totals.forget(backlog)
+        self._totals.untrack_backlog(backlog)
 
     # -- read ------------------------------------------------------------------------------------
 
@@ -122,17 +125,17 @@ class HintReader:
 
     def storage_keys_of(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """Some keys by the storage keys at which they may have hints, for any node."""
-        targets = self.targets() if self._totals else ()
+        targets = self.counts_by_target() if self._totals else ()
         return {self._storage_key(target, key): key for target in targets for key in keys}
 
     def is_cached(self, target: NodeId, key: bytes) -> bool:
         """Whether `get` would not wait for the disk."""
         return not self._engine.uncached_keys(Table.HINTS, [self._storage_key(target, key)])
 
-    def require(self, rows: Iterable[HintRow]) -> None:
-        """`StepRunner.require` for the hints of some rows."""
+    def require_cached(self, rows: Iterable[HintRow]) -> None:
+        """`StepRunner.require_cached` for the hints of some rows."""
         if self.steps.may_restart:
-            self.steps.require(
+            self.steps.require_cached(
                 Table.HINTS, [self._storage_key(one.target, one.key) for one in rows]
             )
 
@@ -165,16 +168,16 @@ class HintReader:
             _, after = split_row_storage_key(found[-1][0])
         return rows
 
-    def oldest(self) -> Iterator[HintRow]:
-        """The hints for all nodes, oldest first, read lazily (`StepRunner.take`).
+    def oldest_rows(self) -> Iterator[HintRow]:
+        """The hints for all nodes, oldest first, read lazily (`StepRunner.take_items`).
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        return self._rows_of(sorted(self.targets()))
+        return self._rows_of(sorted(self.counts_by_target()))
 
     def rows_of(self, target: NodeId) -> Iterator[HintRow]:
-        """As `oldest`, for one node."""
+        """As `oldest_rows`, for one node."""
         return self._rows_of([target])
 
     def _rows_of(self, targets: Sequence[NodeId]) -> Iterator[HintRow]:

@@ -20,7 +20,7 @@ from dynamo.storage.hints.hint_format import (
     unseal_hint,
     unseal_row,
 )
-from dynamo.storage.pages import PAGE_BYTES_MAX, rows_behind
+from dynamo.storage.pages import PAGE_BYTES_MAX, rows_after
 from dynamo.storage.records import after_prefix
 from dynamo.storage.tables import Table
 
@@ -111,6 +111,6 @@ def _is_unreadable(storage_key: bytes, record: bytes | None) -> bool:
 def _all(engine: Engine, table: Table, target: NodeId) -> Iterator[tuple[bytes, bytes]]:
     start = prefix_of(target)
     stop = after_prefix(start)
-    while rows := rows_behind(engine, table, start, stop, _ROWS_AT_ONCE, PAGE_BYTES_MAX):
+    while rows := rows_after(engine, table, start, stop, _ROWS_AT_ONCE, PAGE_BYTES_MAX):
         yield from rows
         start = rows[-1][0]

@@ -42,7 +42,7 @@ class HintBacklog:
     left: dict[NodeId, int]
     empty: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def gone(self, row: HintRow) -> None:
+    def record_removal(self, row: HintRow) -> None:
         """Record that a hint was removed."""
         if row.since <= self.until_sequence and row.target in self.left:
             self.left[row.target] -= 1
@@ -74,15 +74,15 @@ class HintTotals:
     def __bool__(self) -> bool:
         return bool(self._held)
 
-    def targets(self) -> dict[NodeId, int]:
+    def counts_by_target(self) -> dict[NodeId, int]:
         """How many hints there are, by target."""
         return {target: held.hints for target, held in self._held.items()}
 
-    def of(self, target: NodeId) -> TargetTotals:
+    def totals_for(self, target: NodeId) -> TargetTotals:
         """The hints for one node."""
         return self._held.get(target, _NOTHING)
 
-    def changed(self, change: HintChange) -> None:
+    def record_change(self, change: HintChange) -> None:
         """Count a hint that was added, removed or merged with another write."""
         before, after = change
         if before is not None:
@@ -93,10 +93,10 @@ class HintTotals:
             self._on_change(after.key, 1)
         if before is not None and (after is None or after.since > before.since):
             for backlog in self._backlogs:
-                backlog.gone(before)
+                backlog.record_removal(before)
 
     def _add(self, target: NodeId, hints: int, size_bytes: int) -> None:
-        held = self.of(target)
+        held = self.totals_for(target)
         held = TargetTotals(held.hints + hints, held.size_bytes + size_bytes)
         self.size_bytes += size_bytes
         self._held[target] = held
@@ -105,14 +105,14 @@ class HintTotals:
             self.size_bytes -= held.size_bytes
             del self._held[target]
 
-    def backlog(self, until_sequence: int) -> HintBacklog:
-        """Start tracking the hints held now, up to a sequence. `forget` ends that."""
-        backlog = HintBacklog(until_sequence, self.targets())
+    def track_backlog(self, until_sequence: int) -> HintBacklog:
+        """Start tracking the hints held now, up to a sequence. `untrack_backlog` ends that."""
+        backlog = HintBacklog(until_sequence, self.counts_by_target())
         if not backlog.left:
             backlog.empty.set()
         self._backlogs.append(backlog)
         return backlog
 
-    def forget(self, backlog: HintBacklog) -> None:
+    def untrack_backlog(self, backlog: HintBacklog) -> None:
         """Stop tracking a backlog."""
         self._backlogs.remove(backlog)

@@ -28,7 +28,7 @@ from dynamo.storage.hints.hint_format import (
     LEDGER_STORAGE_KEY,
     HintCounts,
     HintRow,
-    replacing,
+    replace_hint_operations,
     seal_ledger,
     unseal_hint,
     unseal_ledger,
@@ -154,7 +154,7 @@ class HintStore(HintReader):
         self._count_all()
         self.quota = HintQuota(self._totals, bytes_max)
         self.counts = unseal_ledger(
-            engine.get(Table.META, LEDGER_STORAGE_KEY), held=self.hints_held
+            engine.get(Table.META, LEDGER_STORAGE_KEY), held=self.hint_count
         )
         self.corrupted = 0
         self._limits = HintLimits(siblings_max, siblings_bytes_max)
@@ -173,7 +173,7 @@ class HintStore(HintReader):
     @property
     def is_empty(self) -> bool:
         """Whether there is no hint, and none is on its way to the disk."""
-        return not self._is_busy and not self.hints_held
+        return not self._is_busy and not self.hint_count
 
     def has_hint(self, key: bytes) -> bool:
         """Whether there is a hint of a key for any node, or one is on its way to the disk.
@@ -184,8 +184,8 @@ class HintStore(HintReader):
         if not (self._is_busy or self._totals):
             return False
         # An unreadable hint does not count: it will never be delivered.
-        return self.quota.is_coming(key) or any(
-            self.get(target, key) is not None for target in self.targets()
+        return self.quota.has_reservation(key) or any(
+            self.get(target, key) is not None for target in self.counts_by_target()
         )
 
     # -- what is asked for -----------------------------------------------------------------------
@@ -234,7 +234,7 @@ class HintStore(HintReader):
             target,
             key,
             incoming,
-            lambda: self.get(target, key) if self.held_for(target).hints else None,
+            lambda: self.get(target, key) if self.totals_for(target).hints else None,
         )
 
     def drop(self, target: NodeId, key: bytes, delivered: bytes, on_done: OnDone) -> None:
@@ -326,7 +326,7 @@ class HintStore(HintReader):
     def _fill(self, names: list[Name], merges: dict[Name, list[_Merge]], batch: _HintBatch) -> None:
         """Fill a batch with the queued changes of some hints."""
         if self.steps.may_restart:
-            self.steps.require(Table.HINTS, [*starmap(self._storage_key, names)])
+            self.steps.require_cached(Table.HINTS, [*starmap(self._storage_key, names)])
             self.steps.may_restart = False  # the changes leave their queues now
         for name in names:
             waiting = merges.get(name, [])
@@ -381,7 +381,9 @@ class HintStore(HintReader):
             taken += 1
             refusal = None
             try:
-                joined = merge.state if row is None else self._limits.joined(state, merge.state)
+                joined = (
+                    merge.state if row is None else self._limits.join_states(state, merge.state)
+                )
             except BadRequest as error:
                 joined, refusal = None, error
             batch.told.append((merge.on_done, refusal))
@@ -397,7 +399,7 @@ class HintStore(HintReader):
         batch.merges += merges[:taken]
         if row != before:
             batch.changes.append(HintChange(before, row))
-            batch.operations += replacing(storage_key, before, row, state)
+            batch.operations += replace_hint_operations(storage_key, before, row, state)
         return taken
 
     def _end(self, batch: _HintBatch, counts: HintCounts, error: DynamoError | None) -> None:
@@ -410,7 +412,7 @@ class HintStore(HintReader):
             self.corrupted += batch.corrupted
             self._sequence = batch.sequence
             for change in batch.changes:
-                self._totals.changed(change)
+                self._totals.record_change(change)
         elif batch.repaired:
             self._take_waiting(batch)  # fail them, or every batch would retry the repair
         for (target, key), _, _, reserved_bytes, _ in batch.merges:

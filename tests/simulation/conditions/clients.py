@@ -74,12 +74,16 @@ class ConsistentClients(FeatureClients):
 
     async def _resize(self):
         changes = {"n_val": self.rng.randint(1, min(5, len(self.world.names)))}
-        refused = await self.try_at(lambda api: api.buckets.change(self._bucket, changes))
+        refused = await self.try_at(
+            lambda api: api.buckets.change_properties(self._bucket, changes)
+        )
         self.counts["consistent n_val changed"] += refused == {}
 
     def _note_reply(self, one, began_s, failure):
         options = self.plan.options
-        n_vals = [node.properties.of(self._bucket).n_val for node in self.world.running()]
+        n_vals = [
+            node.properties.properties_of(self._bucket).n_val for node in self.world.running()
+        ]
         if min(n_vals, default=3) < 3:  # all primaries make the majority
             self._spare = 0
         disks_keep_up = 2 * options.commit_s[1] < options.settings.replica_timeout_s

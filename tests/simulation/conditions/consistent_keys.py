@@ -14,7 +14,7 @@ from collections import Counter
 from contextlib import suppress
 
 from chaos.simulation.process import ProcessDied
-from dynamo.core.dumps.contents import PageGiven, Selection
+from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
@@ -140,7 +140,7 @@ class ConsistentKey:
     async def dump(self, node):
         with suppress(DynamoError, ProcessDied):
             if self._world.machines[node].serving:
-                header, pages = await dumped(self._world, node, Selection(*self.key))
+                header, pages = await dumped(self._world, node, KeySelection(*self.key))
                 self._dumps += [(header.origin, page) for page in pages if page.keys]
 
     async def restore(self, node):
@@ -152,8 +152,8 @@ class ConsistentKey:
         [(_, value)] = visible_values(decode_siblings(page.states[0]), Conflicts.LATEST)
         replaces = self._rng.random() < 0.4
         one = self._begin("restore", "restore", node, value=int(value.body), replaces=replaces)
-        given = PageGiven(origin, page.keys, page.states, True, page.pieces, replaces)
-        answer = await answer_of(self._world, node, lambda api: api.dumps.restore(given))
+        given = RestorePageRequest(origin, page.keys, page.states, True, page.pieces, replaces)
+        answer = await answer_of(self._world, node, lambda api: api.dumps.restore_page(given))
         if isinstance(answer, Error):
             definite = str(answer.outcome is Outcome.FAILED).lower()
             self._end(one, began_s, Reply(503, {"x-dynamo-definite": definite}, answer.encode()))

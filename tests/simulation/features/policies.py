@@ -52,7 +52,7 @@ class PolicyClients(FeatureClients):
 
     async def _change(self):
         policy = self.rng.choice(POLICIES)
-        await self.try_at(lambda api: api.buckets.change(BUCKET, policy))
+        await self.try_at(lambda api: api.buckets.change_properties(BUCKET, policy))
 
     async def _race(self):
         self.keys.append(key := Key(*BUCKET, b"p%d" % len(self.keys)))
@@ -104,8 +104,12 @@ class PolicyClients(FeatureClients):
 
     async def _set_everywhere(self, policy):
         def is_known():
-            known = (node.properties.of(BUCKET).everything for node in self.world.running())
+            known = (
+                node.properties.properties_of(BUCKET).everything for node in self.world.running()
+            )
             return all(policy.items() <= properties.items() for properties in known)
 
-        await self.world.ask(self.world.names[0], lambda api: api.buckets.change(BUCKET, policy))
+        await self.world.ask(
+            self.world.names[0], lambda api: api.buckets.change_properties(BUCKET, policy)
+        )
         await until(is_known, within_s=120, every_s=0.5)

@@ -5,9 +5,9 @@ skipped    the key is restored or named as a conflict: no delete here has seen t
 
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, PushElements, SetText, Update
-from dynamo.core.datatypes.update_context import Moment
+from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import state_after_update
-from dynamo.core.dumps.contents import DumpOrigin, PageGiven
+from dynamo.core.dumps.contents import DumpOrigin, RestorePageRequest
 from dynamo.core.encoding.codec import encode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.versioning.siblings import EMPTY
@@ -36,10 +36,10 @@ class RestoreClients(FeatureClients):
         operation, *commands = self.rng.choice(STORIES)
         for command in commands:
             await self.send(None, f"SELECT {DATABASE}", command.format(name))
-        moment = Moment(1, 1, 0, 3, is_ordered=True)
+        moment = UpdateContext(1, 1, 0, 3, is_ordered=True)
         dumped = state_after_update(EMPTY, b"far away", 0, Update((operation,)), moment, 2**20)
-        page = PageGiven(ELSEWHERE, [encode_key(key)], [encode_siblings(dumped.state)])
-        for outcome in await self.try_at(lambda api: api.dumps.restore(page)) or ():
+        page = RestorePageRequest(ELSEWHERE, [encode_key(key)], [encode_siblings(dumped.state)])
+        for outcome in await self.try_at(lambda api: api.dumps.restore_page(page)) or ():
             self.counts[f"emptied keys {outcome}"] += 1
             if outcome not in ("restored", "conflict"):
                 self.broken("skipped", name, f"a value that was never here counts as {outcome}")

@@ -60,7 +60,9 @@ class UnseenClients(FeatureClients):
             everywhere = RequestOptions(pw="all"), 30.0
             for key in self.keys[len(self._contexts) :]:
                 if key[:2] == SETS:
-                    await api.datatypes.change(key, Update((Add(Kind.SET, (FIRST,)),)), *everywhere)
+                    await api.datatypes.apply_operations(
+                        key, Update((Add(Kind.SET, (FIRST,)),)), *everywhere
+                    )
                 else:
                     await api.objects.put(key, Value(body=FIRST), None, *everywhere)
                 self._contexts[key] = decode_context((await api.objects.get(key, *USUAL)).context)
@@ -100,16 +102,18 @@ class UnseenClients(FeatureClients):
 
     async def _add(self, api, name):
         update = Update((Add(Kind.SET, (b"more",)),))
-        view = await api.datatypes.change(Key(*SETS, name), update, *USUAL, return_content=True)
+        view = await api.datatypes.apply_operations(
+            Key(*SETS, name), update, *USUAL, return_content=True
+        )
         self._told("an update", name, FIRST in view.content.root.children, view.is_from_stand_ins)
 
     async def _list(self, api, name):
         unsure = set()
         if name == NAMES[0]:
-            count = await api.buckets.count(NEWEST, 3.0, unsure)
+            count = await api.buckets.count_keys(NEWEST, 3.0, unsure)
             self._told("a count", b"*", count == len(NAMES), unsure)
         elif name == NAMES[1]:
-            pages = [page async for page in api.buckets.keys(NEWEST, 3.0, unsure=unsure)]
+            pages = [page async for page in api.buckets.list_keys(NEWEST, 3.0, unsure=unsure)]
             self._told("a list", b"*", sum(map(len, pages)) == len(NAMES), unsure)
 
     async def _create(self, api, name):
@@ -124,7 +128,9 @@ class UnseenClients(FeatureClients):
             if (await api.objects.delete(key, context, *USUAL)).was_there:
                 self.broken("foreign", name.decode(), "a delete claims to have found a value")
         elif key[:2] == SETS:
-            await api.datatypes.change(key, Update((Remove(Kind.SET, (FIRST,)),), context), *USUAL)
+            await api.datatypes.apply_operations(
+                key, Update((Remove(Kind.SET, (FIRST,)),), context), *USUAL
+            )
         else:
             await api.objects.put(key, Value(body=b"copy"), context, *USUAL)
         self.counts["foreign contexts taken"] += 1

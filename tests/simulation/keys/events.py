@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import Options, World, with_slow_heartbeats
-from dynamo.core.dumps.contents import PageGiven, Selection
+from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
 from dynamo.errors import DynamoError
 from dynamo.storage.tables import Table
 from tests.simulation.ordering.operations import POPS, Dumped
@@ -60,7 +60,7 @@ class KeyEvents:
         reply = await clients.last_reply(key, one.node, f"RENAME {key.name} {new}")
         if reply == NO_SUCH_KEY:
             key.withdraw(one)
-            key.observe("exists", one.began_s, 0)
+            key.observe_latency("exists", one.began_s, 0)
             return
         key.end(one, reply)
         if one.is_acknowledged:
@@ -88,7 +88,7 @@ class KeyEvents:
         self._restored.add(key)
         if world.machines[node].serving:
             with suppress(DynamoError, ProcessDied):
-                dump = await dumped(world, node, Selection(*key.key))
+                dump = await dumped(world, node, KeySelection(*key.key))
         if dump:
             dumped_s = world.true_time_s()
             await restored(self._other, dump)
@@ -100,15 +100,17 @@ class KeyEvents:
         """Restore another cluster's collection of the same name."""
         self._restored.add(key)
         await redis(self._other, "n1", f"SELECT {key.database}", *key.new_value(key.name)[0])
-        dump = await dumped(self._other, "n1", Selection(*key.key))
+        dump = await dumped(self._other, "n1", KeySelection(*key.key))
         await self._restore(key, dump, is_unrelated=True)
 
     async def _restore(self, key, dump, *, is_unrelated):
         async def restore(api):
             outcomes = []
             for page in dump[1]:
-                given = PageGiven(dump[0].origin, page.keys, page.states, True, page.pieces)
-                outcomes += await api.dumps.restore(given)
+                given = RestorePageRequest(
+                    dump[0].origin, page.keys, page.states, True, page.pieces
+                )
+                outcomes += await api.dumps.restore_page(given)
             return " ".join(outcomes)
 
         _, held = await redis(
@@ -138,7 +140,7 @@ class KeyEvents:
         _, names, size = await clients.send("listing", *lines, node=node)
         keys = [one for one in clients.judged if one.database == key.database]
         for one in () if isinstance(names, Error) else keys:
-            one.observe("exists", began_s, names.count(one.name))
+            one.observe_latency("exists", began_s, names.count(one.name))
         if not isinstance(size, Error):
             spares = sum(one.bucket == key.key.bucket for one in clients.keys) - len(keys)
             self._sizes.append((size, spares, keys, began_s, self._world.true_time_s()))

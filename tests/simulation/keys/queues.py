@@ -8,7 +8,7 @@ gone            no job is popped for a client that had gone well before the push
 """
 
 from dynamo.api.pops import PopClient, Waiter
-from dynamo.core.commands.pops import PopRequest, taken
+from dynamo.core.commands.pops import PopRequest, popped_items
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Pop
 from tests.simulation.ordering.operations import POPS
@@ -52,7 +52,7 @@ class QueueClients:
             [data, evaluate(CALL, queue.name, one.kind, *one.bit)],
         )
         reply = await clients.last_reply(queue, one.node, *(lines := self._rng.choice(ways)))
-        queue.end(one, reply[lines.index(push) - 1] if isinstance(reply, list) else reply)
+        queue.finish_group(one, reply[lines.index(push) - 1] if isinstance(reply, list) else reply)
 
     async def _work(self):
         clients, [first, *others] = self._clients, self._queues()
@@ -69,13 +69,13 @@ class QueueClients:
         reply = await clients.last_reply(first, node, (f"b{kind}", *names, str(wait_s)))
         for queue, one in pops.items():
             if isinstance(reply, Error):
-                queue.end(one, reply)
+                queue.finish_group(one, reply)
             elif reply and reply[0] == queue.name:
                 await self._popped(queue, one, reply[1:])
             else:
                 queue.withdraw(one)
                 if reply is None and clients.was_prompt(node, one.sent_s):
-                    queue.observe("timeout", one.began_s + wait_s - PROMPT_S, 0)
+                    queue.observe_latency("timeout", one.began_s + wait_s - PROMPT_S, 0)
 
     async def _wait_and_go(self):
         clients, queue, stays_s = self._clients, self._queues()[0], self._rng.random()
@@ -86,7 +86,7 @@ class QueueClients:
             client = PopClient(Waiter(), api.answer_memory(), 2.0, lambda: None)
             self._world.loop.call_later(stays_s, client.waiter.end)
             popped = await api.pops.pop(request, client)
-            return popped and [text.decode() for (text,) in taken(popped.outcome)]
+            return popped and [text.decode() for (text,) in popped_items(popped.outcome)]
 
         reply = await answer_of(self._world, one.node, wait)
         if not reply or str(reply).startswith("TRYAGAIN"):  # as it may be once the client has gone
@@ -99,7 +99,7 @@ class QueueClients:
 
     async def _popped(self, queue, one, reply):
         clients = self._clients
-        queue.end(one, reply)
+        queue.finish_group(one, reply)
         for job in () if clients.plan.keys.may_drop_keys else one.reply or ():
             name = self._data.get((queue, (job,)))
             if name and await clients.last_reply(queue, None, f"GET {name}") is None:

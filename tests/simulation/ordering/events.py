@@ -27,7 +27,7 @@ class ClusterEvents:
         for name in names:
             world.crash(name)
         await asyncio.gather(*map(world.start, names))
-        await until(lambda: all(node.serving for node in world.running()), within_s=30)
+        await until(lambda: all(node.is_serving for node in world.running()), within_s=30)
 
     async def freeze(self):
         self._world.pause(name := self._rng.choice(self._world.names))

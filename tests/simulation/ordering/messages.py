@@ -7,7 +7,7 @@ from collections import Counter
 from dataclasses import dataclass
 
 from dynamo.errors import PeerLost, PeerUnreachable
-from dynamo.rpc.messages.base import Awaits, EpochCheck
+from dynamo.rpc.messages.base import EpochCheck, Precondition
 from dynamo.rpc.peers import Peers
 from tests.planted.replacing import replaced
 
@@ -82,7 +82,7 @@ class FaultyMessages:
 
     def _draw(self, source, request):
         faults, rng = self._faults, self._rng
-        if request.is_write and request.awaits is Awaits.NOTHING:
+        if request.is_write and request.awaits is Precondition.NOTHING:
             if rng.random() < faults.unforwarded:
                 return "unforwarded"
         elif request.is_write:

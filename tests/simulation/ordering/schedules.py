@@ -31,7 +31,7 @@ from dynamo.core.ids import encode_key
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.rebalancing.changes import Changes
 from dynamo.errors import PeerLost, PeerUnreachable
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from dynamo.rpc.messages.anti_entropy import ReadStates
 from dynamo.rpc.messages.paxos import EndTerm, ReadPromises
 from dynamo.rpc.messages.replicas import (
@@ -204,7 +204,7 @@ class SchedulePlayer:
         self._withholding = self._nodes(letters)
 
     async def _store(self, node, change):
-        await self._world.call(node, lambda it: committed(partial(change, it)))
+        await self._world.call(node, lambda it: await_commit(partial(change, it)))
 
     async def _repair(self, sources, targets):
         copies, encoded = held(self._world, self._key.key), encode_key(self._key.key)

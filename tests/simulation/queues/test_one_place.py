@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from chaos.simulation.links import LatencyProfile
-from dynamo.api.renames import Rename
+from dynamo.api.renames import RenameCommand
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Pop
 from dynamo.errors import DynamoError
@@ -112,12 +112,12 @@ def test_a_rename_that_stalls_at_its_copy_deletes_nothing_else(
             monkeypatch.undo()
             for line in before:
                 await say(world, first, line)
-            await Rename._copy(*given)
+            await RenameCommand._copy(*given)
             await asyncio.sleep(HOLD_S_MAX)
             for line in after:
                 await say(world, first, line)
 
-        monkeypatch.setattr(Rename, "_copy", stall)
+        monkeypatch.setattr(RenameCommand, "_copy", stall)
         await say(world, first, "RPUSH k a b")
         [said] = await send(world, second, "RENAME k new")
         assert said.startswith(reply)

@@ -84,7 +84,7 @@ class Clients:
                 continue
             request = rng.choice((*kinds, self._with_token))
             at, began_s = rng.choice(serving), self._now_s()
-            is_filled = not world.node(at).view.regions.region_config.closed
+            is_filled = not world.node(at).view.regions.region_config.closed_prefixes
             try:
                 await request(at, self._deeds[region])
                 self.seen[f"requests{request.__name__.replace('_', ' ')}"] += 1
@@ -181,10 +181,10 @@ class Clients:
             self._may_last.add(text)
             await self._globe.put(at, cart(text), text, session=session)
             deeds.written[text] = self._now_s()
-            self._tokens.append((text, session.token(), at.rstrip("0123456789")))
+            self._tokens.append((text, session.to_token(), at.rstrip("0123456789")))
             return
         text, token, region = self._tokens.pop()
-        shown = await self._globe.shown(at, cart(text), SessionState.of(token))
+        shown = await self._globe.shown(at, cart(text), SessionState.from_token(token))
         if shown != {text} and not {region, at.rstrip("0123456789")} & self.sure_until_s.keys():
             self.broken.append(f"{at} shows {shown} for the token of {text}")
 

@@ -12,7 +12,7 @@ from chaos.simulation.world import Options, World, until
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.operations import Update
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
+from dynamo.core.regions.changes import CardRequest, RegionStateChange, ShareRequest, WaitRequest
 from dynamo.core.values import Value
 from dynamo.rpc.regions.wire import PlainRegionWire
 from dynamo.settings.schema import ClusterConfig
@@ -112,7 +112,7 @@ class Globe:
         self.spread()
         await world.start_all()
         await until(lambda: all(node.view.level >= 3 for node in world.running()), within_s=30)
-        self.cards[name] = await self.operate(name, lambda it: it.card(Naming(name=name)))
+        self.cards[name] = await self.operate(name, lambda it: it.card(CardRequest(name=name)))
 
     def spread(self):
         """Put the delay between the machines of different regions."""
@@ -124,11 +124,11 @@ class Globe:
         """Found those of these regions that are new, and let all add each other."""
         await asyncio.gather(*(self.found(name) for name in names if name not in self.worlds))
         for one, other in permutations(names, 2):
-            await self.operate(one, lambda it, card=self.cards[other]: it.add(card))
+            await self.operate(one, lambda it, card=self.cards[other]: it.add_region(card))
 
     async def share(self, *among, at=None, bucket_type=CARTS, bucket="", **options):
         """Share in these regions, and wait until they serve; or only run the command `at` some."""
-        asked = Sharing(bucket_type=bucket_type, bucket=bucket, among=[*among], **options)
+        asked = ShareRequest(bucket_type=bucket_type, bucket=bucket, among=[*among], **options)
         for name in at or among:
             await self.operate(name, lambda it: it.share(asked))
         if not at:
@@ -137,7 +137,7 @@ class Globe:
     async def serving(self, *names, within_s=60):
         nodes = [node for name in names for node in self.worlds[name].running()]
         await until(
-            lambda: not any(node.view.regions.region_config.closed for node in nodes),
+            lambda: not any(node.view.regions.region_config.closed_prefixes for node in nodes),
             within_s=within_s,
             every_s=0.1,
         )
@@ -151,10 +151,10 @@ class Globe:
         return await world.ask(at or world.names[0], lambda api: command(api.regions))
 
     async def turn(self, name, other, state):
-        await self.operate(name, lambda it: it.turn(Turn(region=other, state=state)))
+        await self.operate(name, lambda it: it.set_region_state(RegionStateChange(region=other, state=state)))
 
     async def wait(self, name, other, timeout_s=60):
-        await self.operate(name, lambda it: it.wait(Awaited(region=other, timeout_s=timeout_s)))
+        await self.operate(name, lambda it: it.wait_for_region(WaitRequest(region=other, timeout_s=timeout_s)))
 
     async def status(self, name):
         return await self.operate(name, lambda it: it.status())

@@ -9,7 +9,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, AddScores
 from dynamo.core.ids import encode_key
-from dynamo.core.regions.changes import Sharing
+from dynamo.core.regions.changes import ShareRequest
 from dynamo.errors import BadRequest
 from tests.simulation.regions.globe import on_globe, options_of, redis
 from tests.simulation.support.redis_clients import redis as talk
@@ -24,7 +24,7 @@ COUNT_AFTER_A_SET = """if redis.call('pttl', KEYS[1]) < 0 then
 
 async def shared(globe, claims="each", deletes=None):
     await globe.link("eu", "us")
-    asked = Sharing(
+    asked = ShareRequest(
         bucket_type="redis", bucket="0", among=["eu", "us"], claims=claims, deletes=deletes
     )
     for name in asked.among:
@@ -154,7 +154,7 @@ def test_a_logout_is_final_where_deletes_win_and_a_new_login_lives(via, has_cros
 def test_deletes_cannot_win_among_plain_objects():
     async def story(globe):
         await globe.link("eu", "us")
-        asked = Sharing(bucket_type="default", bucket="b", among=["eu", "us"], deletes="win")
+        asked = ShareRequest(bucket_type="default", bucket="b", among=["eu", "us"], deletes="win")
         with pytest.raises(BadRequest, match="only in Redis databases"):
             await globe.operate("eu", lambda it: it.share(asked))
 

@@ -64,7 +64,7 @@ def test_it_is_not_enough_that_a_quorum_is_up_and_the_owner_has_the_key(properti
         await in_step(globe)
         us, bucket = globe.worlds["us"], Bucket(CARTS.encode(), b"b")
         if properties:
-            await us.ask("us1", lambda api: api.buckets.change(bucket, properties))
+            await us.ask("us1", lambda api: api.buckets.change_properties(bucket, properties))
         for name in us.node("us1").view.primaries(encode_key(KEY))[-full:]:
             us.machines[name].disk.full = True
         await globe.put("eu1", KEY, "new")
@@ -89,7 +89,7 @@ def test_a_partition_that_moves_needs_a_quorum_of_its_old_and_its_new_replicas(m
         globe.spread()
         await us.start("us4")
         view = us.node("us1").view
-        await until(lambda: view.placement.joint, within_s=60)
+        await until(lambda: view.placement.joint_replicas, within_s=60)
         lists = {
             key: view.preference_list(encode_key(key), 3) for key in map(cart, "abcdefghijklmnop")
         }
@@ -114,14 +114,14 @@ def test_a_fill_does_not_end_on_one_disk():
         view = us.node("us1").view
         await globe.share("eu", "us", at=["eu", "us"])
         for name in view.primaries(encode_key(KEY))[1:]:
-            us.node(name).replica.take_writes(False)
+            us.node(name).replica.set_accepts_writes(False)
         await until(lambda: globe.holders(KEY, ["us"]), within_s=30)
         await asyncio.sleep(6)
         assert [one.stage for one in view.regions.region_config.shares.values()] == [
             ShareStage.FILLING
         ]
         for node in us.running():
-            node.replica.take_writes(True)
+            node.replica.set_accepts_writes(True)
         await globe.serving("us")
         assert len(globe.holders(KEY, ["us"])) >= 2
 
@@ -137,7 +137,7 @@ def test_a_wait_does_not_end_while_a_node_here_keeps_a_hint():
         [stand_in] = {*eu.names} - {*primaries}
         eu.machines[primaries[2]].disk.full = True
         await globe.put(primaries[0], KEY, "hinted")
-        await until(lambda: eu.node(stand_in).stores.hints.hints_held, within_s=5)
+        await until(lambda: eu.node(stand_in).stores.hints.hint_count, within_s=5)
         with pytest.raises(DeadlineExceeded, match=f"{stand_in} of eu has hints"):
             await globe.wait("eu", "us", timeout_s=4)
 

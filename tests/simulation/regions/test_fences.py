@@ -7,7 +7,7 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.world import until
 from dynamo.core.datatypes.operations import SetText
-from dynamo.core.regions.changes import Naming, Sharing
+from dynamo.core.regions.changes import CardRequest, ShareRequest
 from dynamo.errors import BadRequest, NotReady
 from tests.simulation.regions.clients import RESIDENT
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
@@ -62,11 +62,11 @@ def test_a_backup_of_a_region_grants_no_lock_and_finds_its_way_back():
         assert "a backup or clone" in (await globe.status("eu")).regions[0].problem
 
         await globe.turn("eu", "us", "removed")
-        globe.cards["us"] = await globe.operate("us", lambda it: it.card(Naming(name="us")))
+        globe.cards["us"] = await globe.operate("us", lambda it: it.card(CardRequest(name="us")))
         await globe.link("eu", "us")
         with pytest.raises(BadRequest, match="unshare it by that name first"):
             await globe.share("eu", "us", at=["us"])
-        await globe.operate("us", lambda it: it.share(Sharing(bucket_type=CARTS)))
+        await globe.operate("us", lambda it: it.share(ShareRequest(bucket_type=CARTS)))
         assert await globe.shown("us2", KEY) == {"before"}
         await globe.delete("us2", KEY)
         await globe.collected(KEY, "us", within_s=120)

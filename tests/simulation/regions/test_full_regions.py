@@ -43,7 +43,7 @@ def test_two_regions_that_are_full_of_expired_keys_collect_them_after_the_heal(t
         globe.heal("eu", "us")
         nodes = [node for world in globe.worlds.values() for node in world.running()]
         await until(
-            lambda: not any(node.stores.deleted.expiring.held for node in nodes),
+            lambda: not any(node.stores.deleted.expiring.entry_count for node in nodes),
             within_s=180,
             every_s=1,
         )
@@ -130,7 +130,9 @@ def test_a_cache_uncovers_no_older_concurrent_value_and_its_key_can_be_made_anew
         await asyncio.sleep(3)
         for disk in disks(globe, "eu"):
             disk.full = True
-        await until(lambda: all(node.stores.deleted.held for node in eu.running()), within_s=20)
+        await until(
+            lambda: all(node.stores.deleted.entry_count for node in eu.running()), within_s=20
+        )
         for disk in disks(globe, "eu"):
             disk.full = False
         globe.heal("eu", "us")

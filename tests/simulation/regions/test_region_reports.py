@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from chaos.simulation.world import until
-from dynamo.core.regions.changes import Sharing
+from dynamo.core.regions.changes import ShareRequest
 from tests.simulation.regions.globe import Tap, on_globe, options_of
 
 pytestmark = pytest.mark.simulation
@@ -42,7 +42,7 @@ def test_the_status_says_that_deletes_differ_and_does_not_call_it_a_problem():
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us", bucket_type="redis", claims="each")
-        asked = Sharing(bucket_type="redis", among=["eu", "us"], claims="each", deletes="win")
+        asked = ShareRequest(bucket_type="redis", among=["eu", "us"], claims="each", deletes="win")
         for name, others in (("eu", (["us"], ["eu"])), ("us", ([], []))):
             await globe.operate(name, lambda it: it.share(asked))
             await asyncio.sleep(3)
@@ -56,7 +56,7 @@ def test_the_status_says_that_deletes_differ_and_does_not_call_it_a_problem():
 def test_a_renewed_authority_gets_onto_the_card_and_one_that_expires_is_warned_of(monkeypatch):
     """Here an authority is the number of days that it has left."""
     offered = [""]
-    monkeypatch.setattr(Tap, "renewed", lambda _, card, new: new)
+    monkeypatch.setattr(Tap, "renewed_authority", lambda _, card, new: new)
     monkeypatch.setattr(Tap, "authority", lambda _: offered[0])
 
     async def story(globe):

@@ -24,9 +24,9 @@ def test_the_token_of_a_collected_key_needs_no_link_where_it_was_written_or_read
         await globe.collected(KEY)
         globe.cut("eu", "us")
         for at, session in (("eu2", wrote), ("us2", read)):
-            assert await globe.shown(at, KEY, SessionState.of(session.token())) == set()
+            assert await globe.shown(at, KEY, SessionState.from_token(session.to_token())) == set()
         with pytest.raises(DeadlineExceeded, match="no answer from eu"):
-            await globe.shown("us2", KEY, SessionState.of(wrote.token()))
+            await globe.shown("us2", KEY, SessionState.from_token(wrote.to_token()))
 
     on_globe(story)
 
@@ -36,13 +36,13 @@ def test_what_a_read_has_only_fetched_from_another_region_is_not_taken_for_colle
         await globe.link("eu", "us")
         await globe.share("eu", "us")
         for node in globe.worlds["us"].running():
-            node.replica.take_writes(False)
+            node.replica.set_accepts_writes(False)
         session = SessionState()
         await globe.put("eu1", KEY, "tea", session=session)
         assert await globe.shown("us1", KEY, session) == {"tea"}
         globe.cut("eu", "us")
         with pytest.raises(DeadlineExceeded, match="no answer from eu"):
-            await globe.shown("us1", KEY, SessionState.of(session.token()))
+            await globe.shown("us1", KEY, SessionState.from_token(session.to_token()))
 
     on_globe(story, options_of(10.0))
 
@@ -56,6 +56,6 @@ def test_at_level_3_a_token_is_one_that_the_release_before_can_read(monkeypatch)
         session = SessionState()
         await globe.put("eu1", KEY, "tea", session=session)
         await globe.shown("eu1", KEY, session)
-        assert session.token().startswith("AQ")  # version 1
+        assert session.to_token().startswith("AQ")  # version 1
 
     on_globe(story, options_of(10.0))

@@ -9,10 +9,10 @@ from chaos.simulation.world import until
 from dynamo.api.api import Api
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Delete, Script, SetText, Touch
-from dynamo.core.dumps.contents import Selection
+from dynamo.core.dumps.contents import KeySelection
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.regions.changes import Sharing
+from dynamo.core.regions.changes import ShareRequest
 from dynamo.core.users.changes import UserChange
 from dynamo.errors import BadRequest, DeadlineExceeded, NotReady
 from dynamo.node.extensions.regions.link import RegionLink
@@ -86,7 +86,7 @@ def test_in_a_cut_the_lag_covers_what_overflows_and_tokens_are_refused():
         for number in range(10):
             await globe.put("eu1", cart(f"k{number}"), "overflows")
         with pytest.raises(DeadlineExceeded, match="no answer from eu"):
-            await globe.shown("us1", KEY, SessionState.of(session.token()))
+            await globe.shown("us1", KEY, SessionState.from_token(session.to_token()))
         with pytest.raises(DeadlineExceeded, match="us may still lack writes"):
             await globe.wait("eu", "us", timeout_s=8)
         [us] = (await globe.status("eu")).regions
@@ -149,10 +149,10 @@ def test_a_share_that_is_being_filled_holds_up_only_its_own_dumps():
         await globe.share("eu", "us", at=["eu", "us"])
         globe.cut("eu", "us")
         us, carts = globe.worlds["us"], CARTS.encode()
-        for selection in (Selection(), Selection(carts), Selection(carts, b"b")):
+        for selection in (KeySelection(), KeySelection(carts), KeySelection(carts, b"b")):
             with pytest.raises(NotReady, match="still being filled"):
-                await us.ask("us1", lambda api, it=selection: api.dumps.begin(it))
-        await us.ask("us1", lambda api: api.dumps.begin(Selection(b"default")))
+                await us.ask("us1", lambda api, it=selection: api.dumps.begin_dump(it))
+        await us.ask("us1", lambda api: api.dumps.begin_dump(KeySelection(b"default")))
 
     on_globe(story, CALM)
 
@@ -232,7 +232,7 @@ def test_expired_siblings_do_not_pile_up_while_the_link_works():
         assert len(view) <= 6
 
     async def _known(node, key):
-        return node.stores.known(encode_key(key))
+        return node.stores.merged_copy_and_hints(encode_key(key))
 
     on_globe(story, CALM)
 
@@ -267,7 +267,7 @@ def test_nothing_of_resident_data_crosses_the_link():
         eu.crash(max(eu.node("eu1").view.primaries(encode_key(RESIDENT[0]))))
         await asyncio.sleep(3)
         await write_resident(globe, "eu1")
-        await until(lambda: any(node.stores.hints.hints_held for node in eu.running()), within_s=1)
+        await until(lambda: any(node.stores.hints.hint_count for node in eu.running()), within_s=1)
         await eu.start_all()
         await globe.delete("eu1", KEY)
         await globe.collected(KEY)
@@ -318,7 +318,9 @@ def test_mistakes_are_refused_and_change_nothing():
         await globe.share("eu", "us", at=["eu"])
         await globe.share("eu", "us", at=["eu"], **default)
         await globe.put("us1", KEY, "here first")
-        await us.ask("us1", lambda api: api.buckets.change(bucket, {"last_write_wins": True}))
+        await us.ask(
+            "us1", lambda api: api.buckets.change_properties(bucket, {"last_write_wins": True})
+        )
         configs = [
             node.view.regions.region_config for world in (eu, us) for node in world.running()
         ]
@@ -328,13 +330,15 @@ def test_mistakes_are_refused_and_change_nothing():
             "no region asia": globe.share("eu", "asia", at=["eu"]),
             "is shared already": globe.share("eu", "us", at=["eu"], bucket="b"),
             "--claims": globe.share("eu", "us", at=["eu"], bucket_type="redis", bucket="0"),
-            "card of eu itself": globe.operate("eu", lambda it: it.add(globe.cards["eu"])),
-            "is not shared": globe.operate("us", lambda it: it.share(Sharing(bucket_type=CARTS))),
+            "card of eu itself": globe.operate("eu", lambda it: it.add_region(globe.cards["eu"])),
+            "is not shared": globe.operate(
+                "us", lambda it: it.share(ShareRequest(bucket_type=CARTS))
+            ),
             "carts is shared as a whole": globe.operate(
-                "eu", lambda it: it.share(Sharing(bucket_type=CARTS, bucket="b"))
+                "eu", lambda it: it.share(ShareRequest(bucket_type=CARTS, bucket="b"))
             ),
             "cannot change": eu.ask(
-                "eu1", lambda api: api.buckets.change(bucket, {"allow_mult": True})
+                "eu1", lambda api: api.buckets.change_properties(bucket, {"allow_mult": True})
             ),
         }.items():
             with pytest.raises(BadRequest, match=why):

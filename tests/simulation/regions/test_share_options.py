@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from dynamo.core.datatypes.operations import SetText
-from dynamo.core.regions.changes import Sharing
+from dynamo.core.regions.changes import ShareRequest
 from dynamo.errors import BadRequest
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
 
@@ -18,7 +18,7 @@ CALM = options_of(10.0)
 
 
 async def share_again(globe, name, among=("eu", "us"), bucket_type=CARTS, **options):
-    asked = Sharing(bucket_type=bucket_type, among=[*among], **options)
+    asked = ShareRequest(bucket_type=bucket_type, among=[*among], **options)
     return (await globe.operate(name, lambda it: it.share(asked))).shares[0]
 
 
@@ -49,7 +49,7 @@ def test_a_forgotten_region_can_be_named_again_until_keys_may_have_been_collecte
     async def story(globe):
         await globe.link(*ALL)
         await globe.share(*ALL)
-        asked = Sharing(bucket_type=CARTS, among=["eu", "us"])
+        asked = ShareRequest(bucket_type=CARTS, among=["eu", "us"])
         assert "with asia" in (await globe.operate("eu", lambda it: it.share(asked))).warning
         await globe.put("eu1", KEY, "meanwhile")
         if us_does == "nothing":
@@ -74,7 +74,7 @@ def test_claims_are_taken_from_a_paused_region_only_if_that_is_asked_for():
         await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="eu")
         globe.cut("eu", "us")
         await globe.turn("us", "eu", "paused")
-        moved = Sharing(**database, claims="us")
+        moved = ShareRequest(**database, claims="us")
         with pytest.raises(BadRequest, match="second holder"):
             await globe.operate("us", lambda it: it.share(moved))
         await globe.operate("us", lambda it: it.share(replace(moved, even_if_paused=True)))

@@ -54,7 +54,7 @@ def check_copies(
         elif excused or any(_has(history, h, write) for h in hints.values()):
             elsewhere += 1
     copies = at_primaries + (elsewhere if quorum.sloppy else 0)
-    if at_primaries >= quorum.pw and copies >= quorum.needed:
+    if at_primaries >= quorum.pw and copies >= quorum.required_acks:
         return ""
     return (
         f"{write.value} was acknowledged with {quorum}; {copies} nodes have it,"

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from chaos.simulation.world import World
 from dynamo.api.bulk import BulkRequests
-from dynamo.api.objects import Objects
+from dynamo.api.objects import ObjectService
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
 from dynamo.core.objects.conflicts import visible_values
@@ -94,7 +94,7 @@ async def get(
 
 def content(api, key):
     """What a key holds as a data type."""
-    return api.objects.read(key, NO_OPTIONS, 5.0, api.objects.content_in)
+    return api.objects.read(key, NO_OPTIONS, 5.0, api.objects.datatype_content_of)
 
 
 async def delete(
@@ -135,7 +135,7 @@ def overhearing(coordinator: Coordinator, listeners: Listeners) -> Coordinator:
     return stand_in
 
 
-def overheard(objects: Objects, listeners: Listeners) -> Objects:
+def overheard(objects: ObjectService, listeners: Listeners) -> ObjectService:
     """The same interface of `api/`, whose deletes show what their reads find."""
     objects = copy.copy(objects)
     objects._coordinator = overhearing(objects._coordinator, listeners)

@@ -7,7 +7,7 @@ from unittest.mock import patch
 from chaos.simulation.world import until
 from dynamo.core.chunks import workspace
 from dynamo.core.chunks.chunk import children_of
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.datatypes import bulk
 from dynamo.core.datatypes.members import rewrite
 from dynamo.errors import Corrupted
@@ -27,7 +27,7 @@ def missing_and_left_over(engine):
     for place, record in engine.scan(Table.OBJECTS, *ALL):
         prefix, waiting = row_prefix(place), None
         with suppress(Corrupted):
-            waiting = roots_of(unseal(place, PARTITION_BYTES, record)[1])
+            waiting = roots_of_encoded(unseal(place, PARTITION_BYTES, record)[1])
         if waiting is None:  # they stay until the lost head is replaced
             needed.update(row for row in rows if row.startswith(prefix))
         while waiting:

@@ -23,13 +23,13 @@ def primaries(node: Node, key: Key, n: int = 3) -> list[NodeId]:
 def stored_key(world: World, key: Key) -> bytes:
     """A key as the nodes hold it, in the current generation of its bucket."""
     node = next(world.running(), None)
-    return node.view.generations.encode(key) if node else encode_key(key)
+    return node.view.generations.encode_key(key) if node else encode_key(key)
 
 
 def held(world: World, key: Key) -> dict[NodeId, Held]:
     """What each running node has of a key on its disk."""
     encoded = stored_key(world, key)
-    return {node.view.me: node.stores.of(encoded) for node in world.running()}
+    return {node.view.me: node.stores.copy_and_hints_of(encoded) for node in world.running()}
 
 
 def holders(world: World, key: Key) -> set[NodeId]:
@@ -125,7 +125,7 @@ def wrong_ledgers(world: World) -> list[str]:
     """Nodes that cannot account for every hint they ever kept."""
     found = []
     for node in world.running():
-        counts, kept = node.stores.hints.counts, node.stores.hints.hints_held
+        counts, kept = node.stores.hints.counts, node.stores.hints.hint_count
         if counts.stored != counts.delivered + counts.superseded + counts.expired + kept:
             found.append(f"{node.view.me} holds {kept} hints after {counts}")
     return found

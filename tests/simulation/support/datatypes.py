@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 from chaos.simulation.process import ProcessDied
 from dynamo.core.chunks.chunk import decode_chunk
-from dynamo.core.chunks.workspace import Forest
+from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.datatypes.operations import Add, AddInteger, Remove, SetText, Update
@@ -43,9 +43,9 @@ async def update(world, at, key, read, write, *operations, context=None, needs_f
     return applied.results
 
 
-def value_in(state, forest=None):
+def value_in(state, workspace=None):
     """What a client is shown of a state in which nothing expires."""
-    content = content_of(values_of(state), 0, forest)
+    content = content_of(values_of(state), 0, workspace)
     return content and content.value
 
 
@@ -57,7 +57,9 @@ class _ChunksAnywhere:
 
     def load(self, chunk_id):
         for node in self._world.running():
-            if (data := node.replica.chunks.of(self._key).stored(chunk_id)) is not None:
+            if (
+                data := node.replica.chunks.chunks_of(self._key).stored_chunk(chunk_id)
+            ) is not None:
                 return decode_chunk(data)
         raise ChunksMissing(ids=(chunk_id,))
 
@@ -165,7 +167,7 @@ class DatatypeClients:
 
     def _value(self, name, state):
         with patch("dynamo.core.chunks.workspace.SLICE_STEPS", 10**9):
-            return value_in(state, Forest(_ChunksAnywhere(self._world, key_of(name))))
+            return value_in(state, ChunkWorkspace(_ChunksAnywhere(self._world, key_of(name))))
 
     async def _ask(self, what, request):
         """How a request at any node ended, and its answer."""
@@ -174,14 +176,14 @@ class DatatypeClients:
         if not world.machines[at].serving:
             return Outcome.FAILED, None
         read, write = rng.choice(mix.read_quorums), rng.choice(mix.write_quorums)
-        n = world.node(at).properties.of(key_of(self._cart)[:2]).n_val
+        n = world.node(at).properties.properties_of(key_of(self._cart)[:2]).n_val
         write = replace(write, n=n, w=min(write.w, n))
         read = replace(read, n=n, r=min(read.r, n), sloppy=write.sloppy)
         outcome, answer = Outcome.UNKNOWN, None
         try:
             async with asyncio.timeout(TIMEOUT_S + 1):
                 answer = await request(at, read, write)
-            if write.needed > 1 or not self._plan.has_losses:  # see `plans`
+            if write.required_acks > 1 or not self._plan.has_losses:  # see `plans`
                 outcome = Outcome.ACKNOWLEDGED
         except DynamoError as error:
             outcome = Outcome.FAILED if error.definite else Outcome.UNKNOWN

@@ -100,7 +100,7 @@ class History:
         self._quorums[number] = quorum
         if outcome is Outcome.ACKNOWLEDGED and not quorum.sloppy:
             of_key = self._strict.setdefault(write.key, {})
-            strict = of_key.setdefault((quorum.needed, quorum.n), _Strict())
+            strict = of_key.setdefault((quorum.required_acks, quorum.n), _Strict())
             strict.gone |= self._before[write.value]
             if not write.deletes:
                 strict.there.add(write.value)
@@ -146,7 +146,7 @@ class History:
         seen = [
             strict
             for (w, n), strict in self._strict.get(key, {}).items()
-            if w * quorum.n + quorum.needed * n > n * quorum.n and w >= self._w_min
+            if w * quorum.n + quorum.required_acks * n > n * quorum.n and w >= self._w_min
         ]
         return Due(
             there=frozenset[str]().union(*(strict.there for strict in seen)),
@@ -178,7 +178,7 @@ class History:
     def _is_in_doubt(self, write: Write, quorum: WriteQuorum | None) -> bool:
         if not self.copies_may_go or write.outcome is not Outcome.ACKNOWLEDGED:
             return False
-        return quorum is not None and quorum.needed < 2
+        return quorum is not None and quorum.required_acks < 2
 
     def count(self, outcome: Outcome) -> int:
         """How many writes ended so."""

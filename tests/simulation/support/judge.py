@@ -179,7 +179,7 @@ class Judge:
         self, kind: str, node: NodeId, *quorums: ReadQuorum | WriteQuorum
     ) -> Callable[[object], None]:
         """What tells the world's `Service` how a request has ended. A refusal is an answer."""
-        began_s, spare = self._world.loop.time(), min(one.n - one.needed for one in quorums)
+        began_s, spare = self._world.loop.time(), min(one.n - one.required_acks for one in quorums)
 
         def served(answer: object) -> None:
             has_failed = isinstance(answer, Failure) and not isinstance(answer, BadRequest)

@@ -32,7 +32,7 @@ from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import SUPERVISED_S, Machine, World
 from dynamo.core.ids import NodeId
 from dynamo.storage.engine import TREES_PREFIX
-from dynamo.storage.memory_engine import Fault as DiskFault
+from dynamo.storage.memory_engine import CommitFault as DiskFault
 from dynamo.storage.records import after_prefix
 from dynamo.storage.tables import Table
 from tests.simulation.support.full_disks import FULL_IN_MOVE, fill_in_move, run_short

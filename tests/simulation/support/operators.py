@@ -108,7 +108,7 @@ def _key(bucket: Bucket, name: str) -> str:
 
 def _shown(world: World, node: NodeId, bucket: Bucket, name: str) -> frozenset[str]:
     """The value of a property at a node; nothing as long as nobody set it."""
-    properties = world.node(node).properties.of(bucket)
+    properties = world.node(node).properties.properties_of(bucket)
     assert properties is not None, bucket
     value = properties.everything.get(name)
     return frozenset() if value is None else frozenset({str(value)})

@@ -126,7 +126,7 @@ class RedisConnection:
             self._session.feed("".join(map(_framed, commands)).encode())
             answers = b""
             while self._session.has_input:
-                answers += await self._session.answer()
+                answers += await self._session.answer_next_batch()
             return answers
 
         lines = iter((await self._world.ask(self.node, ask)).decode().splitlines())
@@ -184,7 +184,7 @@ def _reply(lines):
 
 
 def _change(key, update, asked, api):
-    return api.datatypes.change(key, update, asked, 0.5, return_content=True)
+    return api.datatypes.apply_operations(key, update, asked, 0.5, return_content=True)
 
 
 def _has_space(disk):
@@ -398,7 +398,7 @@ class RedisClients:
         await asyncio.gather(meanwhile, step())
 
     def _primaries(self, key):
-        serving = [node for node in self._world.running() if node.serving]
+        serving = [node for node in self._world.running() if node.is_serving]
         return primaries(serving[0], key) if serving else []
 
     async def _send(self, *lines, node=None):

@@ -36,12 +36,12 @@ NEW_MACHINES_MAX = 3
 def _copied(node):
     """The share of its joint partitions that a node has copied; None if it has none."""
     placement = node.ring.placement
-    mine = placement and sum(node.view.me in nodes for nodes in placement.joint.values())
-    return len(node.elasticity.incoming_moves.copied) / mine if mine else None
+    mine = placement and sum(node.view.me in nodes for nodes in placement.joint_replicas.values())
+    return len(node.rebalancing.incoming_moves.copied_partitions) / mine if mine else None
 
 
 STAGES = {
-    "accepted": lambda node, epoch: node.elasticity.voter.is_undecided,
+    "accepted": lambda node, epoch: node.rebalancing.voter.is_undecided,
     "joint": lambda node, epoch: node.ring.epoch > epoch and node.ring.placement.targets,
     "half copied": lambda node, epoch: 0 < (_copied(node) or 0) < 1,
     "compared": lambda node, epoch: _copied(node) == 1,

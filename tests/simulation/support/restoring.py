@@ -6,12 +6,18 @@ from typing import NamedTuple
 from chaos.simulation.world import EPOCH_MS
 from dynamo.core.cluster.backups import Backup
 from dynamo.core.cluster.lineage import ID_BYTES
-from dynamo.core.dumps.contents import DumpCursor, PageGiven, PageWanted, Preparation, Selection
+from dynamo.core.dumps.contents import (
+    DumpCursor,
+    DumpPageRequest,
+    KeySelection,
+    RestorePageRequest,
+    RestorePreparation,
+)
 from dynamo.errors import RequestError
 from dynamo.storage.disk.lineage import LineageMemory, detached_lineage
 from dynamo.storage.memory_engine import Disk
 
-EVERYTHING = Selection()
+EVERYTHING = KeySelection()
 
 
 class Copy(NamedTuple):
@@ -44,10 +50,10 @@ def put_back(world, copies):
 
 async def dumped(world, at="n1", selection=EVERYTHING, *, best_effort=False, between=None):
     """The header and the pages. With `between`, failures are retried, as the command does."""
-    begun = await world.ask(at, lambda api: api.dumps.begin(selection))
+    begun = await world.ask(at, lambda api: api.dumps.begin_dump(selection))
     header, pages, cursor = begun.header, [], DumpCursor()
     while cursor.partition < header.partitions:
-        wanted = PageWanted(
+        wanted = DumpPageRequest(
             origin=header.origin,
             selection=selection,
             bucket_types=[entry.bucket_type for entry in header.buckets],
@@ -57,26 +63,28 @@ async def dumped(world, at="n1", selection=EVERYTHING, *, best_effort=False, bet
             format=header.format,
         )
         try:
-            pages.append(await world.ask(at, lambda api, wanted=wanted: api.dumps.page(wanted)))
+            pages.append(
+                await world.ask(at, lambda api, wanted=wanted: api.dumps.read_page(wanted))
+            )
             cursor = pages[-1].cursor
         except RequestError:
             if between is None:
                 raise
-            begun = await world.ask(at, lambda api: api.dumps.begin(selection))
+            begun = await world.ask(at, lambda api: api.dumps.begin_dump(selection))
         if between is not None:
             await between()
     return header, pages
 
 
 async def prepared(world, dump, *, keep_properties=False):
-    asked = Preparation(dump[0], keep_properties)
-    return await world.ask("n1", lambda api: api.dumps.prepare(asked))
+    asked = RestorePreparation(dump[0], keep_properties)
+    return await world.ask("n1", lambda api: api.dumps.prepare_restore(asked))
 
 
 async def restored(world, dump, at="n1", *, undelete=False):
     assert not (await prepared(world, dump)).conflicts
     outcomes = Counter()
     for page in dump[1]:
-        given = PageGiven(dump[0].origin, page.keys, page.states, undelete, page.pieces)
-        outcomes.update(await world.ask(at, lambda api, given=given: api.dumps.restore(given)))
+        given = RestorePageRequest(dump[0].origin, page.keys, page.states, undelete, page.pieces)
+        outcomes.update(await world.ask(at, lambda api, given=given: api.dumps.restore_page(given)))
     return outcomes

@@ -89,7 +89,9 @@ class ScriptClients(RedisClients):
         """All that they may have written."""
         names = [key.name for key in (*self._keys, *self._registers)] + ["lock"]
         keys = [Key(*DATABASES[0], name.encode()) for name in names]
-        keys += [scripts.key_of(sha_of(one.encode())) for one in (SWAP, EXTEND, RELEASE)]
+        keys += [
+            scripts.script_storage_key(sha_of(one.encode())) for one in (SWAP, EXTEND, RELEASE)
+        ]
         return keys if self._are_at_work else []
 
     async def run(self, until_s):

@@ -20,7 +20,7 @@ from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import EPOCH_MS, World
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.encoding.codec import decode_siblings
-from dynamo.core.expiry.expiry_times import values_of
+from dynamo.core.expiry.expiry_times import values_with_expiry
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.queries.query import prefix_query, term_query
@@ -112,7 +112,9 @@ class Seekers:
         if deletes or rng.random() < 0.85:
             change.read_s = now_s()
             view = await self._ask(rng, lambda api: api.objects.get(key, asked, TIMEOUT_S))
-            change.saw = frozenset(value.body.decode() for _, value in values_of(view.state))
+            change.saw = frozenset(
+                value.body.decode() for _, value in values_with_expiry(view.state)
+            )
             if not (context := view.state.context()) and deletes:
                 return
 
@@ -140,9 +142,9 @@ class Seekers:
         rows, wanted, rest = [], rng.choice([None, None, 1, 3]), query
 
         async def page(node):
-            properties = node.properties.of(bucket)
+            properties = node.properties.properties_of(bucket)
             quorum = properties.read_quorum(RequestOptions(**STRICT))
-            pages = node.key_lister.rows(
+            pages = node.key_lister.find_rows(
                 rest, quorum, properties.conflicts, timeout_s=TIMEOUT_S, wanted=wanted
             )
             return [row async for some in pages for row in some]
@@ -151,7 +153,7 @@ class Seekers:
             rows += (some := await self._ask(rng, page, World.call))
             if len(some) != wanted:
                 break
-            rest = query.resumed(query.continuation(some[-1]))
+            rest = query.resume_after(query.continuation(some[-1]))
         kind = int if field.endswith("_int") else bytes.decode
         return [(kind(term_in(query.field, r)), name_in(query.field, r).decode()) for r in rows]
 
@@ -202,14 +204,14 @@ class Seekers:
         sure, possible, damaged = set(), set(), set()
         for name in self._keys:
             key, past_ms = key_of(name), EPOCH_MS + 1000 * (world.loop.time() - 10)
-            properties = next(world.running()).properties.of(key[:2])
+            properties = next(world.running()).properties.properties_of(key[:2])
             if only_copy_is_damaged(world, key, properties.n_val):
                 damaged.add(key.key.decode())
                 continue
             entries = {one.value: one.entries for one in self._changes[name]}
             for node, (copy, _) in held(world, key).items():
                 stores, encoded = world.node(node).stores, encode_key(key)
-                if copy and not stores.terms.is_right(
+                if copy and not stores.terms.is_up_to_date(
                     stores.objects.storage_key(encoded), encoded, copy
                 ):
                     self._violated("unindexed", name, f"{node} has wrong entries")

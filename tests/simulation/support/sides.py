@@ -63,5 +63,9 @@ async def remove_on_both_sides(world, keys):
     return [
         *(f"{name} of the larger side stopped" for name in larger if not machines[name].serving),
         *(f"{key} is gone" for key, values in before.items() if on_any_disk(world, key) != values),
-        *([] if any(world.node(name).gate.rivals for name in larger) else ["nobody says so"]),
+        *(
+            []
+            if any(world.node(name).gate.split_brain_nodes for name in larger)
+            else ["nobody says so"]
+        ),
     ]

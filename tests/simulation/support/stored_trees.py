@@ -11,7 +11,7 @@ from dataclasses import replace
 from unittest.mock import patch
 
 from dynamo.core.encoding.codec import clock_of
-from dynamo.core.merkle import HashTree, digest_of, leaves_of, position_of
+from dynamo.core.merkle import HashTree, digest_of, leaf_count_of, position_of
 from dynamo.errors import Corrupted
 from dynamo.node.repair import tree_checkpointer
 from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
@@ -61,7 +61,7 @@ def wrong_partitions(engine, trees, partitions):
             if indexed != digests and None not in indexed.values():
                 found.append(f"the index of partition {partition} is not that of its objects")
             held = trees.trees_of(partition)
-            if held is not None and not _are_right(held, digests, trees, leaves_of(partitions)):
+            if held is not None and not _are_right(held, digests, trees, leaf_count_of(partitions)):
                 found.append(f"the trees of partition {partition} are not those of its objects")
     return found
 
@@ -70,7 +70,7 @@ def _are_right(held, digests, trees, leaves):
     built = defaultdict(lambda: HashTree(leaves))
     for key, digest in digests.items():
         for name in trees.n_of(key), *filter(key.startswith, trees.stored.shared):
-            built[name].toggle(position_of(key), digest)
+            built[name].toggle_digest(position_of(key), digest)
     return held.key_count == len(digests) and _leaves(held | held.shares) == _leaves(built)
 
 
@@ -139,7 +139,7 @@ class TreesJudge:
         n_vals = stores._n_of, stores._n_vals_hash
         trees = restored(engine, ring.partitions, ring.partition_of, *n_vals)
         self.counts[f"trees judged {when}"] += 1
-        self.counts["trees restored"] += ring.partitions - len(trees.unloaded())
+        self.counts["trees restored"] += ring.partitions - len(trees.unloaded_partitions())
         self.violations += [
             Violation(rule="trees", key="*", text=f"{node.view.me}, {when}: {text}")
             for text in wrong_partitions(engine, trees, ring.partitions)

@@ -276,7 +276,7 @@ def _n_of(world: World, plan: Plan, key: Key) -> int:
     own_n_val = ("redis", *SLIDING, CONSISTENT, *RACE_TYPES)
     if not plan.mix.follows_n_val and key.bucket_type.decode() not in own_n_val:
         return plan.n
-    return next(world.running()).properties.of(Bucket(key.bucket_type, key.bucket)).n_val
+    return next(world.running()).properties.properties_of(Bucket(key.bucket_type, key.bucket)).n_val
 
 
 async def _collected(
@@ -365,7 +365,7 @@ def _broken_rules(
 def _conflicts(world: World, name: str) -> Conflicts:
     """How a key's bucket treats them; all nodes know the same by now."""
     bucket_type, bucket, _ = key_of(name)
-    properties = next(world.running()).properties.of(Bucket(bucket_type, bucket))
+    properties = next(world.running()).properties.properties_of(Bucket(bucket_type, bucket))
     assert properties is not None, name
     return properties.conflicts
 

@@ -23,7 +23,7 @@ from chaos.simulation.world import EPOCH_MS, World
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.encoding.session_tokens import NEW
-from dynamo.core.expiry.expiry_times import values_of
+from dynamo.core.expiry.expiry_times import values_with_expiry
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
@@ -207,7 +207,7 @@ class Visitors:
         for key, changes in self._changes.items():
             copies = [decode_siblings(copy) for copy in self._copies(key)]
             state = reduce(Siblings.merge, copies, EMPTY)
-            values = {value.body.decode(): value for _, value in values_of(state)}
+            values = {value.body.decode(): value for _, value in values_with_expiry(state)}
             for one in changes:
                 found = {
                     "resurrected": one.is_safe
@@ -242,4 +242,6 @@ def _keeps_siblings(key: str) -> bool:
 
 def _bodies(state: Siblings) -> frozenset[str]:
     """All values of a state, also hidden and expired ones."""
-    return frozenset(value.body.decode() for _, value in values_of(state) if not value.deleted)
+    return frozenset(
+        value.body.decode() for _, value in values_with_expiry(state) if not value.deleted
+    )

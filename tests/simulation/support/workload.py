@@ -141,7 +141,9 @@ class Client:
     def _terms(self, key: str) -> Terms:
         """What the next request asks for, of a node that serves."""
         bucket_type, bucket, _ = key_of(key)
-        properties = self._world.node(self._home).properties.of(Bucket(bucket_type, bucket))
+        properties = self._world.node(self._home).properties.properties_of(
+            Bucket(bucket_type, bucket)
+        )
         assert properties is not None, key
         conflicts = properties.conflicts
         keeps_all = conflicts is Conflicts.SIBLINGS and bucket_type != CHANGING.encode()

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.api.admission import BEAT_S, IN_FLIGHT_MIN, STOOD_STILL_S, Admission
+from dynamo.api.admission import BEAT_S, IN_FLIGHT_MIN, STOOD_STILL_S, AdmissionControl
 
 STEP_S = 0.005
 LATE_S = 0.03
@@ -28,7 +28,7 @@ class Node:
     """
 
     def __init__(self, *, per_s, is_starved=False, at_once=1):
-        self.admission = Admission(in_flight_max=4096, queue_s_max=0.5)
+        self.admission = AdmissionControl(in_flight_max=4096, queue_s_max=0.5)
         self.now_s = 0.0
         self.is_starved = is_starved
         self.answered = []
@@ -44,7 +44,7 @@ class Node:
             if self.admission.is_closed:
                 self.refused_s.append(self.now_s)
             else:
-                self.admission.begin()
+                self.admission.count_started()
                 self._queue.append(self.now_s)
 
     def run(self, for_s, per_s=0.0):
@@ -69,7 +69,7 @@ class Node:
         for _ in range(min(int(self._owed), len(self._queue))):
             came_s = self._queue.popleft()
             self.answered.append(Answered(came_s, self.now_s - came_s))
-            self.admission.end()
+            self.admission.count_ended()
         self._owed %= 1
 
 
@@ -153,18 +153,18 @@ def test_a_slow_node_still_takes_a_few():
 
 def test_requests_that_wait_for_something_else_are_no_queue():
     # A replica has died: a thousand writes wait two seconds for it, and the node has time.
-    admission = Admission(in_flight_max=4096, queue_s_max=0.5)
+    admission = AdmissionControl(in_flight_max=4096, queue_s_max=0.5)
     for _ in range(1000):
-        admission.begin()
+        admission.count_started()
     for _ in range(100):
         admission.update_limit(BEAT_S)
     assert admission.limit == 4096
 
 
 def test_a_process_that_stood_still_has_learned_nothing():
-    admission = Admission(in_flight_max=4096, queue_s_max=0.5)
+    admission = AdmissionControl(in_flight_max=4096, queue_s_max=0.5)
     for _ in range(1000):
-        admission.begin()
+        admission.count_started()
     admission.update_limit(STOOD_STILL_S + 60)
     assert admission.limit == 4096
 
@@ -173,31 +173,31 @@ def test_a_process_that_stood_still_has_learned_nothing():
 
 
 def test_nobody_is_refused_at_the_start():
-    admission = Admission(in_flight_max=1000, queue_s_max=0.5)
+    admission = AdmissionControl(in_flight_max=1000, queue_s_max=0.5)
     for _ in range(1000):
         assert not admission.is_closed
-        admission.begin()
+        admission.count_started()
     assert admission.is_closed
     assert admission.is_full
 
 
 @given(st.lists(st.tuples(st.integers(0, 500), st.floats(0.001, 10)), max_size=60))
 def test_the_limit_is_always_between_its_bounds(beats):
-    door = Admission(in_flight_max=700, queue_s_max=0.05)
+    door = AdmissionControl(in_flight_max=700, queue_s_max=0.05)
     for done, elapsed_s in beats:
         for _ in range(done):
-            door.begin()
+            door.count_started()
         for _ in range(done):
-            door.end()
+            door.count_ended()
         door.update_limit(elapsed_s)
         assert IN_FLIGHT_MIN <= door.limit <= 700
     assert door.in_flight == 0
 
 
 def test_the_hard_bound_may_be_lower_than_the_few():
-    admission = Admission(in_flight_max=3, queue_s_max=0.5)
+    admission = AdmissionControl(in_flight_max=3, queue_s_max=0.5)
     for _ in range(3):
-        admission.begin()
+        admission.count_started()
     for _ in range(100):
         admission.update_limit(BEAT_S + LATE_S)
     assert admission.limit == 3

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.api import large_reads
-from dynamo.api.large_reads import view_in_steps
+from dynamo.api.large_reads import decode_view_in_steps
 from dynamo.core.encoding import codec
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.objects.views import view_of
@@ -44,7 +44,7 @@ def test_an_object_shown_in_steps_is_the_same_as_one_shown_at_once(writes, confl
         patch.setattr(codec, "VIEWED_BYTES_MIN", 0)
         patch.setattr(large_reads, "_STEP_BYTES", 3)
         viewed = decode_siblings(encoded)
-        in_steps = asyncio.run(view_in_steps(viewed, conflicts, lambda: NOW_MS, False))
+        in_steps = asyncio.run(decode_view_in_steps(viewed, conflicts, lambda: NOW_MS, False))
     assert in_steps == at_once == view_of(viewed, conflicts, lambda: NOW_MS)
     assert all(type(value.body) is bytes for _, value in in_steps.values)
     assert encode_siblings(viewed) == encoded
@@ -55,7 +55,10 @@ async def test_others_run_at_least_once_for_each_megabyte_of_a_large_value():
     state = decode_siblings(encoded)
     [(_, value)] = state.dots()
     assert value.obj is encoded
-    showing, turns = asyncio.create_task(view_in_steps(state, Conflicts.LATEST, int, False)), 0
+    showing, turns = (
+        asyncio.create_task(decode_view_in_steps(state, Conflicts.LATEST, int, False)),
+        0,
+    )
     while not showing.done():
         turns += 1
         await asyncio.sleep(0)

@@ -65,7 +65,7 @@ class Script:
     def next(self) -> NextRequest | None:
         return self._choices.pop(0) if self._choices else None
 
-    def failed(self, choice: NextRequest) -> None:
+    def record_failure(self, choice: NextRequest) -> None:
         self.failures.append(choice)
 
 
@@ -218,7 +218,7 @@ async def test_a_write_with_context_reads_the_key_first() -> None:
     made = rig(WRITE_2, READ_1, kind=ContextConnection)
     assert made.wire.written == [REQUESTS.read(b"k2")]
     made.connection.data_received(SHOWN)
-    assert made.wire.written[1:] == [REQUESTS.write_after(b"k2", b"AQI=")]
+    assert made.wire.written[1:] == [REQUESTS.write_with_context(b"k2", b"AQI=")]
     made.connection.data_received(STORED)
     assert made.wire.written[2:] == [REQUESTS.read(b"k1")]
     made.connection.data_received(SHOWN)

@@ -74,7 +74,7 @@ def test_a_write_is_a_put_with_the_parameters_of_writes_and_the_value() -> None:
 
 def test_a_write_after_a_read_carries_its_context() -> None:
     requests = BenchRequests(a_plan(value_bytes=0), NODE)
-    head = requests.write_after(b"k", b"AQI=").split(b"\r\n")
+    head = requests.write_with_context(b"k", b"AQI=").split(b"\r\n")
     assert b"X-Riak-Vclock: AQI=" in head
     assert [line for line in head if not line.startswith(b"X-Riak")] == (
         requests.write(b"k").split(b"\r\n")

@@ -1,10 +1,10 @@
 """Which idle connection gets the next request."""
 
-from dynamo.bench.pool import Pool
+from dynamo.bench.pool import IdleConnectionPool
 
 
 def pool_of(*connections):
-    pool = Pool()
+    pool = IdleConnectionPool()
     for connection in connections:
         pool.add(connection[0], connection)
     return pool

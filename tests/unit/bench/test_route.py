@@ -9,17 +9,17 @@ def test_a_connection_starts_with_its_first_choice() -> None:
 
 def test_a_node_that_failed_is_left_alone_and_then_tried_again() -> None:
     route = NodeSelector(nodes=3, home=1)
-    route.failed(1, 100.0)
+    route.record_failure(1, 100.0)
     assert route.pick(100.0) == (2, 0.0)
-    route.failed(2, 100.0)
+    route.record_failure(2, 100.0)
     assert route.pick(100.0) == (0, 0.0)
     assert route.pick(100.0 + REST_S_MIN) == (1, 0.0)
 
 
 def test_when_all_nodes_pause_the_first_to_end_its_pause_is_next() -> None:
     route = NodeSelector(nodes=2, home=0)
-    route.failed(0, 100.0)
-    route.failed(1, 100.05)
+    route.record_failure(0, 100.0)
+    route.record_failure(1, 100.05)
     node, wait_s = route.pick(100.05)
     assert node == 0
     assert abs(wait_s - (REST_S_MIN - 0.05)) < 1e-9
@@ -29,18 +29,18 @@ def test_the_pause_grows_to_a_limit_and_is_reset_by_success() -> None:
     route = NodeSelector(nodes=1, home=0)
     waits = []
     for _ in range(8):
-        route.failed(0, 100.0)
+        route.record_failure(0, 100.0)
         waits.append(round(route.pick(100.0)[1], 6))
     assert waits[:3] == [REST_S_MIN, REST_S_MIN * 2, REST_S_MIN * 4]
     assert waits[-1] == REST_S_MAX
-    route.worked(0)
-    route.failed(0, 200.0)
+    route.record_success(0)
+    route.record_failure(0, 200.0)
     assert round(route.pick(200.0)[1], 6) == REST_S_MIN
 
 
 def test_a_connection_returns_to_its_first_choice_after_the_pause() -> None:
     route = NodeSelector(nodes=2, home=0)
-    route.failed(0, 100.0)
-    assert not route.should_return(1, 100.0)
-    assert route.should_return(1, 100.0 + REST_S_MIN)
-    assert not route.should_return(0, 200.0)
+    route.record_failure(0, 100.0)
+    assert not route.should_return_home(1, 100.0)
+    assert route.should_return_home(1, 100.0 + REST_S_MIN)
+    assert not route.should_return_home(0, 200.0)

@@ -20,7 +20,7 @@ from dynamo.bench import command
 from dynamo.bench.cluster import find_processes
 from dynamo.bench.command import bench
 from dynamo.bench.plan import BenchPlan, NodeAddress
-from dynamo.bench.report import optimisations
+from dynamo.bench.report import describe_optimisations
 from dynamo.bench.run import BenchEnvironment, BenchFailed, run
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Key, encode_key
@@ -438,4 +438,4 @@ async def test_a_direct_run_is_refused_without_a_placement():
     ],
 )
 def test_the_optimisations_of_the_interpreter_are_told(configured, told):
-    assert told in optimisations(configured)
+    assert told in describe_optimisations(configured)

@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 from dynamo.bench.schedule import (
     TICK_S,
     ClosedLoop,
-    EveryKeyOnce,
     NextRequest,
     OpenLoop,
+    PreloadWorkload,
     ReadWriteMix,
 )
 
@@ -55,7 +55,7 @@ def test_nothing_is_due_after_the_end_and_what_was_due_is_counted() -> None:
     pace = OpenLoop(rate=10.0, start_s=100.0, end_s=101.0)
     assert [pace.next(100.35) for _ in range(5)] == [100.0, 100.1, 100.2, 100.3, None]
     assert pace.next(101.0) is None
-    assert pace.never_sent() == 6
+    assert pace.unsent_count() == 6
 
 
 @settings(deadline=None, max_examples=50)
@@ -100,7 +100,7 @@ def test_a_mix_can_be_all_reads_or_all_writes() -> None:
 
 
 def test_every_key_is_written_once_and_again_if_it_failed() -> None:
-    work = EveryKeyOnce(keys=3)
+    work = PreloadWorkload(keys=3)
     assert [work.next() for _ in range(4)] == [NextRequest(True, key) for key in range(3)] + [None]
-    work.failed(NextRequest(True, 1))
+    work.record_failure(NextRequest(True, 1))
     assert [work.next(), work.next()] == [NextRequest(True, 1), None]

@@ -22,9 +22,9 @@ def sum_up(tally: BenchResults, *, duration_s: float = 2.0, cpu: CpuUse = NO_CPU
 def some_tally() -> BenchResults:
     tally = BenchResults(start_s=100.0)
     for latency_ms in range(1, 101):
-        tally.ended(False, 200, 100.0, 100.0 + latency_ms / 1000)
-    tally.ended(True, 204, 101.0, 101.5)
-    tally.ended(True, 503, 101.0, 101.7)
+        tally.record_answer(False, 200, 100.0, 100.0 + latency_ms / 1000)
+    tally.record_answer(True, 204, 101.0, 101.5)
+    tally.record_answer(True, 503, 101.0, 101.7)
     tally.record_no_answer(True, "timeout", 100.0, 101.9)
     tally.dials_failed["refused"] += 3
     return tally
@@ -53,7 +53,7 @@ def test_percentiles_are_of_the_requests_that_succeeded() -> None:
 
 def test_every_second_has_its_line_even_if_nothing_happened_in_it() -> None:
     tally = BenchResults(start_s=100.0)
-    tally.ended(False, 200, 100.0, 100.9)
+    tally.record_answer(False, 200, 100.0, 100.9)
     tally.record_no_answer(True, "timeout", 100.0, 103.0)
     assert sum_up(tally, duration_s=2.0).seconds == (
         SecondCounts(second=0, ok=1, failed=0),
@@ -65,9 +65,9 @@ def test_every_second_has_its_line_even_if_nothing_happened_in_it() -> None:
 
 def test_an_answer_after_the_deadline_is_neither_a_success_nor_a_failure() -> None:
     tally = BenchResults(start_s=100.0, deadline_s=0.5)
-    tally.ended(True, 204, 100.0, 100.4)
-    tally.ended(True, 204, 100.0, 100.6)
-    tally.ended(True, 503, 100.0, 100.6)
+    tally.record_answer(True, 204, 100.0, 100.4)
+    tally.record_answer(True, 204, 100.0, 100.6)
+    tally.record_answer(True, 503, 100.0, 100.6)
     summary = sum_up(tally)
     writes = summary.operations["write"]
     assert (writes.ok, writes.late, writes.failed) == (1, 1, 1)
@@ -79,8 +79,8 @@ def test_an_answer_after_the_deadline_is_neither_a_success_nor_a_failure() -> No
 
 def test_what_began_in_the_warm_up_does_not_count() -> None:
     tally = BenchResults(start_s=100.0)
-    tally.ended(False, 200, 99.9, 100.1)
-    tally.ended(False, 503, 99.9, 100.1)
+    tally.record_answer(False, 200, 99.9, 100.1)
+    tally.record_answer(False, 503, 99.9, 100.1)
     tally.record_no_answer(False, "timeout", 99.9, 100.1)
     summary = sum_up(tally)
     assert (summary.ok, summary.failed) == (0, 0)
@@ -106,7 +106,7 @@ def test_a_success_is_an_answer_that_does_what_was_asked(
     is_write: bool, status: int, ok: bool
 ) -> None:
     tally = BenchResults(start_s=0.0)
-    assert tally.ended(is_write, status, 1.0, 2.0) is ok
+    assert tally.record_answer(is_write, status, 1.0, 2.0) is ok
     summary = sum_up(tally)
     assert (summary.ok, summary.failed) == (int(ok), int(not ok))
 
@@ -117,10 +117,10 @@ def test_folding_loses_no_latency(latencies_us: list[int], every: int) -> None:
     folded, plain = BenchResults(start_s=0.0), BenchResults(start_s=0.0)
     for number, latency_us in enumerate(latencies_us):
         for tally in (folded, plain):
-            tally.ended(False, 200, 0.0, latency_us / 1e6)
+            tally.record_answer(False, 200, 0.0, latency_us / 1e6)
         if number % every == 0:
             for _, answers in folded.operations():
-                answers.fold()
+                answers.fold_samples()
     counts = [
         [answers.latency_counts() for _, answers in tally.operations()] for tally in (folded, plain)
     ]
@@ -132,8 +132,8 @@ def test_a_long_run_folds_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dynamo.bench.tally._FOLD_AT", 3)
     tally = BenchResults(start_s=0.0)
     for _ in range(5):
-        tally.ended(False, 200, 0.0, 0.001)
-        tally.fold()
+        tally.record_answer(False, 200, 0.0, 0.001)
+        tally.fold_samples()
     reads = dict(tally.operations())
     assert [len(answers.latencies_us) for answers in reads.values()] == [1, 0]
     assert sum_up(tally).ok == 5
@@ -198,7 +198,7 @@ def test_the_table_shows_numbers_and_what_went_wrong() -> None:
         assert figure in text
     assert "deadline" not in text
     late = BenchResults(start_s=0.0, deadline_s=0.5)
-    late.ended(True, 204, 0.0, 0.6)
+    late.record_answer(True, 204, 0.0, 0.6)
     with console.capture() as captured:
         console.print(to_table(sum_up(late)), crop=False)
     assert "deadline: 1" in captured.get()
@@ -211,5 +211,5 @@ def test_the_table_shows_numbers_and_what_went_wrong() -> None:
 )
 def test_which_answers_are_successes(status: int, read_ok: bool, write_ok: bool) -> None:
     tally = BenchResults(start_s=0.0)
-    assert tally.ended(False, status, 1.0, 2.0) is read_ok
-    assert tally.ended(True, status, 1.0, 2.0) is write_ok
+    assert tally.record_answer(False, status, 1.0, 2.0) is read_ok
+    assert tally.record_answer(True, status, 1.0, 2.0) is write_ok

@@ -22,16 +22,16 @@ from dynamo.core.encoding.codec import (
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Siblings
-from dynamo.http.description import document_bytes
+from dynamo.http.description import openapi_document_bytes
 from dynamo.http.openapi.parameters import PARAMETERS
-from dynamo.http.routes.route import OBJECTS, names_in
+from dynamo.http.routes.route import OBJECTS, placeholders_in
 from dynamo.http.routes.table import ROUTES
 from dynamo.http.server.heads import HEADER_LINE_BYTES_MAX
 from tests.search import sized
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import connected, serving
 
-_SCHEMAS = json.loads(document_bytes("0"))["components"]["schemas"]
+_SCHEMAS = json.loads(openapi_document_bytes("0"))["components"]["schemas"]
 _PASSWORD = "of this start"
 _USUAL = {
     "Host": "localhost",
@@ -89,7 +89,7 @@ def _types(route):
 def _with_heads(route, line_bytes, is_new):
     for bucket_type in _types(route)[:3:2]:
         yield f"in {bucket_type}", _request(route, {"bucket_type": bucket_type})
-    for name in names_in(route.path):
+    for name in placeholders_in(route.path):
         if is_new(name, route.tag):
             yield f"a long {name}", _request(route, {name: "%ff" * (line_bytes // 3)})
     for name in (*route.parameters, *(_FOR_ALL_ROUTES if route.tag == OBJECTS else ())):
@@ -133,7 +133,9 @@ def of_no_route(size_bytes):
 
 def _request(route, names=(), *, query="", headers=(), body=b"1"):
     names = {"bucket_type": "multi", "bucket": "b", "key": "k", **dict(names)}
-    path = route.path.format_map({name: names.get(name, "x") for name in names_in(route.path)})
+    path = route.path.format_map(
+        {name: names.get(name, "x") for name in placeholders_in(route.path)}
+    )
     body = body if route.body else b""
     lines = {**_USUAL, "Content-Length": len(body), **dict(headers)}
     head = "".join(f"{name}: {text}\r\n" for name, text in lines.items())

@@ -4,10 +4,10 @@ import pytest
 
 from dynamo.client.answers import (
     Answer,
+    did_key_exist,
     expect_status,
     json_object,
-    key_existed,
-    parse_found,
+    parse_get_result,
     server_error,
 )
 from dynamo.client.errors import BadAnswer, Refused, Unavailable
@@ -30,13 +30,13 @@ def value_answer(status: int, body: bytes = b"", content_type: str = "text/plain
 
 
 def test_a_200_is_one_value() -> None:
-    shown = parse_found(value_answer(200, b"hello"), read=True, resolve=None)
+    shown = parse_get_result(value_answer(200, b"hello"), read=True, resolve=None)
     assert shown.value == Value(body=b"hello", content_type="text/plain")
     assert shown.context == CONTEXT
 
 
 def test_a_204_with_a_context_is_an_empty_value() -> None:
-    shown = parse_found(value_answer(204), read=False, resolve=None)
+    shown = parse_get_result(value_answer(204), read=False, resolve=None)
     assert shown.value == Value(body=b"", content_type="text/plain")
 
 
@@ -46,7 +46,7 @@ def test_a_300_is_siblings_and_a_tombstone_is_one_of_them() -> None:
         b"\r\n--x\r\nContent-Type: application/octet-stream\r\nX-Riak-Deleted: true\r\n\r\n"
         b"\r\n--x--\r\n"
     )
-    shown = parse_found(
+    shown = parse_get_result(
         value_answer(300, body, "multipart/mixed; boundary=x"), read=True, resolve=None
     )
     assert shown.siblings == (
@@ -57,19 +57,19 @@ def test_a_300_is_siblings_and_a_tombstone_is_one_of_them() -> None:
 
 
 def test_a_missing_key_is_an_answer() -> None:
-    shown = parse_found(answer(404, b"not found\n"), read=True, resolve=None)
+    shown = parse_get_result(answer(404, b"not found\n"), read=True, resolve=None)
     assert (shown.siblings, shown.context) == ((), None)
 
 
 def test_a_deleted_key_has_a_context_but_no_value() -> None:
     gone = answer(404, b"not found\n", x_riak_deleted="true", x_riak_vclock="AQI=")
-    shown = parse_found(gone, read=True, resolve=None)
+    shown = parse_get_result(gone, read=True, resolve=None)
     assert (shown.siblings, shown.context) == ((), CONTEXT)
 
 
 def test_a_404_for_another_reason_is_an_error() -> None:
     with pytest.raises(Refused) as caught:
-        parse_found(answer(404, b"Unknown bucket type: nosuch"), read=True, resolve=None)
+        parse_get_result(answer(404, b"Unknown bucket type: nosuch"), read=True, resolve=None)
     assert caught.value.status == 404
     assert caught.value.definite
 
@@ -89,15 +89,15 @@ def test_a_404_for_another_reason_is_an_error() -> None:
 @pytest.mark.parametrize("read", [True, False])
 def test_a_malformed_answer_is_definite_only_for_reads(nonsense: Answer, read: bool) -> None:
     with pytest.raises(BadAnswer) as caught:
-        parse_found(nonsense, read=read, resolve=None)
+        parse_get_result(nonsense, read=read, resolve=None)
     assert caught.value.definite is read
 
 
 def test_a_delete_tells_whether_there_was_something() -> None:
-    assert key_existed(answer(204))
-    assert not key_existed(answer(404, b"not found\n"))
+    assert did_key_exist(answer(204))
+    assert not did_key_exist(answer(404, b"not found\n"))
     with pytest.raises(Refused):
-        key_existed(answer(403, b"no"))
+        did_key_exist(answer(403, b"no"))
 
 
 def test_below_500_nothing_failed() -> None:

@@ -13,7 +13,7 @@ from rich.console import Console
 from dynamo.cli import main
 from dynamo.client.errors import BadAnswer
 from dynamo.commands.key_requests import delete, get, locate, put
-from dynamo.commands.printing import Exit
+from dynamo.commands.printing import ExitStatus
 from dynamo.errors import BadRequest, QuorumError
 from tests.unit.commands.asked import NOT_FOUND, FakeNode, printed
 from tests.unit.commands.running import run
@@ -35,7 +35,7 @@ async def test_a_value_is_printed_byte_for_byte(
     node: FakeNode, capfdbinary: pytest.CaptureFixture[bytes]
 ) -> None:
     node.says(VALUE, body=b"\xff\x00red", headers=SHOWN)
-    assert await get(node.target(), r=None, as_json=False) is Exit.DONE
+    assert await get(node.target(), r=None, as_json=False) is ExitStatus.DONE
     assert capfdbinary.readouterr().out == b"\xff\x00red"
 
 
@@ -57,7 +57,7 @@ async def test_a_read_asks_for_as_many_replicas_as_it_was_told(node: FakeNode) -
 async def test_a_missing_key_has_a_status_of_its_own(
     node: FakeNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert await get(node.target(), r=None, as_json=False) is Exit.NOT_FOUND
+    assert await get(node.target(), r=None, as_json=False) is ExitStatus.NOT_FOUND
     assert capsys.readouterr() == ("", "not found\n")
 
 
@@ -67,7 +67,7 @@ async def test_a_key_that_stand_ins_miss_is_not_said_to_be_missing_everywhere(
     status, body, headers = NOT_FOUND
     headers = {**headers, "X-Dynamo-Primaries": "0"}
     node.says(VALUE, status=status, body=body, headers=headers)
-    assert await get(node.target(), r=None, as_json=False) is Exit.NOT_FOUND
+    assert await get(node.target(), r=None, as_json=False) is ExitStatus.NOT_FOUND
     first, second = capsys.readouterr().err.splitlines()
     assert first == "not found"
     assert "no primary" in second
@@ -79,7 +79,7 @@ async def test_siblings_are_all_shown_with_the_write_that_settles_them(
     node: FakeNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node.says("GET /buckets/b/keys/a key", status=300, body=TWO, headers=SIBLINGS)
-    assert await get(node.target("a key"), r=None, as_json=False) is Exit.SIBLINGS
+    assert await get(node.target("a key"), r=None, as_json=False) is ExitStatus.SIBLINGS
     assert capsys.readouterr().out.splitlines() == [
         "--- sibling 1 of 2: text/plain, 3 bytes",
         "red",
@@ -94,7 +94,7 @@ async def test_json_shows_siblings_whole(
     node: FakeNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     node.says(VALUE, status=300, body=TWO.replace(b"red", b"\xff"), headers=SIBLINGS)
-    assert await get(node.target(), r=None, as_json=True) is Exit.SIBLINGS
+    assert await get(node.target(), r=None, as_json=True) is ExitStatus.SIBLINGS
     assert json.loads(capsys.readouterr().out) == {
         "context": CONTEXT,
         "reached_primary": True,
@@ -113,7 +113,7 @@ async def test_json_shows_siblings_whole(
 async def test_a_write_carries_its_context_and_type(node: FakeNode) -> None:
     node.says("PUT /buckets/b/keys/k", status=204)
     outcome = await put(node.target(), b"red", content_type="text/x", context=CONTEXT, w=2)
-    assert outcome is Exit.DONE
+    assert outcome is ExitStatus.DONE
     (method, path, query, body) = node.asked[0]
     assert (method, path, body) == ("PUT", "/buckets/b/keys/k", b"red")
     assert {"w=2", "dw=2"} <= set(query.split("&"))
@@ -132,10 +132,10 @@ async def test_a_context_that_is_none_is_refused_before_anything_is_sent(node: F
 async def test_a_delete_says_whether_there_was_something(
     node: FakeNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert await delete(node.target(), context=None, r=None, w=None) is Exit.NOT_FOUND
+    assert await delete(node.target(), context=None, r=None, w=None) is ExitStatus.NOT_FOUND
     assert capsys.readouterr().err == "not found\n"
     node.says("DELETE /buckets/b/keys/k", status=204)
-    assert await delete(node.target(), context=None, r=None, w=None) is Exit.DONE
+    assert await delete(node.target(), context=None, r=None, w=None) is ExitStatus.DONE
 
 
 async def test_a_delete_asks_for_as_many_replicas_as_it_was_told(node: FakeNode) -> None:
@@ -148,7 +148,7 @@ async def test_a_deleted_sibling_is_shown_as_deleted(
 ) -> None:
     deleted = TWO.replace(b"X-Riak-Meta-who: me", b"X-Riak-Deleted: true").replace(b"green", b"")
     node.says(VALUE, status=300, body=deleted, headers=SIBLINGS)
-    assert await get(node.target(), r=None, as_json=False) is Exit.SIBLINGS
+    assert await get(node.target(), r=None, as_json=False) is ExitStatus.SIBLINGS
     assert "--- sibling 2 of 2: deleted" in capsys.readouterr().out.splitlines()
 
 
@@ -191,7 +191,7 @@ async def test_a_receipt_that_makes_no_sense_is_passed_over(
 ) -> None:
     node.says("DELETE /buckets/b/keys/k", status=204, headers={"X-Dynamo-Replicas": "["})
     outcome = await delete(node.target(), context=None, r=None, w=None, trace=console)
-    assert outcome is Exit.DONE
+    assert outcome is ExitStatus.DONE
     assert printed(console) == []
 
 
@@ -208,7 +208,7 @@ LOCATED = {
 
 async def test_locate_shows_primaries_before_stand_ins(node: FakeNode, console: Console) -> None:
     node.reports("/admin/locate/types/default/buckets/b/keys/k", LOCATED)
-    assert await locate(node.target(), console, as_json=False) is Exit.DONE
+    assert await locate(node.target(), console, as_json=False) is ExitStatus.DONE
     first, _, *rows = printed(console)
     assert first == ["partition", "17"]
     assert rows == [
@@ -250,7 +250,9 @@ async def test_a_put_and_a_touch_take_a_time_to_live(node, given, ttl_s):
     assert (await run(node, "put", "b", "k", "v", "--ttl", given)).exit_code == 0
     assert (await run(node, "touch", "b", "k", "--ttl", given)).exit_code == 0
     assert [float(parse_qs(asked[2])["ttl_s"][0]) for asked in node.asked] == [ttl_s] * 2
-    assert (await run(node, "touch", "b", "other", "--ttl", given)).exit_code == Exit.NOT_FOUND
+    assert (
+        await run(node, "touch", "b", "other", "--ttl", given)
+    ).exit_code == ExitStatus.NOT_FOUND
 
 
 @pytest.mark.parametrize("given", ["-1", "nan", "soon", "1w", ""])

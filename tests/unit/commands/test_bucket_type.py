@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from dynamo.cli import main
-from dynamo.commands.printing import Exit
+from dynamo.commands.printing import ExitStatus
 from tests.unit.commands.asked import FakeNode
 
 CARTS = "/admin/bucket-types/carts"
@@ -154,10 +154,14 @@ async def test_an_activation_says_whether_it_changed_something(node) -> None:
 @pytest.mark.parametrize(
     ("changes", "facts", "status"),
     [
-        ({"active": True}, [], Exit.DONE),
-        ({}, [], Exit.DONE),
-        ({"unaware": {"n3": "gone", "n2": "slow"}}, ["n2 (slow)", "n3 (gone)"], Exit.UNSETTLED),
-        ({"created": False}, ["settings"], Exit.UNSETTLED),
+        ({"active": True}, [], ExitStatus.DONE),
+        ({}, [], ExitStatus.DONE),
+        (
+            {"unaware": {"n3": "gone", "n2": "slow"}},
+            ["n2 (slow)", "n3 (gone)"],
+            ExitStatus.UNSETTLED,
+        ),
+        ({"created": False}, ["settings"], ExitStatus.UNSETTLED),
     ],
 )
 async def test_the_status_tells_how_far_a_type_is_and_its_properties(
@@ -180,7 +184,7 @@ async def test_the_status_tells_how_far_a_type_is_and_its_properties(
 
 
 async def test_the_status_of_no_type_is_not_found(node: FakeNode) -> None:
-    assert (await run(node, "status", "carts")).exit_code == Exit.NOT_FOUND
+    assert (await run(node, "status", "carts")).exit_code == ExitStatus.NOT_FOUND
 
 
 async def test_the_list_names_types_and_whether_they_are_active(node: FakeNode) -> None:

@@ -9,9 +9,9 @@ from click.testing import CliRunner
 
 from dynamo.cli import main
 from dynamo.commands import cluster
-from dynamo.commands.moves_printing import duration
-from dynamo.commands.printing import Exit
-from dynamo.core.cluster.placement import SeatState
+from dynamo.commands.moves_printing import format_duration
+from dynamo.commands.printing import ExitStatus
+from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.rebalancing.changes import Changes, planned_placement
 from dynamo.core.rebalancing.report import preview_of, status_of
 from tests.unit.core.rebalancing.clusters import SEAT, born, finished, surveyed
@@ -20,7 +20,7 @@ from tests.unit.http.nodes import until
 FOUR = born(4)
 LEAVING = planned_placement(Changes(leave=["n4"]), surveyed(FOUR))
 PREVIEW = preview_of("8f3a02c1", LEAVING, surveyed(FOUR).progress_by_node)
-ASKS = {"seat": SEAT._replace(state=SeatState.WAITS)}
+ASKS = {"seat": SEAT._replace(state=PlacementRole.WAITS)}
 
 STATUS = "GET /admin/cluster"
 PLANS, COMMIT, ABORT = (f"POST /admin/cluster/{what}" for what in ("plans", "commit", "abort"))
@@ -120,11 +120,11 @@ async def test_zones_are_printed_as_text(node):
 @pytest.mark.parametrize(
     ("survey", "exit_code"),
     [
-        (surveyed(FOUR, silent=["n4"], n5=ASKS), Exit.DONE),
-        (surveyed(FOUR, n5={}), Exit.UNSETTLED),
-        (surveyed(FOUR, removed=["n4"]), Exit.UNSETTLED),
-        (surveyed(LEAVING), Exit.UNSETTLED),
-        (surveyed(finished(LEAVING)), Exit.UNSETTLED),
+        (surveyed(FOUR, silent=["n4"], n5=ASKS), ExitStatus.DONE),
+        (surveyed(FOUR, n5={}), ExitStatus.UNSETTLED),
+        (surveyed(FOUR, removed=["n4"]), ExitStatus.UNSETTLED),
+        (surveyed(LEAVING), ExitStatus.UNSETTLED),
+        (surveyed(finished(LEAVING)), ExitStatus.UNSETTLED),
     ],
 )
 async def test_a_cluster_is_settled_if_nothing_more_happens_by_itself(node, survey, exit_code):
@@ -137,7 +137,7 @@ async def test_a_cluster_is_not_settled_while_a_node_refills(node):
     nodes = [msgspec.structs.replace(one, refills=one.node == "n2") for one in now.nodes]
     answers(node, STATUS, msgspec.structs.replace(now, nodes=nodes))
     done = await run(node, "status --wait-s 0")
-    assert (done.exit_code, "refilling" in done.stdout) == (Exit.UNSETTLED, True)
+    assert (done.exit_code, "refilling" in done.stdout) == (ExitStatus.UNSETTLED, True)
 
 
 async def test_a_wait_ends_with_the_move(node, monkeypatch):
@@ -146,8 +146,8 @@ async def test_a_wait_ends_with_the_move(node, monkeypatch):
     waiting = asyncio.create_task(run(node, "status --wait-s 60"))
     await until(lambda: len(node.asked) > 1)
     answers(node, STATUS, status_of(surveyed(FOUR)))
-    assert (await waiting).exit_code == Exit.DONE
+    assert (await waiting).exit_code == ExitStatus.DONE
 
 
 def test_durations_are_rough():
-    assert [*map(duration, (0, 89, 600, 9000))] == ["1 s", "89 s", "10 min", "2.5 h"]
+    assert [*map(format_duration, (0, 89, 600, 9000))] == ["1 s", "89 s", "10 min", "2.5 h"]

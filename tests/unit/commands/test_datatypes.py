@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from dynamo.commands.printing import Exit
+from dynamo.commands.printing import ExitStatus
 from tests.unit.commands.running import run
 
 PATH = "/types/t/buckets/b/datatypes/k"
@@ -23,7 +23,7 @@ async def test_a_value_is_printed_for_scripts(node, kind, value, printed):
 async def test_a_missing_key_has_a_status_of_its_own(node):
     node.says(f"GET {PATH}", status=404, body=b'{"type":"counter","error":"notfound"}')
     done = await run(node, "counter", "get", *KEY)
-    assert (done.exit_code, done.stdout) == (Exit.NOT_FOUND, "")
+    assert (done.exit_code, done.stdout) == (ExitStatus.NOT_FOUND, "")
 
 
 async def test_an_increment_of_unknown_outcome_says_so(node):

@@ -2,7 +2,7 @@
 
 import json
 
-from dynamo.commands.printing import Exit
+from dynamo.commands.printing import ExitStatus
 from tests.unit.commands.reporting import run, words
 
 PRIMARIES = ["n1", "n2", "n3"]
@@ -31,7 +31,7 @@ DIVERGENCE = {
 async def test_divergence_shows_what_is_not_equal_and_has_a_status_for_it(node):
     node.reports("/admin/divergence", DIVERGENCE)
     done = await run("divergence --keys 7", node.url)
-    assert done.exit_code == Exit.UNSETTLED
+    assert done.exit_code == ExitStatus.UNSETTLED
     assert "keys_max=7" in node.asked[0][2].split("&")
     lines = words(done)
     assert lines[0][:3] == ["2", "partitions:", "1"]
@@ -48,7 +48,7 @@ async def test_a_silent_node_is_named_once_for_all_its_partitions(node):
     ]
     node.reports("/admin/divergence", DIVERGENCE | {"partitions": partitions, "keys": []})
     done = await run("divergence --keys 7", node.url)
-    assert done.exit_code == Exit.UNSETTLED
+    assert done.exit_code == ExitStatus.UNSETTLED
     lines = words(done)
     assert lines[0][0] == "256"
     named = [line for line in lines if "n2," in line]
@@ -61,5 +61,5 @@ async def test_divergence_of_equal_replicas_is_one_line_and_status_0(node):
     equal = DIVERGENCE | {"equal": True, "partitions": [], "keys": [], "keys_left_out": False}
     node.reports("/admin/divergence", equal)
     done = await run("divergence", node.url)
-    assert (done.exit_code, len(words(done))) == (Exit.DONE, 1)
+    assert (done.exit_code, len(words(done))) == (ExitStatus.DONE, 1)
     assert json.loads((await run("divergence --json", node.url)).stdout) == equal

@@ -51,14 +51,14 @@ class Served:
         return {name async for name in self.bucket.list_keys()}
 
     def fail_pages(self, *, after, times):
-        page, verdicts = self.node.dump_reader.page, [False] * after + [True] * times
+        page, verdicts = self.node.dump_reader.read_page, [False] * after + [True] * times
 
         async def failing(wanted):
             if verdicts and verdicts.pop(0):
                 raise NotReady("n2 is down")
             return await page(wanted)
 
-        self.node.dump_reader.page = failing
+        self.node.dump_reader.read_page = failing
 
 
 @asynccontextmanager
@@ -187,12 +187,12 @@ async def test_properties_that_would_hide_siblings_stop_a_restore_unless_they_ar
 
 async def test_a_pipe_is_judged_like_a_file():
     async with served(NAMES) as source, served() as target:
-        page = source.node.dump_reader.page
+        page = source.node.dump_reader.read_page
 
         async def lacking(wanted):
             return replace(await page(wanted), may_lack=True)
 
-        source.node.dump_reader.page = lacking
+        source.node.dump_reader.read_page = lacking
         await source.run("dump", str(DUMP))
         for words, status, said in [(("--bucket", "typo"), 1, "no key"), ((), 0, "--best-effort")]:
             for pipe in (None, Pipe(DUMP.read_bytes())):
@@ -203,7 +203,8 @@ async def test_a_pipe_is_judged_like_a_file():
 async def test_a_conflict_is_named_with_the_command_that_resolves_it():
     async with served(NAMES) as source, served() as target:
         await source.run("dump", "my dump")
-        target.node.stores.objects.minter.renew()  # both nodes have drawn the same actor
+        # Both nodes have drawn the same actor.
+        target.node.stores.objects.dot_generator.renew_actor()
         await target.bucket.put("k7", b"mine")
         done = await target.run("restore", "--bucket", "b", "my dump")
         assert (done.exit_code, await target.names()) == (3, NAMES)

@@ -26,7 +26,7 @@ from dynamo.commands.prepare.site import (
     parse_machine,
     update_deployment,
 )
-from dynamo.commands.samples import sample
+from dynamo.commands.samples import read_sample
 from dynamo.core.users.passwords import is_generated
 from dynamo.credentials import read_login
 from dynamo.errors import ConfigError
@@ -70,7 +70,7 @@ def test_each_node_is_locked_and_ready_for_redis_clients_and_regions(shop):
         assert [seed.address.host for seed in node.seeds] == [*THREE]
         assert {host, "10.0.0.10"} <= set(hosts_in(Path(node.certs_dir)))
     written = (shop / "haproxy/haproxy.cfg").read_text()
-    assert written.partition("\n")[2] == sample("haproxy.cfg").partition("\n")[2]
+    assert written.partition("\n")[2] == read_sample("haproxy.cfg").partition("\n")[2]
 
 
 def test_each_secret_is_in_one_private_file(shop):

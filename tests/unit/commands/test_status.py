@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from dynamo.commands import status
 from dynamo.core.reports.hidden_writes import NodeHiddenWrites, add_up_hidden_writes
 from dynamo.core.reports.tombstones import ExpiredKeys
-from dynamo.core.reports.verdict import Health, judge
+from dynamo.core.reports.verdict import Health, judge_health
 from tests.unit.commands.asked import fake_node
 from tests.unit.commands.reporting import knows, run, words
 from tests.unit.core.reports.situations import NOW_MS, situation
@@ -27,7 +27,7 @@ def is_in(node, now, *, verdict=None, level=2, **more):
         cluster="c",
         at_ms=NOW_MS,
         epoch=1,
-        verdict=verdict or judge(now),
+        verdict=verdict or judge_health(now),
         nodes=[replace(one, version=one.vitals and "0.2.0") for one in now.nodes],
         moving=now.moving,
         **more,
@@ -93,7 +93,7 @@ async def test_a_wait_ends_when_the_refill_does(node, monkeypatch):
 
 async def test_the_promise_of_an_old_node_is_not_passed_on(node):
     now = situation(3, down=["n3"])
-    old = replace(judge(now), can_wait="Until morning, yes.", next_failure=None)
+    old = replace(judge_health(now), can_wait="Until morning, yes.", next_failure=None)
     is_in(node, now, verdict=old, level=None)
     for line in ("status", "status --json"):
         said = (await run(line, node.url)).stdout

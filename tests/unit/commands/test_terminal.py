@@ -9,9 +9,9 @@ import pytest
 
 from dynamo import Client
 from dynamo.cli import main
-from dynamo.commands.printing import table_of
+from dynamo.commands.printing import new_table
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.text import guard_terminal
+from dynamo.terminal.text import escape_terminal_output
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import serving
 
@@ -72,11 +72,11 @@ async def test_no_command_lets_a_name_or_a_value_control_the_terminal():
 def test_text_stays_readable_and_tables_keep_their_own_styles(monkeypatch):
     monkeypatch.setenv("TERM", "xterm")
     attached(monkeypatch, screen := Screen())
-    guard_terminal()
+    escape_terminal_output()
     for byte in "grün\t".encode() + b"\xff\n":
         sys.stdout.buffer.write(bytes([byte]))
     assert screen.getvalue().decode() == "grün\t\\xff\n"
-    table = table_of("name")
+    table = new_table("name")
     table.add_row(CONTROLS)
     plain_console().print(table)
     assert b"\x1b[1mname" in screen.getvalue()

@@ -10,7 +10,7 @@ import pytest
 from dynamo import TEXT, Client, RateLimited, Value
 from dynamo.client.errors import Lost, Unreachable
 from dynamo.commands.transfer import importer, retries
-from dynamo.commands.transfer.requests import Requests
+from dynamo.commands.transfer.requests import TransferClient
 from tests.unit.commands.running import run
 from tests.unit.http.nodes import add_members, running
 from tests.unit.http.talk import serving
@@ -125,7 +125,9 @@ async def test_a_wrong_line_stores_nothing_of_a_file_and_all_before_it_of_a_pipe
 
 
 async def test_a_key_that_fails_is_named_with_its_line(at, file, monkeypatch):
-    monkeypatch.setattr(Requests, "limits", lambda _: None)  # as at nodes of an older release
+    monkeypatch.setattr(
+        TransferClient, "read_limits", lambda _: None
+    )  # as at nodes of an older release
     done = await run(at, "import", "b", file(f"key,value\na,1\nlarge,{'x' * 2000}\n"))
     assert (done.exit_code, done.stdout) == (1, "imported 1 key\n")
     assert "line 3, key large" in done.stderr

@@ -15,12 +15,12 @@ from hypothesis import strategies as st
 from dynamo import Found, Value
 from dynamo.commands.transfer import json_lines, rows, tables
 from dynamo.commands.transfer.files import read_entries
-from dynamo.commands.transfer.instants import instant_s, instant_text
-from dynamo.commands.transfer.json_lines import line_of
+from dynamo.commands.transfer.instants import format_timestamp, parse_timestamp_s
+from dynamo.commands.transfer.json_lines import encode_json_line
 from dynamo.commands.transfer.lines import BadLine
-from dynamo.commands.transfer.records import Layout, records_of
-from dynamo.commands.transfer.redis_values import as_redis_value, as_value
-from dynamo.commands.transfer.tables import guarded, header_row, row_of
+from dynamo.commands.transfer.records import ColumnLayout, records_of
+from dynamo.commands.transfer.redis_values import as_record_value, as_redis_value
+from dynamo.commands.transfer.tables import encode_row, escape_formula, header_row
 from dynamo.core.expiry.expiry_times import NEVER_MS
 
 CSV = 'key,value\nä,"1,5"\n007,"two\nlines"\n'
@@ -72,7 +72,9 @@ def test_valid_csv_is_stored_as_it_is_written(table, name, separator, quoting):
     text = io.StringIO(newline="")
     table = [[f"x{first}", "k", last] for first, last in table]
     csv.writer(text, delimiter=separator, quoting=quoting).writerows([[name, "id", "z"], *table])
-    stored = [json.loads(value) for _, value in pairs(text.getvalue(), layout=Layout("id", None))]
+    stored = [
+        json.loads(value) for _, value in pairs(text.getvalue(), layout=ColumnLayout("id", None))
+    ]
     assert stored == [dict(zip((name, "id", "z"), row, strict=True)) for row in table]
 
 
@@ -96,11 +98,13 @@ def test_padding_is_dropped_only_outside_of_quotes():
 )
 def test_the_files_of_other_programs_are_read(text, key, value):
     for data in (text, gzip.compress(text.encode())):
-        assert pairs(data, layout=Layout(key, value)) == [("7", "Ann")]
+        assert pairs(data, layout=ColumnLayout(key, value)) == [("7", "Ann")]
 
 
 def test_unnamed_columns_are_kept_unless_they_number_the_rows_of_an_export():
-    assert pairs(",id\n0,7\n", layout=Layout("id", None)) == [("7", '{"column_1":"0","id":"7"}')]
+    assert pairs(",id\n0,7\n", layout=ColumnLayout("id", None)) == [
+        ("7", '{"column_1":"0","id":"7"}')
+    ]
     assert pairs(",key,value\n0,a,b\n") == pairs("a\tb\n", columns=["key", "value"]) == [("a", "b")]
 
 
@@ -108,10 +112,10 @@ def test_unnamed_columns_are_kept_unless_they_number_the_rows_of_an_export():
     ("text", "layout", "said"),
     [
         ('{"Item":{"pk":{"S":"7"}}}', None, "--key Item.pk"),
-        ('{"Item":{"pk":{"S":"7"}}}', Layout("pk", None), "--key Item.pk"),
+        ('{"Item":{"pk":{"S":"7"}}}', ColumnLayout("pk", None), "--key Item.pk"),
         ('{"_id":{"$oid":"7"},"a":1}', None, "--key _id"),
-        ("7,Ann\n", Layout("id", None), "--columns"),
-        ("id,weight\n,kg\n", Layout("id", None), "column 'id'"),
+        ("7,Ann\n", ColumnLayout("id", None), "--columns"),
+        ("id,weight\n,kg\n", ColumnLayout("id", None), "column 'id'"),
     ],
 )
 def test_a_refusal_names_the_way_out(text, layout, said):
@@ -140,7 +144,9 @@ def test_an_instant_has_several_forms(at):
 @given(st.integers(0, NEVER_MS))
 @example(NEVER_MS)
 def test_each_instant_of_the_store_has_a_form(at_ms):
-    assert instant_s(instant_text(at_ms / 1000)) == pytest.approx(at_ms / 1000, abs=0.002, rel=0)
+    assert parse_timestamp_s(format_timestamp(at_ms / 1000)) == pytest.approx(
+        at_ms / 1000, abs=0.002, rel=0
+    )
 
 
 @pytest.mark.parametrize(
@@ -166,7 +172,7 @@ def test_a_line_of_many_small_things_takes_memory_by_its_size(start, piece, end,
     tracemalloc.start()
     try:
         with suppress(BadLine):
-            entries(data, key and Layout(key, None))
+            entries(data, key and ColumnLayout(key, None))
         assert tracemalloc.get_traced_memory()[1] < 8 * len(data) + 50_000
     finally:
         tracemalloc.stop()
@@ -178,7 +184,9 @@ def test_no_cell_begins_a_formula_whichever_separator_is_taken(text, separator):
     value = Value(body=text.encode(), indexes=(("a_bin", text.replace("\n", "")),))
     [record] = records_of(f"k{text}".encode(), found(value), NOW)
     for taken in ",;\t|":
-        for cells in csv.reader(io.StringIO(row_of(record, separator).decode()), delimiter=taken):
+        for cells in csv.reader(
+            io.StringIO(encode_row(record, separator).decode()), delimiter=taken
+        ):
             assert not [cell for cell in cells if cell.startswith(("=", "-", "@"))]
 
 
@@ -187,7 +195,7 @@ _MEMBERS = st.binary(max_size=3) | st.sampled_from([b"\\xff", b"\\\\xff", b"\\\x
 
 @given(st.sets(_MEMBERS, min_size=1).map(sorted) | st.dictionaries(_MEMBERS, _MEMBERS, min_size=1))
 def test_a_hash_or_set_of_any_bytes_is_read_back_exactly(held):
-    assert as_redis_value(as_value(held)) == held
+    assert as_redis_value(as_record_value(held)) == held
 
 
 def test_the_siblings_of_a_key_are_bounded_together(monkeypatch):
@@ -221,10 +229,12 @@ def test_a_codec_that_is_not_for_files_is_refused(encoding):
 
 
 def test_other_records_are_stored_as_json_and_no_number_is_changed():
-    assert pairs("ID;zip\n7;007\n", layout=Layout("id", None)) == [("7", '{"ID":"7","zip":"007"}')]
-    assert pairs("id;zip\n7;007\n", layout=Layout("id", "zip")) == [("7", "007")]
+    assert pairs("ID;zip\n7;007\n", layout=ColumnLayout("id", None)) == [
+        ("7", '{"ID":"7","zip":"007"}')
+    ]
+    assert pairs("id;zip\n7;007\n", layout=ColumnLayout("id", "zip")) == [("7", "007")]
     line = '{"id": 7, "n": 0.10000000000000000001}'
-    assert pairs(line, layout=Layout("id", None)) == [("7", line.replace(" ", ""))]
+    assert pairs(line, layout=ColumnLayout("id", None)) == [("7", line.replace(" ", ""))]
     [entry] = entries('{"key": 7, "value": null}')
     assert entry.siblings[0].value == Value(body=b"null", content_type="application/json")
 
@@ -270,7 +280,7 @@ def test_what_cannot_be_read_for_sure_is_refused_with_its_line(text, line):
 @given(
     start=st.sampled_from(["", "key,value,more\n", '{"key":"a","value":', "\ufeff"]),
     rest=st.text('{}[]":,;\n\r\0\\ud8 1akeyvlu') | st.text(),
-    layout=st.sampled_from([None, Layout("key", None)]),
+    layout=st.sampled_from([None, ColumnLayout("key", None)]),
 )
 def test_any_text_is_read_or_refused(start, rest, layout):
     with suppress(BadLine):
@@ -296,13 +306,13 @@ def test_any_text_is_read_or_refused(start, rest, layout):
 )
 def test_what_a_spreadsheet_would_convert_is_marked_as_text(text):
     [record] = records_of(text.strip().encode(), found(Value(body=text.encode())), NOW)
-    [cells] = csv.reader([row_of(record, ",").decode()])
+    [cells] = csv.reader([encode_row(record, ",").decode()])
     assert cells[:2] == [f"'{text.strip()}", f"'{text}"]
 
 
 @pytest.mark.parametrize("text", ["", "red", "42", "user1", "'tis", '{"a":-1}', "5 apples", "may"])
 def test_other_text_is_written_as_it_is(text):
-    assert guarded(text) == text
+    assert escape_formula(text) == text
 
 
 def found(*values):
@@ -330,9 +340,9 @@ def test_what_is_exported_is_read_back_exactly(key, values, tombstones, separato
     values = [*values, *[Value(body=b"", deleted=True)] * tombstones]
     records = list(records_of(key, found(*values), NOW))
     if separator is None:
-        data = b"".join(map(line_of, records))
+        data = b"".join(map(encode_json_line, records))
     else:
-        data = header_row(separator) + b"".join(row_of(one, separator) for one in records)
+        data = header_row(separator) + b"".join(encode_row(one, separator) for one in records)
     [entry] = entries(data)
     assert (entry.key, [sibling.value for sibling in entry.siblings]) == (key, values)
     assert entry.siblings[0].expires_at_s == NOW + 60

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo import Client, Value
-from dynamo.commands.transfer.requests import Requests
+from dynamo.commands.transfer.requests import TransferClient
 from tests.unit.commands.running import run
 from tests.unit.http.talk import serving, talking
 from tests.unit.resp.talk import front_end
@@ -78,13 +78,13 @@ async def test_a_write_between_the_read_and_the_write_of_an_import_stays(at, tmp
     def line(key, value, kind="text/plain"):
         return f'{{"key":"{key}","value":{value},"content_type":"{kind}"}}\n'
 
-    store = Requests.store
+    store = TransferClient.store
 
     def overtaken(self, keys, given, w):
         store(self, keys, lambda _: type(given(keys[0]))(b"first"), w)
         return store(self, keys, given, w)
 
-    monkeypatch.setattr(Requests, "store", overtaken)
+    monkeypatch.setattr(TransferClient, "store", overtaken)
     done = await imported(at, tmp_path, line("a", 1) + line("b", [1], "application/riak_set"))
     assert "skipped 2 keys with another value" in done.stdout
     assert await at.ask("MGET", "a", "b") == [b"first", b"first"]

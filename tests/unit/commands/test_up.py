@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 from rich.console import Console
 
-from dynamo.client.reports import Load
-from dynamo.commands.up import NodeView, events, overview
+from dynamo.client.reports import RequestLoad
+from dynamo.commands.up import NodeView, node_table, state_change_lines
 from dynamo.commands.up_first_steps import print_first_steps
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster import LocalCluster
@@ -31,46 +31,48 @@ def view(state: ProcessState = ProcessState.SERVING, *, up_by: int = 4, asked: i
 
 
 def test_nothing_is_said_of_a_node_that_is_well(node: NodeProcess) -> None:
-    assert events(node, None, view()) == []
-    assert events(node, view(), view()) == []
+    assert state_change_lines(node, None, view()) == []
+    assert state_change_lines(node, view(), view()) == []
 
 
 def test_a_death_is_told_once_with_its_last_words_and_the_way_back(node: NodeProcess) -> None:
     died = view(ProcessState.DIED)
-    lines = events(node, view(), died)
+    lines = state_change_lines(node, view(), died)
     assert lines[0].startswith("n2 died, ")
     assert lines[0].endswith("last in its log: last words")
     assert lines[1] == f"  start it again with: dynamo serve --config {node.settings_path}"
-    assert events(node, died, died) == []
+    assert state_change_lines(node, died, died) == []
 
 
 def test_a_change_of_what_the_others_say_is_told(node: NodeProcess) -> None:
-    assert events(node, view(), view(up_by=3)) == ["n2 is suspected by some"]
-    assert events(node, view(up_by=3), view(up_by=0)) == ["n2 is suspected by all"]
-    assert events(node, view(up_by=0), view()) == ["n2 is up"]
+    assert state_change_lines(node, view(), view(up_by=3)) == ["n2 is suspected by some"]
+    assert state_change_lines(node, view(up_by=3), view(up_by=0)) == ["n2 is suspected by all"]
+    assert state_change_lines(node, view(up_by=0), view()) == ["n2 is up"]
 
 
 def test_a_node_that_is_suspected_from_the_start_is_told(node: NodeProcess) -> None:
-    assert events(node, None, view(up_by=0)) == ["n2 is suspected by all"]
+    assert state_change_lines(node, None, view(up_by=0)) == ["n2 is suspected by all"]
 
 
 def test_silence_of_all_others_is_no_news_of_this_one(node: NodeProcess) -> None:
-    assert events(node, view(), view(up_by=0, asked=0)) == []
+    assert state_change_lines(node, view(), view(up_by=0, asked=0)) == []
 
 
 def test_a_missing_log_has_no_last_words(node: NodeProcess) -> None:
     node.log_path.write_text(" \n")
-    assert node.last_words()
+    assert node.last_log_line()
     node.log_path.unlink()
-    assert str(node.log_path) in node.last_words()
+    assert str(node.log_path) in node.last_log_line()
 
 
 def test_a_node_that_somebody_started_again_serves_elsewhere(node: NodeProcess) -> None:
     died = view(ProcessState.DIED)
     again = replace(died, other_pid=77)
-    assert (died.process, again.process) == ("died", "serving elsewhere")
-    assert events(node, died, again) == ["n2 serves again as process 77, started by hand"]
-    assert events(node, again, again) == []
+    assert (died.process_state, again.process_state) == ("died", "serving elsewhere")
+    assert state_change_lines(node, died, again) == [
+        "n2 serves again as process 77, started by hand"
+    ]
+    assert state_change_lines(node, again, again) == []
 
 
 def shown(tmp_path: Path, nodes: int, *, width: int, height: int) -> list[str]:
@@ -82,10 +84,12 @@ def shown(tmp_path: Path, nodes: int, *, width: int, height: int) -> list[str]:
         settings = Settings(cluster=ClusterConfig(), node=config)
         cluster.nodes[config.node_id] = NodeProcess(settings, tmp_path, lock_fd=-1)
     died = replace(
-        view(ProcessState.DIED), other_pid=4_000_000, load=Load(node_gets=10**6, node_puts=10**6)
+        view(ProcessState.DIED),
+        other_pid=4_000_000,
+        load=RequestLoad(node_gets=10**6, node_puts=10**6),
     )
     console = Console(file=io.StringIO(), width=width, height=height, soft_wrap=True)
-    console.print(overview(cluster, dict.fromkeys(cluster.nodes, died), console))
+    console.print(node_table(cluster, dict.fromkeys(cluster.nodes, died), console))
     assert isinstance(console.file, io.StringIO)
     return console.file.getvalue().splitlines()
 
@@ -118,6 +122,6 @@ def test_the_first_steps_lead_to_no_node_that_has_exited(pids):
         for config in [NodeConfig(node_id=name, data_dir=Path("data"))]
     }
     console = Console(file=io.StringIO())
-    print_first_steps(SimpleNamespace(nodes=nodes, is_secure=False, founders=2), console)
+    print_first_steps(SimpleNamespace(nodes=nodes, is_secure=False, founder_count=2), console)
     printed = console.file.getvalue()
     assert ("n1" in printed, "curl" in printed) == (False, any(pids))

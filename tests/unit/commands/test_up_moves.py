@@ -3,8 +3,8 @@
 from msgspec.structs import replace
 
 from dynamo.commands.moves_printing import print_status
-from dynamo.commands.up_moves import PROGRESS_S, MoveLines
-from dynamo.core.rebalancing.report import Majority, Move, MoveStatus, NodeShare, Wait
+from dynamo.commands.up_moves import PROGRESS_S, MoveReporter
+from dynamo.core.rebalancing.report import Majority, Move, MoveBlocker, MoveStatus, NodeShare
 
 
 def share(node, now, then):
@@ -38,25 +38,28 @@ AFTER = report(n1=(128, 128), n2=(128, 128))
 
 
 def test_a_move_is_told_once_then_its_progress_from_time_to_time_then_its_end():
-    lines = MoveLines()
-    assert lines.new_lines(BEFORE, 0) == []
-    assert "128 of 256" in lines.new_lines(DURING, 0)[0]
+    lines = MoveReporter()
+    assert lines.unreported_lines(BEFORE, 0) == []
+    assert "128 of 256" in lines.unreported_lines(DURING, 0)[0]
     further = replace(
-        DURING, copies_done=70, copies_moving=58, waits=[Wait(node="n1", partitions=58, reason="")]
+        DURING,
+        copies_done=70,
+        copies_moving=58,
+        waits=[MoveBlocker(node="n1", partitions=58, reason="")],
     )
-    assert lines.new_lines(further, PROGRESS_S / 2) == []
-    [progress] = lines.new_lines(further, PROGRESS_S)
+    assert lines.unreported_lines(further, PROGRESS_S / 2) == []
+    [progress] = lines.unreported_lines(further, PROGRESS_S)
     assert "70 of 128" in progress
     assert "n1" in progress
-    assert lines.new_lines(further, 100) == []
-    assert len(lines.new_lines(AFTER, 100)) == 1
-    assert lines.new_lines(AFTER, 200) == []
+    assert lines.unreported_lines(further, 100) == []
+    assert len(lines.unreported_lines(AFTER, 100)) == 1
+    assert lines.unreported_lines(AFTER, 200) == []
 
 
 def test_the_end_of_a_move_that_no_report_showed_is_told():
-    lines = MoveLines()
-    lines.new_lines(BEFORE, 0)
-    assert len(lines.new_lines(AFTER, 1)) == 1
+    lines = MoveReporter()
+    lines.unreported_lines(BEFORE, 0)
+    assert len(lines.unreported_lines(AFTER, 1)) == 1
 
 
 def test_the_status_names_the_silent_node_that_a_leaver_may_wait_for(capsys):

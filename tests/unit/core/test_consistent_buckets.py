@@ -4,7 +4,7 @@ import pytest
 
 from dynamo.core.consistent_buckets import state_after_operation
 from dynamo.core.datatypes.operations import ReadObject, ReplaceObject, RestoreObject, TouchObject
-from dynamo.core.datatypes.update_context import Moment
+from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.encoding.codec import decode_value, encode_siblings, encode_value
 from dynamo.core.ids import Actor
 from dynamo.core.values import Conflicts, Value
@@ -27,7 +27,7 @@ def concurrent(older_policy, newer_policy, **newer):
 
 def applied(state, operation):
     position = OrderPosition(STAMP, b"", is_agreed=True)
-    moment = Moment(9, 9, 0, 6, False, lambda _: False, False, True, position)
+    moment = UpdateContext(9, 9, 0, 6, False, lambda _: False, False, True, position)
     return state_after_operation(state, C, 0, operation, moment).state
 
 

@@ -13,10 +13,10 @@ from dynamo.core.datatypes.content import Content, ContentNode, Kind, Presence, 
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.dumps import counts
 from dynamo.core.dumps.contents import BUCKETS_MAX, BucketEntry, DumpHeader, decode, encode
-from dynamo.core.dumps.states import checked_states
+from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding import codec
 from dynamo.core.encoding.codec import decode_siblings, decode_value, encode_siblings, encode_value
-from dynamo.core.encoding.packed_items import items_in
+from dynamo.core.encoding.packed_items import count_packed_items
 from dynamo.core.values import VALUE_ENTRIES_MAX, Value
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest, CodecError
@@ -52,7 +52,7 @@ def set_of(*members):
 def test_siblings_are_counted_before_they_are_decoded():
     in_a_dump, from_a_peer = claiming(counts.KEY_ENTRIES_MAX), claiming(codec.STATE_ENTRIES_MAX)
     with refused_within(10**5, BadRequest, "siblings and writers"):
-        checked_states([KEY], [in_a_dump], 2)
+        validate_states([KEY], [in_a_dump], 2)
     with refused_within(10**5, CodecError, "actors and values"):
         decode_siblings(from_a_peer)
 
@@ -60,9 +60,9 @@ def test_siblings_are_counted_before_they_are_decoded():
 def test_the_siblings_of_a_page_count_together(monkeypatch):
     monkeypatch.setattr(counts, "PAGE_ENTRIES_MAX", 10)
     keys, states = [KEY + b"1", KEY + b"2"], [state_of(*[PLAIN] * 5)] * 2
-    assert checked_states(keys[:1], states[:1], 2)
+    assert validate_states(keys[:1], states[:1], 2)
     with pytest.raises(BadRequest, match="siblings and writers"):
-        checked_states(keys, states, 2)
+        validate_states(keys, states, 2)
 
 
 def test_nested_arrays_in_a_head_are_counted_before_they_are_decoded():
@@ -75,7 +75,7 @@ def test_the_most_metadata_that_can_be_stored_can_be_restored():
     pairs = (("a_bin", "b"),) * VALUE_ENTRIES_MAX
     links = ((b"a", b"b", b"c"),) * VALUE_ENTRIES_MAX
     value = Value(body=b"\xc1" * 2**22, content_type="a/b", meta=pairs, indexes=pairs, links=links)
-    assert checked_states([KEY], [state_of(value)], 2)
+    assert validate_states([KEY], [state_of(value)], 2)
 
 
 @pytest.mark.parametrize(
@@ -88,17 +88,17 @@ def test_the_most_metadata_that_can_be_stored_can_be_restored():
 )
 def test_the_items_of_all_siblings_count_together(monkeypatch, value):
     monkeypatch.setattr(counts, "KEY_ITEMS_MAX", 1000)
-    assert checked_states([KEY], [state_of(value)], 2)
+    assert validate_states([KEY], [state_of(value)], 2)
     with pytest.raises(BadRequest, match="1000 items"):
-        checked_states([KEY], [state_of(value, value)], 2)
+        validate_states([KEY], [state_of(value, value)], 2)
 
 
 def test_siblings_that_would_take_long_to_join_are_refused():
     with pytest.raises(BadRequest, match="to be merged"):
-        checked_states([KEY], [state_of(*(set_of(b"%d" % n) for n in range(1100)))], 2)
+        validate_states([KEY], [state_of(*(set_of(b"%d" % n) for n in range(1100)))], 2)
     sketch = Content(Kind.HLL, ContentNode((Sketch(A, 1, bytes(2**17)),)))
     with pytest.raises(BadRequest, match="precision"):
-        checked_states([KEY], [state_of(to_value(Version({A: 1}, [sketch]), 1))], 2)
+        validate_states([KEY], [state_of(to_value(Version({A: 1}, [sketch]), 1))], 2)
 
 
 def test_the_buckets_of_a_header_are_counted_before_they_are_decoded():
@@ -110,7 +110,7 @@ def test_the_buckets_of_a_header_are_counted_before_they_are_decoded():
 @given(st.binary(max_size=30))
 def test_any_bytes_are_counted_or_refused(packed):
     try:
-        assert items_in(packed, 100) >= bool(packed)
+        assert count_packed_items(packed, 100) >= bool(packed)
     except CodecError:
         with pytest.raises(ValueError):
             msgpack.unpackb(packed)

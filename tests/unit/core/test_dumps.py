@@ -14,23 +14,23 @@ from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
 from dynamo.core.datatypes.versions import Version, to_value
 from dynamo.core.dumps import frames
-from dynamo.core.dumps.buckets import entries_of, plan
+from dynamo.core.dumps.buckets import bucket_entries_of, plan_restore
 from dynamo.core.dumps.contents import (
     BucketEntry,
     DumpCursor,
     DumpHeader,
     DumpOrigin,
     DumpPage,
-    Selection,
+    KeySelection,
 )
 from dynamo.core.dumps.frames import FIRST_LINE, FrameReader, FrameWriter
-from dynamo.core.dumps.restoring import restored
-from dynamo.core.dumps.states import checked_states
+from dynamo.core.dumps.restoring import restore_key
+from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
-from dynamo.core.expiry.expiry_times import values_of
+from dynamo.core.expiry.expiry_times import values_with_expiry
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.objects.conflicts import visible_values
-from dynamo.core.objects.touches import state_after_touch, touch_until
+from dynamo.core.objects.touches import make_touch_marker, state_after_touch
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Siblings
@@ -52,19 +52,19 @@ def header_of(buckets=(), n_val=3):
         level=2,
         partitions=2,
         n_val=n_val,
-        selection=Selection(),
+        selection=KeySelection(),
         buckets=list(buckets),
     )
 
 
 def frames_of(*contents):
     writer = FrameWriter()
-    return [FIRST_LINE, *map(writer.frame, contents)]
+    return [FIRST_LINE, *map(writer.encode_frame, contents)]
 
 
 def read(data):
     reader = FrameReader(io.BytesIO(data).read)
-    return reader.header, list(reader.pages())
+    return reader.header, list(reader.read_pages())
 
 
 FRAMES = frames_of(header_of(), *PAGES)
@@ -126,15 +126,15 @@ def holding(counter=1, **value):
 )
 def test_a_state_that_would_break_requests_is_refused(key, state):
     with pytest.raises(BadRequest):
-        checked_states([key], [state], 2)
+        validate_states([key], [state], 2)
 
 
 @given(st.integers(0, len(holding()) - 1), st.binary(max_size=4))
 def test_any_altered_state_is_refused_or_can_be_restored(at, patch):
     state = holding()[:at] + patch + holding()[at + len(patch) :]
     with suppress(BadRequest):
-        [dumped] = checked_states([KEY], [state], 2)
-        dumped.restored(b"", Conflicts.LATEST, 0, is_own=True, undelete=True)
+        [dumped] = validate_states([KEY], [state], 2)
+        dumped.restore_encoded(b"", Conflicts.LATEST, 0, is_own=True, undelete=True)
 
 
 def test_only_a_valid_state_passes_as_plain():
@@ -142,8 +142,8 @@ def test_only_a_valid_state_passes_as_plain():
     for at, byte in product(range(len(valid)), (0, 1, 10, 0x7F, 0xC3)):
         state = valid[:at] + bytes([byte]) + valid[at + 1 :]
         with suppress(BadRequest):
-            if until_ms := checked_states([KEY], [state], 2)[0].plain_until_ms:
-                [(_, value)] = values_of(decode_siblings(state))
+            if until_ms := validate_states([KEY], [state], 2)[0].plain_until_ms:
+                [(_, value)] = values_with_expiry(decode_siblings(state))
                 assert (value.expires_at_ms, value.deleted) == (until_ms, False)
 
 
@@ -156,16 +156,16 @@ def test_a_redis_string_is_passed_on_as_bytes_with_the_same_result(level, stamp)
     state = EMPTY.write(
         A, encode_value(to_value(Version({A: 1}, [incarnation], level, stamp=stamp), 0)), {}, 0
     )
-    [dumped] = checked_states([KEY], [encode_siblings(state)], level)
+    [dumped] = validate_states([KEY], [encode_siblings(state)], level)
     assert dumped.plain_until_ms == 5
-    _, reissued = restored(state, EMPTY, Conflicts.LATEST, 0, is_own=True, undelete=False)
+    _, reissued = restore_key(state, EMPTY, Conflicts.LATEST, 0, is_own=True, undelete=False)
     for held, now_ms, is_own in product([EMPTY, state, reissued], (4, 5), (False, True)):
         how = {"conflicts": Conflicts.LATEST, "now_ms": now_ms, "is_own": is_own, "undelete": True}
-        outcome, after = restored(state, held, **how)
+        outcome, after = restore_key(state, held, **how)
         expected = outcome, b"" if after is None else encode_siblings(after)
-        assert dumped.restored(encode_siblings(held), **how) == expected
+        assert dumped.restore_encoded(encode_siblings(held), **how) == expected
     with pytest.raises(BadRequest):
-        checked_states([KEY], [dumped.encoded], level - 1)
+        validate_states([KEY], [dumped.encoded], level - 1)
 
 
 def test_a_state_that_is_passed_on_as_bytes_is_restored_as_if_it_were_decoded():
@@ -178,11 +178,11 @@ def test_a_state_that_is_passed_on_as_bytes_is_restored_as_if_it_were_decoded():
     ]
     cases = product(states, [EMPTY, *lone], Conflicts, (4, 5), (False, True))
     for state, held, conflicts, now_ms, is_own in cases:
-        [dumped] = checked_states([KEY], [encode_siblings(state)], 2)
+        [dumped] = validate_states([KEY], [encode_siblings(state)], 2)
         how = {"conflicts": conflicts, "now_ms": now_ms, "is_own": is_own, "undelete": True}
-        outcome, after = restored(state, held, **how)
+        outcome, after = restore_key(state, held, **how)
         expected = outcome, b"" if after is None else encode_siblings(after)
-        assert dumped.restored(encode_siblings(held), **how) == expected
+        assert dumped.restore_encoded(encode_siblings(held), **how) == expected
 
 
 @pytest.mark.parametrize(("order", "kept"), [((0, 1), {b"mon", b"tue"}), ((1, 0), {b"tue"})])
@@ -194,8 +194,8 @@ def test_of_two_dumps_of_its_own_cluster_the_newer_value_is_never_left_out(order
     held = EMPTY
     for at in (*order, *order):
         dumped = (monday, tuesday)[at]
-        _, held = restored(dumped, held, Conflicts.SIBLINGS, 0, is_own=True, undelete=False)
-    assert sorted(value.body for _, value in values_of(held)) == sorted(kept)
+        _, held = restore_key(dumped, held, Conflicts.SIBLINGS, 0, is_own=True, undelete=False)
+    assert sorted(value.body for _, value in values_with_expiry(held)) == sorted(kept)
 
 
 @pytest.mark.parametrize("is_own", [False, True])
@@ -207,7 +207,7 @@ def test_a_key_stays_deleted_and_is_named_unless_its_tombstone_has_seen_the_valu
     seen = dumped.version_vector() if has_seen else {}
     held = EMPTY.write(b"b" * 8, encode_value(Value(body=b"", deleted=True)), seen, 0)
     outcomes = [
-        restored(dumped, held, policy, 10, is_own=is_own, undelete=undelete)[0]
+        restore_key(dumped, held, policy, 10, is_own=is_own, undelete=undelete)[0]
         for policy in (Conflicts.SIBLINGS, Conflicts.LAST_WRITE_WINS)
         for undelete in (False, True)
     ]
@@ -218,10 +218,10 @@ def test_reissued_values_keep_their_touch_and_the_winner_of_a_tie():
     state = EMPTY
     for actor in (A, B):
         state = state.write(actor, encode_value(Value(body=actor, expires_at_ms=10)), {}, 0)
-    touch = encode_value(touch_until(99))
+    touch = encode_value(make_touch_marker(99))
     state = state_after_touch(state, A, 1, touch, {}, Conflicts.SIBLINGS, 0)
-    _, after = restored(state, EMPTY, Conflicts.LATEST, 50, is_own=True, undelete=False)
-    assert [value.expires_at_ms for _, value in values_of(after)] == [99, 99]
+    _, after = restore_key(state, EMPTY, Conflicts.LATEST, 50, is_own=True, undelete=False)
+    assert [value.expires_at_ms for _, value in values_with_expiry(after)] == [99, 99]
     assert [value.body for _, value in visible_values(after, Conflicts.LATEST)] == [B]
     assert after.merge(state) is after
 
@@ -230,14 +230,14 @@ def registry_of(types=None, **buckets):
     registry = PropertyRegistry(types or {}, {})
     for name, changes in buckets.items():
         registry.apply(
-            registry.decode(registry.changed(Bucket(b"default", name.encode()), changes, "n1"))
+            registry.decode(registry.change_fact(Bucket(b"default", name.encode()), changes, "n1"))
         )
     return registry
 
 
 def planned(source, target, *, nodes=5, n_val=3, keep=False):
-    header = header_of(entries_of(source, Selection()))
-    return plan(header, target, nodes=nodes, n_val=n_val, keep_properties=keep)
+    header = header_of(bucket_entries_of(source, KeySelection()))
+    return plan_restore(header, target, nodes=nodes, n_val=n_val, keep_properties=keep)
 
 
 def test_equal_clusters_need_nothing():
@@ -278,4 +278,4 @@ def test_what_exists_is_never_changed_and_may_forbid_the_restore(source, target,
 def test_invalid_properties_are_refused(properties):
     header = header_of([BucketEntry(b"t", b"", properties)])
     with pytest.raises(BadRequest):
-        plan(header, registry_of(), nodes=3, n_val=3, keep_properties=False)
+        plan_restore(header, registry_of(), nodes=3, n_val=3, keep_properties=False)

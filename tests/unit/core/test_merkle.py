@@ -13,7 +13,7 @@ from dynamo.core.merkle import (
     SharedTree,
     TreeDescent,
     digest_of,
-    leaves_of,
+    leaf_count_of,
     position_of,
 )
 
@@ -40,7 +40,7 @@ def shared(held: Held) -> SharedTree:
     for (index, position), digest in held.items():
         tree = trees[index]
         assert tree is not None
-        tree.toggle(position, digest)
+        tree.toggle_digest(position, digest)
     return SharedTree([tree if tree and tree.root else None for tree in trees], LEAVES)
 
 
@@ -59,7 +59,7 @@ def found(ours: Held, theirs: Held, *, breadth_max: int = 1000, turn: int = 0) -
     one, other = shared(ours), shared(theirs)
     descent = TreeDescent(one.nodes, breadth_max=breadth_max, turn=turn)
     while asked := descent.asked:
-        descent.answer(*([tree.digest(node) for node in asked] for tree in (one, other)))
+        descent.compare_digests(*([tree.digest(node) for node in asked] for tree in (one, other)))
     assert len(set(descent.differing)) == len(descent.differing)
     return set(descent.differing)
 
@@ -70,9 +70,9 @@ def test_a_tree_after_changes_equals_a_new_tree(
 ) -> None:
     kept, anew = HashTree(LEAVES), HashTree(LEAVES)
     for position, old, new in changes:
-        kept.toggle(position, old)
-        kept.toggle(position, old ^ new)
-        anew.toggle(position, new)
+        kept.toggle_digest(position, old)
+        kept.toggle_digest(position, old ^ new)
+        anew.toggle_digest(position, new)
     assert kept.root == anew.root
     assert all(kept.digest(leaf, 1) == anew.digest(leaf, 1) for leaf in range(LEAVES))
 
@@ -142,7 +142,7 @@ def test_a_key_in_another_state_has_another_digest() -> None:
 
 
 def test_positions_are_spread_over_the_leaves() -> None:
-    leaves = leaves_of(256)
+    leaves = leaf_count_of(256)
     counts = [0] * leaves
     for number in range(100 * leaves):
         counts[position_of(b"key-%d" % number) * leaves >> POSITION_BITS] += 1
@@ -151,4 +151,4 @@ def test_positions_are_spread_over_the_leaves() -> None:
 
 @pytest.mark.parametrize("partitions", [1, 8, 256, 65536])
 def test_the_total_number_of_leaves_does_not_depend_on_the_partitions(partitions: int) -> None:
-    assert leaves_of(partitions) * partitions == 2**18
+    assert leaf_count_of(partitions) * partitions == 2**18

@@ -2,16 +2,16 @@
 
 import pytest
 
-from dynamo.core.dumps.states import checked_states
+from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding.codec import (
     decode_value,
     encode_siblings,
     encode_value,
     is_tombstone,
     stamp_of,
-    unstamped,
     version_of,
-    with_order,
+    with_stamp_and_version,
+    without_stamp,
 )
 from dynamo.core.ids import Actor, Dot, Key, encode_key
 from dynamo.core.objects.conflicts import visible_values
@@ -37,24 +37,26 @@ VALUES = [
 @pytest.mark.parametrize("compress", [False, True])
 def test_an_order_changes_nothing_that_a_client_sees(value, compress):
     plain = encode_value(value, compress=compress)
-    ordered = with_order(with_order(plain, LOW, Dot(B, 1)), HIGH, VERSION)
+    ordered = with_stamp_and_version(with_stamp_and_version(plain, LOW, Dot(B, 1)), HIGH, VERSION)
     assert (stamp_of(ordered), version_of(ordered)) == (HIGH, VERSION)
     assert decode_value(ordered) == decode_value(memoryview(ordered)) == value
-    assert decode_value(unstamped(ordered)) == value
-    assert version_of(plain) is version_of(unstamped(ordered)) is None
+    assert decode_value(without_stamp(ordered)) == value
+    assert version_of(plain) is version_of(without_stamp(ordered)) is None
 
 
 def test_a_body_cannot_pass_for_an_order():
-    order = with_order(encode_value(Value(body=b"")), HIGH, VERSION)[-55:]
+    order = with_stamp_and_version(encode_value(Value(body=b"")), HIGH, VERSION)[-55:]
     value = Value(body=order, expires_at_ms=1)
     assert version_of(encode_value(value)) is None
     assert decode_value(encode_value(value)) == value
 
 
 def test_the_tombstone_of_an_expired_object_goes_on_hiding_a_lower_stamp():
-    expired = with_order(encode_value(Value(body=b"x", expires_at_ms=1)), HIGH, VERSION)
+    expired = with_stamp_and_version(encode_value(Value(body=b"x", expires_at_ms=1)), HIGH, VERSION)
     tombstone = tombstone_for(Siblings({A: (7, (expired,))}))
-    stranded = with_order(encode_value(Value(body=b"y", modified_at_ms=9)), LOW, Dot(B, 1))
+    stranded = with_stamp_and_version(
+        encode_value(Value(body=b"y", modified_at_ms=9)), LOW, Dot(B, 1)
+    )
     both = Siblings({A: (8, (tombstone,)), B: (1, (stranded,))})
     assert is_tombstone(tombstone)
     assert [value.deleted for _, value in visible_values(both, Conflicts.LATEST)] == [True]
@@ -63,8 +65,10 @@ def test_the_tombstone_of_an_expired_object_goes_on_hiding_a_lower_stamp():
 
 @pytest.mark.parametrize("content_type", ["", "text/plain"])
 def test_a_dumped_object_with_an_order_needs_level_6(content_type):
-    value = with_order(encode_value(Value(body=b"x", content_type=content_type)), HIGH, VERSION)
+    value = with_stamp_and_version(
+        encode_value(Value(body=b"x", content_type=content_type)), HIGH, VERSION
+    )
     page = [encode_key(Key(b"t", b"b", b"k"))], [encode_siblings(Siblings({A: (7, (value,))}))]
-    assert checked_states(*page, 6)
+    assert validate_states(*page, 6)
     with pytest.raises(BadRequest, match="level 6"):
-        checked_states(*page, 5)
+        validate_states(*page, 5)

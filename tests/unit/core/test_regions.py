@@ -60,16 +60,16 @@ def test_books_join_in_any_order_to_the_same_bytes(a, b, c):
     [
         (REGION_CONFIG, ASIA, b"\x01tkey"),
         (REGION_CONFIG, US, b"\x01ukey"),
-        (changes.with_state(REGION_CONFIG, "us", "paused"), US, b"\x01tkey"),
-        (changes.with_state(REGION_CONFIG, "us", "removed"), US, b"\x01tkey"),
+        (changes.with_region_state(REGION_CONFIG, "us", "paused"), US, b"\x01tkey"),
+        (changes.with_region_state(REGION_CONFIG, "us", "removed"), US, b"\x01tkey"),
         (REGION_CONFIG.with_share(replace(SHARE, stage=ShareStage.JOINING)), US, b"\x01tkey"),
         (REGION_CONFIG.with_share(replace(SHARE, stage=ShareStage.ENDED)), US, b"\x01tkey"),
         (REGION_CONFIG.with_share(replace(SHARE, origin=b"p")), US, b"\x01tkey"),
     ],
 )
 def test_only_keys_of_a_share_cross_and_only_to_its_linked_regions(region_config, region, key):
-    assert REGION_CONFIG.may_cross(b"o", US, [b"\x01tkey"])
-    assert not region_config.may_cross(b"o", region, [b"\x01tkey", key])
+    assert REGION_CONFIG.may_replicate_keys(b"o", US, [b"\x01tkey"])
+    assert not region_config.may_replicate_keys(b"o", region, [b"\x01tkey", key])
 
 
 @pytest.mark.parametrize(

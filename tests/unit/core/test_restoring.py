@@ -11,16 +11,16 @@ from dynamo.core.datatypes.operations import (
     AddScores,
     Assign,
     Delete,
-    Observe,
+    HllAdd,
     Pop,
     PushElements,
     SetText,
     Touch,
     Update,
 )
-from dynamo.core.datatypes.update_context import Moment
+from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import state_after_update
-from dynamo.core.dumps.restoring import restored
+from dynamo.core.dumps.restoring import restore_key
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
@@ -32,12 +32,15 @@ INCR, EXPIRE = AddInteger(Kind.STRING, 1), Touch(999)
 
 
 def written(actor, at_ms, *operations, state=EMPTY):
-    update, moment = Update(operations, is_atomic=True), Moment(at_ms, at_ms, 0, 3, is_ordered=True)
+    update, moment = (
+        Update(operations, is_atomic=True),
+        UpdateContext(at_ms, at_ms, 0, 3, is_ordered=True),
+    )
     return state_after_update(state, actor, at_ms, update, moment, 2**20).state
 
 
 def restore(dumped, held, conflicts=Conflicts.SIBLINGS, **how):
-    return restored(dumped, held, conflicts, 50, **{"is_own": False, "undelete": True, **how})
+    return restore_key(dumped, held, conflicts, 50, **{"is_own": False, "undelete": True, **how})
 
 
 def shown(state):
@@ -65,7 +68,7 @@ def register(text):
         ([hset(a=b"1")], [hset(a=b"1", b=b"2")], {b"a": b"1", b"b": b"2"}),
         ([INCR], [INCR], b"2"),
         ([SetText(b"7")], [INCR], b"8"),
-        ([Observe((b"a",), 14)], [Observe((b"b",), 14)], 2),
+        ([HllAdd((b"a",), 14)], [HllAdd((b"b",), 14)], 2),
         ([INCR], [SetText(b"7")], None),
         ([SetText(b"a")], [INCR], None),
         ([SetText(b"a")], [SetText(b"b")], None),

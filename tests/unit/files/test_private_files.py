@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.files.private_files import is_exposed
+from dynamo.files.private_files import is_readable_by_others
 
 
 @pytest.mark.parametrize(
@@ -24,4 +24,4 @@ def test_one_private_directory_on_the_way_protects_what_is_below(modes, exposed)
         paths[2].touch()
         for path, mode in zip(paths, modes, strict=True):
             path.chmod(mode)
-        assert [is_exposed(path) for path in paths[1:]] == exposed
+        assert [is_readable_by_others(path) for path in paths[1:]] == exposed

@@ -96,7 +96,7 @@ async def running(*, n_val=1, joins=True, engine=None, http_port=0, wall_ms=None
     try:
         if joins:
             with patch.object(cluster_joiner, "CHECK_S", 0.001):  # else most of a test's time
-                await node.joined()
+                await node.wait_until_joined()
         yield node
     finally:
         await node.stop()
@@ -121,11 +121,11 @@ def add_members(node, **tokens):
             zone="",
             tokens=(),
         )
-        node.view.learn(record.to_fact())
+        node.view.merge_fact(record.to_fact())
         records.append(replace(record, tokens=held))
     walked = placement_of_tokens(records, 8)
     placement = replace(with_members(node.view.placement, walked.members), replicas=walked.replicas)
-    node.view.learn(placement.to_fact())
+    node.view.merge_fact(placement.to_fact())
     node.view.placement_is_stored(placement)
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.core.ids import NodeId
 from dynamo.http.routes.table import ROUTES
-from dynamo.net.browser_guard import hosts_of, refusal_reason
+from dynamo.net.browser_guard import allowed_hosts_of, refusal_reason
 from dynamo.settings.schema import NodeConfig
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import PLAIN, connected, serving
@@ -72,7 +72,7 @@ def config(http_host="127.0.0.1", **settings):
     ],
 )
 def test_a_node_on_loopback_answers_programs_and_its_own_pages(headers, answered):
-    assert (refusal_reason(headers, hosts_of(config())) is None) == answered
+    assert (refusal_reason(headers, allowed_hosts_of(config())) is None) == answered
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,9 @@ def test_a_node_on_loopback_answers_programs_and_its_own_pages(headers, answered
     ],
 )
 def test_on_loopback_a_node_is_asked_by_the_names_it_knows(settings, host, answered):
-    assert (refusal_reason({"Host": host}, hosts_of(config(**settings))) is None) == answered
+    assert (
+        refusal_reason({"Host": host}, allowed_hosts_of(config(**settings))) is None
+    ) == answered
 
 
 @pytest.mark.parametrize("header", [("Origin", "https://other.example"), ("Host", "other.example")])

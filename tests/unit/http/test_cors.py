@@ -6,7 +6,7 @@ import pytest
 from dynamo.http.paths import DATA_PATHS
 from dynamo.http.routes.route import ADMIN
 from dynamo.http.routes.table import ROUTES
-from dynamo.http.server.shedding import method_if_plain
+from dynamo.http.server.shedding import method_of_plain_request
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import connected, serving, talking
 
@@ -66,7 +66,9 @@ async def test_a_preflight_needs_no_login_but_the_request_does():
 
 
 def test_an_overloaded_node_parses_the_request_of_a_page_so_that_it_can_read_the_refusal():
-    assert method_if_plain(f"GET {K} HTTP/1.1\r\nOrigin: {SHOP}\r\n\r\n".encode(), 0) is None
+    assert (
+        method_of_plain_request(f"GET {K} HTTP/1.1\r\nOrigin: {SHOP}\r\n\r\n".encode(), 0) is None
+    )
 
 
 LONG = "a" * 70_000
@@ -110,9 +112,9 @@ async def test_a_preflight_succeeds_although_its_request_will_be_refused():
             assert (await talk.ask("OPTIONS", K + LONG, {"Origin": SHOP})).status == 204
         admission = server.dispatcher.admission
         while not admission.is_full:
-            admission.begin()
+            admission.count_started()
         async with connected(server) as talk:
             told = [await talk.ask(one, K, {"Origin": SHOP}) for one in ("OPTIONS", "DELETE")]
         while admission.in_flight:
-            admission.end()
+            admission.count_ended()
     assert [(one.status, one.headers[ALLOW.lower()]) for one in told] == [(204, SHOP), (503, SHOP)]

@@ -7,16 +7,16 @@ from dynamo.core.versioning.conditions import ResourceState, find_mismatch
 from dynamo.http.negotiation import (
     FAILED,
     NOT_MODIFIED,
+    accepts_charset,
     accepts_gzip,
     accepts_no_coding,
     byte_range,
-    charset_admitted,
-    choose,
-    guards_write,
+    choose_media_type,
     has_read_conditions,
+    has_write_conditions,
     parse_condition,
+    parse_http_date_s,
     precondition_status,
-    seconds_of,
 )
 from dynamo.http.render import http_date
 
@@ -107,12 +107,12 @@ def test_any_accept_encoding_is_an_answer(accept_encoding):
     ],
 )
 def test_the_offer_that_suits_best_is_chosen(accept, offers, chosen):
-    assert choose(accept, offers) == chosen
+    assert choose_media_type(accept, offers) == chosen
 
 
 @given(accept=st.text(alphabet="texplain/*;q=0.15, ", max_size=40))
 def test_any_accept_chooses_an_offer_or_none(accept):
-    assert choose(accept, (TEXT, PARTS)) in (TEXT, PARTS, None)
+    assert choose_media_type(accept, (TEXT, PARTS)) in (TEXT, PARTS, None)
 
 
 @pytest.mark.parametrize(
@@ -127,7 +127,7 @@ def test_any_accept_chooses_an_offer_or_none(accept):
     ],
 )
 def test_a_stored_charset_must_be_admitted(accepted, content_type, admitted):
-    assert charset_admitted(accepted, content_type) is admitted
+    assert accepts_charset(accepted, content_type) is admitted
 
 
 # -- conditions ----------------------------------------------------------------------------------
@@ -175,7 +175,7 @@ def test_conditions_on_what_is_there(headers, read, write):
     assert precondition_status(given_headers, THERE, now_ms=NOW_MS) == read
     assert _write_status(given_headers, THERE) == write
     assert has_read_conditions(given_headers) or read is None
-    assert guards_write(given_headers) or write is None
+    assert has_write_conditions(given_headers) or write is None
 
 
 @pytest.mark.parametrize(
@@ -208,12 +208,12 @@ def test_conditions_on_what_is_not_there(headers, failed):
     ],
 )
 def test_dates_are_seconds(date, seconds):
-    assert seconds_of(date) == seconds
+    assert parse_http_date_s(date) == seconds
 
 
 @given(date=st.text(max_size=40))
 def test_any_text_is_a_date_or_none(date):
-    assert isinstance(seconds_of(date), int | None)
+    assert isinstance(parse_http_date_s(date), int | None)
 
 
 # -- ranges --------------------------------------------------------------------------------------

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from dynamo.http.paths import PathNames, PathStyle, PathTable, decode
+from dynamo.http.paths import PathNames, PathStyle, PathTable, decode_path_part
 from dynamo.http.render import location
 from dynamo.http.routes.table import ROUTES
 
@@ -129,9 +129,9 @@ def test_a_location_leads_back_to_its_target(bucket_type, bucket, key, style):
 
 @given(name=st.binary(max_size=30))
 def test_every_way_of_quoting_a_name_is_understood(name):
-    assert decode(quote(name, safe="")) == name
-    assert decode(quote_plus(name)) == name
-    assert decode("".join(f"%{byte:02x}" for byte in name)) == name
+    assert decode_path_part(quote(name, safe="")) == name
+    assert decode_path_part(quote_plus(name)) == name
+    assert decode_path_part("".join(f"%{byte:02x}" for byte in name)) == name
 
 
 @given(path=st.text(max_size=40))

@@ -35,7 +35,7 @@ def refusal(path: Path, *, nodes: int | None = None, fresh: bool = False) -> str
 def nodes_of(path: Path, *, nodes: int | None = None, fresh: bool = False) -> int:
     directory = ClusterDirectory(path, nodes=nodes, fresh=fresh)
     directory.close()
-    return directory.nodes
+    return directory.node_count
 
 
 def test_a_new_directory_is_for_five_nodes(tmp_path: Path) -> None:
@@ -69,7 +69,7 @@ def test_a_grown_cluster_remembers_with_how_many_nodes_it_began(tmp_path):
         for node in directory.node_ids:
             directory.node_directory(node)
     with opened(tmp_path) as directory:
-        assert (directory.nodes, directory.founders) == (4, 2)
+        assert (directory.node_count, directory.founder_count) == (4, 2)
 
 
 def test_removed_names_are_not_used_again_even_if_their_files_are_deleted(tmp_path):
@@ -82,7 +82,7 @@ def test_removed_names_are_not_used_again_even_if_their_files_are_deleted(tmp_pa
     with opened(tmp_path, 3) as directory:
         assert directory.node_ids == ["n2", "n4", "n6"]
     with opened(tmp_path, 2, fresh=True) as directory:
-        assert (directory.node_ids, directory.founders) == (["n1", "n2"], 2)
+        assert (directory.node_ids, directory.founder_count) == (["n1", "n2"], 2)
     assert not (tmp_path / HISTORY).exists()
 
 

@@ -11,7 +11,7 @@ from dynamo.core.ids import Address
 from dynamo.errors import ConfigError, StartupError
 from dynamo.local import supervisor
 from dynamo.local.processes import REMOVED_STATUS, configs_of, require_all_run
-from dynamo.local.supervisor import Supervisor, pause_after
+from dynamo.local.supervisor import Supervisor, next_restart_delay_s
 from dynamo.settings.schema import NodeConfig, Seed
 from dynamo.storage.disk.directory import DataDirectory
 from dynamo.tls.certificates import certificates_of
@@ -68,7 +68,7 @@ def test_each_process_has_a_certificate_in_the_folder_of_the_node_and_is_renewed
 
 
 def test_pauses_double_up_to_a_limit_and_begin_anew_after_a_long_run():
-    pauses = [*accumulate([0] * 8 + [3600], pause_after, initial=0)]
+    pauses = [*accumulate([0] * 8 + [3600], next_restart_delay_s, initial=0)]
     assert pauses[1:] == [0.5, 1, 2, 4, 8, 16, 30, 30, 0.5]
 
 

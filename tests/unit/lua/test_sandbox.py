@@ -10,7 +10,7 @@ from lupa import lua51
 from dynamo.core.commands.replies import Failure
 from dynamo.core.commands.scripts import STEPS_MAX
 from dynamo.core.datatypes.operations import Script
-from dynamo.core.support.work_units import Steps
+from dynamo.core.support.work_units import WorkCounter
 from dynamo.lua.sandbox import BYTES_MAX, Sandbox
 from dynamo.resp.commands.handshake import REDIS_VERSION
 
@@ -20,7 +20,7 @@ LONG = "local s = string.rep('%s', 1.5e6) "
 
 def run(source, call=lambda words: list(words), work=None):
     try:
-        return SANDBOX.run(Script(source.encode(), (), (), ()), call, 1, work or Steps())
+        return SANDBOX.run(Script(source.encode(), (), (), ()), call, 1, work or WorkCounter())
     except Failure as failure:
         return str(failure)
 
@@ -57,7 +57,7 @@ def run(source, call=lambda words: list(words), work=None):
 @pytest.mark.script_limit
 @pytest.mark.slow
 def test_endless_work_is_ended_soon_and_counted(source):
-    began_s, work = time.process_time(), Steps()
+    began_s, work = time.process_time(), WorkCounter()
     work.steps = STEPS_MAX * 4 // 5  # as after other scripts of a MULTI
     assert "takes too long" in run(source, work=work)
     assert time.process_time() - began_s < 1
@@ -98,7 +98,7 @@ SIMILAR = tuple(b"x".join(b"%c" % one for one in b"%016d" % n) + b"x" for n in r
 def test_the_clock_runs_while_values_are_handed_to_lua(as_reply):
     """Lua's hash skips the bytes in which these differ."""
     script = Script(b"return #redis.call('get')", (), () if as_reply else SIMILAR, ())
-    began_s, work = time.process_time(), Steps()
+    began_s, work = time.process_time(), WorkCounter()
     work.steps = STEPS_MAX * 4 // 5
     with pytest.raises(Failure, match="takes too long"):
         SANDBOX.run(script, lambda _: SIMILAR if as_reply else [], 1, work)
@@ -131,7 +131,7 @@ def test_the_time_of_other_threads_does_not_count():
         thread.start()
         thread.join()
 
-    work = Steps()
+    work = WorkCounter()
     work.steps = STEPS_MAX - 30_000
     assert run("redis.call('get') for i = 1, 100 do end return 1", call, work) == b":1\r\n"
 

@@ -40,4 +40,4 @@ def test_a_taken_port_names_its_setting():
     ],
 )
 def test_each_failure_to_listen_names_the_setting_to_change(error, setting):
-    assert setting in str(http_port(node()).explain(error))
+    assert setting in str(http_port(node()).explain_listen_error(error))

@@ -21,13 +21,13 @@ def node_context(**given):
 
 def cluster_time(now_ms=lambda: 0):
     """A cluster time on which all nodes agree."""
-    return SimpleNamespace(now_ms=now_ms, sure_ms=now_ms, passed_ms=now_ms)
+    return SimpleNamespace(now_ms=now_ms, synchronised_now_ms=now_ms, majority_passed_ms=now_ms)
 
 
 def stores_with(**stores):
     """The given stores, on a disk that was never lost."""
-    refill = SimpleNamespace(is_over=True, may_lack=lambda _: False)
-    return SimpleNamespace(refill=refill, may_lack=refill.may_lack, **stores)
+    refill = SimpleNamespace(is_over=True, may_have_lost=lambda _: False)
+    return SimpleNamespace(refill=refill, may_have_lost=refill.may_have_lost, **stores)
 
 
 def replica_with(*, objects, hints, **given):

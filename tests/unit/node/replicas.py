@@ -22,7 +22,7 @@ from dynamo.rpc.messages.base import Reply, Request
 from tests.unit.node.contexts import node_context
 
 N1, N2, N3, N4, N5 = (NodeId(f"n{i}") for i in range(1, 6))
-TIME = SimpleNamespace(now_ms=lambda: 0, sure_ms=lambda: 0)
+TIME = SimpleNamespace(now_ms=lambda: 0, synchronised_now_ms=lambda: 0)
 
 
 def record(node, state=MemberState.MEMBER, tokens=()):

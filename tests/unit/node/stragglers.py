@@ -1,4 +1,4 @@
-"""A model of steps 2 to 5 of the proof in `node/tombstones/collector.py`, to test `ClockRounds`.
+"""A model of steps 2 to 5 of the proof in `node/tombstones/collector.py`, to test `ClockPoller`.
 
 It shows the latest moment at which a process may still use a value that it read before the delete.
 Nodes stop at times, with their clock (a suspended machine) or without it (a stopped process,
@@ -17,7 +17,7 @@ from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.ids import NodeId
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.removal_tracker import ProcessTimestamp
-from dynamo.node.tombstones.rounds import ClockRounds
+from dynamo.node.tombstones.rounds import ClockPoller
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.tombstones import TombstoneClock
@@ -83,11 +83,11 @@ class Stragglers:
         self._readings: list[Reading] = []
         view = ClusterView(NAMES[0], PARTITIONS, PropertyRegistry({}, {}))
         for name in self._nodes:
-            view.say(record(name))
+            view.publish_own_record(record(name))
             view.reachable.add(name)
         self._members = view.members_hash
         self._clocks: dict[NodeId, ProcessTimestamp] = {}
-        self._rounds = ClockRounds(
+        self._rounds = ClockPoller(
             node_context(replica_timeout_s=1.0),
             view,
             self._ask,
@@ -102,7 +102,7 @@ class Stragglers:
         """Make so many rounds, with a pause after each."""
         for _ in range(rounds):
             self._clocks = {}
-            asking = asyncio.ensure_future(self._rounds.ask())
+            asking = asyncio.ensure_future(self._rounds.poll_clocks())
             await asyncio.sleep(0)
             while len(self._clocks) < len(self._nodes):
                 self._tick()

@@ -8,7 +8,7 @@ from contextlib import suppress
 import pytest
 
 from dynamo.errors import CommitFailed, DynamoError, PeerLost
-from dynamo.node.calls import call, committed
+from dynamo.node.calls import await_commit, call
 
 
 class Page:
@@ -24,7 +24,7 @@ def fail(on_commit):
 
 
 @pytest.mark.parametrize(
-    "failing", [lambda page: call(lose, "n2", page, 1), lambda _: committed(fail)]
+    "failing", [lambda page: call(lose, "n2", page, 1), lambda _: await_commit(fail)]
 )
 async def test_the_error_of_a_call_keeps_nothing_of_its_caller(failing):
     async def send(page):

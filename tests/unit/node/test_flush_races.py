@@ -49,7 +49,9 @@ async def test_a_flushed_write_is_not_acknowledged_to_a_peer_that_cannot_be_told
         node.view.generations.apply(FLUSH.to_fact())
         write = ReplicaPut(encode_key(KEY), b"", "", node.ring.epoch)
         with patch.object(node.links.gossip, "exchange", side_effect=PeerLost("cut")):
-            node._guard.guarded(write, IncomingCall("n2", 0.0, reply.set_result)).respond(Done())
+            node._guard.guard_reply(write, IncomingCall("n2", 0.0, reply.set_result)).respond(
+                Done()
+            )
             assert isinstance(await reply, OutcomeUnknown)
 
 
@@ -63,7 +65,7 @@ async def test_a_sweep_stops_when_its_bucket_begins_again_at_generation_0():
 
         for number in range(8):
             await put(node, Key(*BUCKET, b"%d" % number))
-        generations.stored(generations.apply(FLUSH.to_fact()))
+        generations.note_stored(generations.apply(FLUSH.to_fact()))
         sweeps = sweeper.GenerationSweeper(node.ctx, node.view, node.stores)
         with patch.object(sweeper, "drop_page", drop_and_join_a_share):
             await sweeps._sweep(FLUSH.bucket, FLUSH.number)

@@ -19,7 +19,7 @@ from dynamo.node.pacing import (
     TARGET_FACTOR,
     TARGET_S_MIN,
     WINDOW_S,
-    Allowance,
+    MinimumRate,
     Pacer,
 )
 from tests.unit.http.nodes import running
@@ -33,7 +33,7 @@ def _pacer(loop: asyncio.AbstractEventLoop, p99_s_max: float = 0.1) -> Pacer:
 
 async def _window(pacer: Pacer, latency_s: float, *, works: bool) -> None:
     for _ in range(LULL_SAMPLES_MIN // LULL_WINDOWS):
-        pacer.observe(latency_s)
+        pacer.observe_latency(latency_s)
     if works:
         pacer.units += int(pacer.rate)
     await pacer.step()
@@ -104,7 +104,7 @@ def test_a_window_continues_until_there_are_enough_requests() -> None:
         await _window(pacer, 0.01, works=False)
         for _ in range(2):
             for _ in range(SAMPLES_MIN // 2):
-                pacer.observe(0.05)
+                pacer.observe_latency(0.05)
             pacer.units += int(pacer.rate)
             before = pacer.rate
             await pacer.step()
@@ -123,7 +123,7 @@ def test_many_requests_or_a_very_slow_one_reset_the_rate_at_once(latencies_s):
             await pacer.step()
         for latency_s in latencies_s:
             assert pacer.rate == RATE_MAX
-            pacer.observe(latency_s)
+            pacer.observe_latency(latency_s)
         return pacer.rate
 
     assert simulate(main) == RATE_START
@@ -136,7 +136,7 @@ def test_light_traffic_leaves_the_maximum_rate_unless_it_is_very_slow(requests, 
         pacer, rates = _pacer(loop), []
         for _ in range(5 * CYCLE_WINDOWS):
             for _ in range(requests):
-                pacer.observe(latency_s)
+                pacer.observe_latency(latency_s)
             rates.append(pacer.rate)
             pacer.units += pacer.rate
             await pacer.step()
@@ -150,7 +150,7 @@ def test_the_rate_does_not_rise_if_it_is_not_used() -> None:
         pacer = _pacer(loop)
         await _window(pacer, 0.01, works=False)
         for _ in range(SAMPLES_MIN):
-            pacer.observe(0.01)
+            pacer.observe_latency(0.01)
         pacer.units += 1
         await pacer.step()
         return pacer.rate
@@ -164,7 +164,7 @@ def test_the_target_follows_the_quiet_latency_within_bounds() -> None:
         for quiet_s in (0.0001, 0.02, 3.0):
             pacer = _pacer(loop)
             await _window(pacer, quiet_s, works=False)
-            targets.append(pacer.target_s)
+            targets.append(pacer.target_p99_s)
         return targets
 
     assert simulate(main) == [TARGET_S_MIN, TARGET_FACTOR * 0.02, 0.1]
@@ -191,9 +191,9 @@ def test_one_stall_does_not_raise_the_target():
     async def main(loop):
         pacer = _pacer(loop)
         await _cycles(pacer, 1, 0.01)
-        before_s = pacer.target_s
+        before_s = pacer.target_p99_s
         await _cycles(pacer, 1, 1.0)
-        return pacer.target_s / before_s
+        return pacer.target_p99_s / before_s
 
     assert simulate(main) == 1
 
@@ -204,7 +204,7 @@ def test_the_target_follows_a_change_of_the_load(latency_s):
         pacer = _pacer(loop)
         await _cycles(pacer, 10, 0.01)
         await _cycles(pacer, 4, latency_s)
-        return pacer.target_s, pacer.rate
+        return pacer.target_p99_s, pacer.rate
 
     target_s, rate = simulate(main)
     assert target_s == TARGET_FACTOR * latency_s
@@ -265,7 +265,7 @@ def test_work_that_delays_nobody_is_fast_with_few_requests_and_a_long_tail():
         pacer, rng, rates = _pacer(loop), Random(1), []
         for _ in range(200 * CYCLE_WINDOWS):
             for _ in range(SAMPLES_MIN // LULL_WINDOWS):
-                pacer.observe(rng.lognormvariate(-6, 1))
+                pacer.observe_latency(rng.lognormvariate(-6, 1))
             pacer.units += pacer.rate
             await pacer.step()
             rates.append(pacer.rate)
@@ -306,7 +306,7 @@ class SharedMachine:
         self._worked_s = [at_s for at_s in self._worked_s if at_s > self._loop.time() - 0.05]
         free_fraction = max(1 - 4 * len(self._worked_s) / 0.05 / self.UNITS_PER_S_MAX, 0.01)
         self.latencies_s.append(self._rng.expovariate(free_fraction / self.MEAN_S))
-        pacer.observe(self.latencies_s[-1])
+        pacer.observe_latency(self.latencies_s[-1])
 
     async def work(self, pacer):
         await pacer.admit(4)
@@ -369,7 +369,7 @@ def test_a_guarantee_below_the_rate_changes_nothing() -> None:
 
 def test_an_allowance_follows_the_rate_of_events() -> None:
     now_s, events = 0.0, 1000
-    allowance = Allowance(lambda: now_s, lambda: events, units_each=2.0, spread_s=10.0)
+    allowance = MinimumRate(lambda: now_s, lambda: events, units_each=2.0, spread_s=10.0)
     assert allowance.rate == 0.0
     for _ in range(1000):
         now_s, events = now_s + 0.1, events + 5
@@ -381,4 +381,4 @@ def test_an_allowance_follows_the_rate_of_events() -> None:
 
 async def test_the_setting_for_the_lowest_target_reaches_the_pacer():
     async with running(foreground_p99_ms_min=20.0) as node:
-        assert node.maintenance.pacer.target_s == 0.02
+        assert node.maintenance.pacer.target_p99_s == 0.02

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.ids import Actor
-from dynamo.core.support.metrics import Count, Histogram, values_by_name
+from dynamo.core.support.metrics import CounterMetric, Histogram, values_by_name
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.node.stats import Counters, Distribution, RecentLatency, Stats
 
@@ -31,7 +31,7 @@ def _histogram(stats: Stats, name: str) -> Histogram:
 def test_every_count_is_a_metric_with_a_help_of_its_own() -> None:
     metrics = Counters().metrics()
     assert [metric.name for metric in metrics] == [field.name for field in fields(Counters)]
-    assert all(isinstance(metric, Count) and " " in metric.help for metric in metrics)
+    assert all(isinstance(metric, CounterMetric) and " " in metric.help for metric in metrics)
     assert len({metric.help for metric in metrics}) == len(metrics)
 
 
@@ -47,7 +47,7 @@ def test_metrics_show_the_current_counts() -> None:
 def test_reading_changes_no_count() -> None:
     stats = Stats(_Clock())
     stats.get_latency.add(0.25)
-    stats.answered([_state(b"value")])
+    stats.record_answered_states([_state(b"value")])
     counted = replace(stats.counters)
     first = values_by_name(stats.metrics), [_histogram(stats, "get_seconds").read()]
     second = values_by_name(stats.metrics), [_histogram(stats, "get_seconds").read()]
@@ -93,9 +93,9 @@ def test_rounding_errors_move_no_latency_to_another_bucket() -> None:
 
 def test_siblings_and_sizes_of_reads_are_counted() -> None:
     stats = Stats(_Clock())
-    stats.answered([EMPTY])
-    stats.answered([_state(b"123")])
-    stats.answered([_state(b"1" * 200, b"2" * 200, b"3" * 200)])
+    stats.record_answered_states([EMPTY])
+    stats.record_answered_states([_state(b"123")])
+    stats.record_answered_states([_state(b"1" * 200, b"2" * 200, b"3" * 200)])
     siblings = _histogram(stats, "read_siblings").read()
     assert dict(siblings.up_to)[0] == 1
     assert dict(siblings.up_to)[1] == dict(siblings.up_to)[2] == 2

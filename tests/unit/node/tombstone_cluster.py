@@ -13,16 +13,16 @@ from dynamo.core.ids import Actor, Key, NodeId, encode_key
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DynamoError
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import Allowance, Pacer
+from dynamo.node.pacing import MinimumRate, Pacer
 from dynamo.node.stats import Counters
 from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.tombstones.answers import TombstoneAnswers
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired_keys import ExpiredKeyCollector
 from dynamo.node.tombstones.questions import TombstoneQuestions
-from dynamo.node.tombstones.rounds import ClockRounds
+from dynamo.node.tombstones.rounds import ClockPoller
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.tombstones import TombstoneCollect
@@ -68,7 +68,7 @@ class Member:
         self.cluster = cluster
         self.view = ClusterView(name, PARTITIONS, PropertyRegistry({}, {}))
         for other in cluster.known_to(name):
-            self.view.say(record(other))
+            self.view.publish_own_record(record(other))
             self.view.reachable.add(other)
         self.now_s: Callable[[], float] = lambda: cluster.now_s
         self.disk = Disk()
@@ -84,11 +84,11 @@ class Member:
         self.watch = RemovalTracker(
             clock_s, partition_of, partitions=PARTITIONS, process=self.starts
         )
-        self.list = TombstoneStore(self.engine, partition_of, lambda: 7, self.watch.removed)
+        self.list = TombstoneStore(self.engine, partition_of, lambda: 7, self.watch.record_removal)
         self.trees = MerkleTrees(self.engine, PARTITIONS, partition_of, lambda bucket: 3)
-        companions = [self.list, self.trees]
-        self.objects = ObjectStore(self.engine, partition_of, random.Random(1), companions)
-        self.hints = HintStore(self.engine, partition_of, on_change=self.watch.hint_changed)
+        derived_tables = [self.list, self.trees]
+        self.objects = ObjectStore(self.engine, partition_of, random.Random(1), derived_tables)
+        self.hints = HintStore(self.engine, partition_of, on_change=self.watch.record_hint_change)
         self.detached: list[bytes] = []
         send = self.cluster.send
         ctx = node_context(
@@ -105,7 +105,7 @@ class Member:
             forget_detached=lambda key: self.detached.clear(),
             has_detached=lambda: bool(self.detached),
         )
-        self.rounds = ClockRounds(ctx, self.view, send, is_needed=lambda: True, settle_s=SETTLE_S)
+        self.rounds = ClockPoller(ctx, self.view, send, is_needed=lambda: True, settle_s=SETTLE_S)
         self.job, self.expired = (
             kind(
                 ctx,
@@ -115,7 +115,7 @@ class Member:
                 listed,
                 self.rounds,
                 partial(TombstoneQuestions, self.view, send, call_timeout_s=1.0),
-                Allowance(lambda: 0.0, lambda: 0, units_each=1.0, spread_s=1.0),
+                MinimumRate(lambda: 0.0, lambda: 0, units_each=1.0, spread_s=1.0),
             )
             for kind, listed in (
                 (TombstoneCollector, self.list),
@@ -127,18 +127,18 @@ class Member:
         return self.view.ring.partition_of(key)
 
     async def store(self, key: bytes, state: bytes) -> None:
-        await committed(lambda on_commit: self.objects.merge(key, state, on_commit))
+        await await_commit(lambda on_commit: self.objects.merge(key, state, on_commit))
 
     async def forget(self, key: bytes, state: bytes) -> None:
         told: asyncio.Future[object] = asyncio.get_running_loop().create_future()
-        assert self.objects.forget(key, state, told.set_result)
+        assert self.objects.remove_if_unchanged(key, state, told.set_result)
         assert await told is None
 
     async def keep_hint(self, key: bytes, state: bytes, target: NodeId) -> None:
-        await committed(lambda on_commit: self.hints.merge(target, key, state, 1, on_commit))
+        await await_commit(lambda on_commit: self.hints.merge(target, key, state, 1, on_commit))
 
     async def deliver_hint(self, key: bytes, state: bytes, target: NodeId) -> None:
-        await committed(lambda on_commit: self.hints.drop(target, key, state, on_commit))
+        await await_commit(lambda on_commit: self.hints.drop(target, key, state, on_commit))
 
     async def asked(self, request: Request) -> Reply:
         """The answer of this node."""
@@ -152,7 +152,7 @@ class Member:
 
     async def look(self) -> dict[str, int]:
         """Check all tombstones. Returns why the remaining ones wait."""
-        await self.job.look()
+        await self.job.scan()
         return self.waits()
 
 
@@ -224,7 +224,7 @@ class Cluster:
     async def round(self) -> None:
         """Make the next round, a moment later."""
         self.now_s += ROUND_S
-        await self.owner.rounds.ask()
+        await self.owner.rounds.poll_clocks()
 
     async def settle(self) -> None:
         """Let so much time pass that everything stored before is settled."""

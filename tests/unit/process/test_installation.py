@@ -6,7 +6,7 @@ from importlib import metadata
 
 import pytest
 
-from dynamo.process.installation import command_for_extra
+from dynamo.process.installation import install_command_for_extra
 
 GIT = {"vcs": "git", "commit_id": "abc"}
 
@@ -27,5 +27,5 @@ def test_an_extra_comes_from_where_the_product_came(tmp_path, monkeypatch, origi
     if origin:
         (tmp_path / "direct_url.json").write_text(json.dumps(origin).replace("HERE", str(tmp_path)))
     monkeypatch.setattr(metadata, "distribution", lambda _: metadata.PathDistribution(tmp_path))
-    words = shlex.split(command_for_extra("chaos").replace(str(tmp_path), "HERE"))
+    words = shlex.split(install_command_for_extra("chaos").replace(str(tmp_path), "HERE"))
     assert words[1:] == ["-m", "pip", "install", *wanted]

@@ -30,10 +30,10 @@ def limit(monkeypatch, kind, value):
 )
 def test_a_limit_that_is_too_low_is_named(monkeypatch, kind, low, enough, remedy):
     limit(monkeypatch, kind, enough)
-    limits.require_enough(CONFIG)
+    limits.require_sufficient_limits(CONFIG)
     limit(monkeypatch, kind, low)
     with pytest.raises(StartupError, match=remedy):
-        limits.require_enough(CONFIG)
+        limits.require_sufficient_limits(CONFIG)
 
 
 def test_too_few_threads_are_named(monkeypatch):
@@ -42,10 +42,10 @@ def test_too_few_threads_are_named(monkeypatch):
 
     monkeypatch.setattr(threading.Thread, "start", refuse)
     with pytest.raises(StartupError, match="ulimit -u"):
-        limits.require_enough(CONFIG)
+        limits.require_sufficient_limits(CONFIG)
 
 
 @pytest.mark.parametrize(("file_bytes", "count"), [(2**31, 1), (2**32, 0)])
 def test_a_limit_on_files_below_the_size_of_the_store_is_a_warning(monkeypatch, file_bytes, count):
     limit(monkeypatch, resource.RLIMIT_FSIZE, file_bytes)
-    assert len(list(limits.warnings(CONFIG))) == count
+    assert len(list(limits.limit_warnings(CONFIG))) == count

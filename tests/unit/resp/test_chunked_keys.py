@@ -10,7 +10,7 @@ from dynamo.api import bulk
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.chunks import workspace
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.datatypes.members import chunked
 from dynamo.core.datatypes.members import selector as selecting
 from dynamo.core.datatypes.versions import Version, to_value
@@ -77,14 +77,14 @@ async def test_siblings_that_have_emptied_each_other_are_no_key():
         await at.talk.ask("SADD", "k", *NAMES)
         seen, its = (
             decode_siblings(stored(at)).version_vector(),
-            at.node.properties.of(DATABASES[0]),
+            at.node.properties.properties_of(DATABASES[0]),
         )
         await at.talk.ask("SREM", "k", "m1")
         tombstone = to_value(Version(seen), 1)
         await at.node.coordinator.put(
             KEY, tombstone, seen, its.write_quorum(), its.conflicts, timeout_s=5
         )
-        assert roots_of(stored(at))
+        assert roots_of_encoded(stored(at))
         asked = ("EXISTS", "k"), ("DBSIZE",), ("KEYS", "*"), ("KEYS", "k*")
         replies = await at.talk.pipeline(*asked)
         listed = json.loads((await talk.get(f"{BUCKET}/index/$bucket/_")).body)["keys"]
@@ -105,7 +105,7 @@ async def test_it_is_deleted_over_http_only_with_its_current_etag():
 
 
 async def test_only_a_few_large_answers_grow_at_once(monkeypatch):
-    growing, counts, advance = set(), [], selecting.Selector.advance
+    growing, counts, advance = set(), [], selecting.MemberSelector.advance
 
     def watched(selector, **options):
         if selector.size_bytes > 500:
@@ -116,7 +116,7 @@ async def test_only_a_few_large_answers_grow_at_once(monkeypatch):
         return is_done
 
     monkeypatch.setattr(member_reads, "LARGE_BYTES", 500)
-    monkeypatch.setattr(selecting.Selector, "advance", watched)
+    monkeypatch.setattr(selecting.MemberSelector, "advance", watched)
     async with front_end() as at:
         await at.talk.ask("SADD", "k", *NAMES)
         views = await asyncio.gather(*(at.api.objects.get(KEY, NO_OPTIONS, 5) for _ in range(6)))

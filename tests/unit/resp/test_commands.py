@@ -55,7 +55,7 @@ async def test_damaged_input_never_fails_inside(caplog):
                 talk.writer.write(data)
                 talk.writer.write_eof()
                 assert b"internal error" not in await talk.reader.read()
-        await until(lambda: at.server.totals.open == 1)
+        await until(lambda: at.server.totals.open_count == 1)
         assert at.api.admission.in_flight == at.server.totals.input_bytes == 0
     assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
 
@@ -203,10 +203,10 @@ async def test_reads_of_a_pipeline_share_batches_and_still_follow_the_writes_of_
 
 async def test_an_overloaded_node_refuses_commands_with_keys():
     async with front_end(requests_in_flight_max=1) as at:
-        at.api.admission.begin()
+        at.api.admission.count_started()
         refused, pong = await at.talk.pipeline(("SET", "a", 1), ("PING",))
         assert (refused.code, pong) == ("TRYAGAIN", "PONG")
-        at.api.admission.end()
+        at.api.admission.count_ended()
         assert await at.talk.ask("MGET", "a", "b") == [None, None]
 
 
@@ -276,5 +276,7 @@ async def test_a_type_redis_of_the_cluster_is_used_only_once_it_is_strict(monkey
     monkeypatch.setitem(BUCKET_TYPES, "redis", {})
     async with front_end() as at:
         assert "of its own" in await at.talk.ask("FLUSHALL")
-        assert not await at.api.buckets.change(Bucket(b"redis", b""), {"sloppy_quorum": False})
+        assert not await at.api.buckets.change_properties(
+            Bucket(b"redis", b""), {"sloppy_quorum": False}
+        )
         assert await at.talk.ask("SET", "a", 1) == "OK"

@@ -99,7 +99,7 @@ async def test_a_client_that_does_not_read_holds_bounded_memory_for_a_bounded_ti
         await until(has_ended)
         assert 0 < most[0] <= 4 * MIB
         assert 0 < most[1] <= 2 * MIB
-        await until(lambda: at.server.totals.open == 0)
+        await until(lambda: at.server.totals.open_count == 0)
         assert at.api.large_answers.reserved_bytes == at.server.totals.input_bytes == 0
 
 

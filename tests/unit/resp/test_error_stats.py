@@ -1,6 +1,6 @@
 """No refusal is invisible: errors are counted, and refusals are logged and reported."""
 
-from dynamo.core.reports.health_summary import Tone
+from dynamo.core.reports.health_summary import Severity
 from dynamo.resp.error_stats import CODES_MAX, LOGGED_REFUSALS_MAX, ErrorStats
 from tests.unit.resp.talk import front_end
 
@@ -47,7 +47,7 @@ async def test_the_verdict_tells_of_refusals_without_holding_up_a_rolling_restar
         await at.talk.ask(*TWO_KEYS)
         after = (await at.node.reports.health()).verdict
         assert (after.tone, after.also[:-1]) == (before.tone, before.also)
-        assert after.also[-1].tone is Tone.WARN
+        assert after.also[-1].tone is Severity.WARN
 
 
 def test_invented_codes_and_commands_fill_neither_memory_nor_log(caplog):

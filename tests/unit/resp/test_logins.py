@@ -3,7 +3,7 @@
 import pytest
 
 from dynamo.api.logins import ConnectionOrigin
-from dynamo.api.password_checks import PasswordChecks
+from dynamo.api.password_checks import PasswordChecker
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import OF_CLUSTER, Grant, Permission
 from dynamo.errors import Overloaded
@@ -195,6 +195,6 @@ async def test_a_login_that_is_refused_for_load_ends_the_connection(monkeypatch)
 
     async with front_end(logins="required") as at:
         await at.talk.ask("AUTH", *await user(at, "first", [PUT]))
-        monkeypatch.setattr(PasswordChecks, "verify", overloaded)
+        monkeypatch.setattr(PasswordChecker, "verify", overloaded)
         refused, written = await at.talk.pipeline(("AUTH", "second", "secret"), ("SET", "k", 1))
         assert (code(refused), written) == ("TRYAGAIN", CLOSED)

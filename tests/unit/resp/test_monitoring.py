@@ -63,8 +63,8 @@ async def test_info_estimates_a_large_database_and_still_counts_a_small_one(monk
         await at.talk.ask("MSET", *(word for key in range(1600) for word in (key, 1)))
         await at.talk.ask("DEL", *sorted(map(str, range(1600)))[:400])
         await at.talk.pipeline(("SELECT", 1), ("MSET", "a", 1, "b", 1))
-        looked_at, tombstone_at = [], at.node.stores.deleted.at
-        at.node.stores.deleted.at = lambda one: looked_at.append(one) or tombstone_at(one)
+        looked_at, tombstone_at = [], at.node.stores.deleted.entry_at
+        at.node.stores.deleted.entry_at = lambda one: looked_at.append(one) or tombstone_at(one)
         found = await info(at.talk)
         assert found["db0"]["keys"] == pytest.approx(1200, rel=0.2)
         assert (found["db1"]["keys"], found["dynamo_keyspace_accuracy"]) == (2, "estimated")
@@ -116,7 +116,9 @@ async def test_info_counts_calls_bytes_refused_connections_and_removed_keys():
 
 async def test_the_eviction_policy_is_that_of_the_selected_database():
     async with front_end() as at:
-        assert not await at.api.buckets.change(Bucket(b"redis", b"1"), {"eviction": "volatile-ttl"})
+        assert not await at.api.buckets.change_properties(
+            Bucket(b"redis", b"1"), {"eviction": "volatile-ttl"}
+        )
         for number, policy in enumerate(("noeviction", "volatile-ttl")):
             await at.talk.ask("SELECT", number)
             assert (await info(at.talk, "memory"))["maxmemory_policy"] == policy
@@ -143,7 +145,7 @@ async def test_client_list_describes_each_connection_while_it_is_open():
             assert parse_client_info(await at.talk.ask("CLIENT", "INFO"))["id"] == me["id"]
             for options in (("TYPE", "pubsub"), ("ID", third["id"], 99)):
                 assert [one["id"] for one in await clients(at.talk, *options)] == [third["id"]]
-        await until(lambda: at.server.totals.open == 1)
+        await until(lambda: at.server.totals.open_count == 1)
         assert len(await clients(at.talk)) == 1
         for wrong in (("TYPE", "x"), ("ID", "x"), ("ID",), ("junk",)):
             assert (await at.talk.ask("CLIENT", "LIST", *wrong)).code == "ERR"
@@ -216,13 +218,13 @@ async def test_under_overload_only_some_slow_commands_are_kept(monkeypatch):
 
 async def test_a_command_is_slow_by_the_time_that_its_client_has_waited():
     async with front_end() as at:
-        now_s, read = [0.0], at.api.objects.content_in
+        now_s, read = [0.0], at.api.objects.datatype_content_of
 
         def slowly(request):
             now_s[0] += 0.25 * (request.key.key == b"slow")
             return read(request)
 
-        at.api.stopwatch_s, at.api.objects.content_in = lambda: now_s[0], slowly
+        at.api.stopwatch_s, at.api.objects.datatype_content_of = lambda: now_s[0], slowly
         async with at.another() as talk:
             await talk.ask("CLIENT", "SETNAME", "web")
             for key in ("quick", "slow", "quick"):

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.resp.parser import WORD_BYTES, CommandLimits, MalformedCommand, Parser
-from dynamo.rpc.frames import frame
+from dynamo.rpc.frames import encode_frame
 from tests.unit.resp.talk import encoded
 
 LIMITS = CommandLimits(words_max=5, bytes_max=5 * WORD_BYTES + 100, line_bytes_max=40)
@@ -39,10 +39,10 @@ def parsed(*chunks):
     try:
         for chunk in chunks:
             parser.feed(chunk)
-            while (words := parser.take(LIMITS)) is not None:
+            while (words := parser.next_command(LIMITS)) is not None:
                 found.append(words)
             assert not parser.has_input
-            assert parser.held_bytes <= LIMITS.bytes_max + 2 * 24
+            assert parser.buffered_bytes <= LIMITS.bytes_max + 2 * 24
     except MalformedCommand as error:
         found.append(str(error))
     return found
@@ -98,6 +98,6 @@ def test_an_error_comes_as_soon_as_it_shows(data, said):
 
 def test_the_hello_of_a_node_is_refused_at_once():
     parser = Parser()
-    parser.feed(frame(b"hello"))
+    parser.feed(encode_frame(b"hello"))
     with pytest.raises(MalformedCommand):
-        parser.take(LIMITS)
+        parser.next_command(LIMITS)

@@ -21,7 +21,7 @@ def sha(source):
 
 def restart(at):
     """The node forgets its cache, and is as any other node."""
-    at.api.scripts = scripts.Scripts(at.node, at.api.databases)
+    at.api.scripts = scripts.ScriptStore(at.node, at.api.databases)
 
 
 async def test_a_loaded_script_is_found_in_the_cluster_until_it_is_flushed():

@@ -171,7 +171,7 @@ async def test_a_node_that_is_cut_off_closes_old_connections_and_new_ones(comman
 async def test_the_clients_of_a_loosened_database_stay_at_a_node_that_is_cut_off():
     async with sentinel(n_val=3) as at, at.another() as strict:
         loose = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
-        assert not await at.api.buckets.change(Bucket(b"redis", b"1"), loose)
+        assert not await at.api.buckets.change_properties(Bucket(b"redis", b"1"), loose)
         assert await at.talk.ask("SELECT", 1) == "OK"
         cut_off(at)
         assert await strict.read() == CLOSED

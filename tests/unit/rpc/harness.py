@@ -11,9 +11,9 @@ from dynamo.core.cluster.lineage import Lineage
 from dynamo.core.cluster.membership import MemberRecord
 from dynamo.core.ids import Address, NodeId
 from dynamo.rpc.caller import PeersLimits
-from dynamo.rpc.frames import frame
+from dynamo.rpc.frames import encode_frame
 from dynamo.rpc.handshake import Identity
-from dynamo.rpc.instances import Instances
+from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.base import Done, Reply, Request
 from dynamo.rpc.messages.membership import GossipOffer
 from dynamo.rpc.peers import Peers
@@ -59,15 +59,15 @@ class OpenGate:
     def __init__(self, says=None):
         self._says = says
 
-    def standing(self, peer):
+    def membership_statement(self, peer):
         return self._says
 
-    def judge(self, peer, theirs, *, is_answer):
+    def why_refused(self, peer, theirs, *, is_answer):
         return ""
 
 
 def hello_of_version(version: int) -> bytes:
-    return frame(msgpack.packb([version, "something", {"else": 1}]))
+    return encode_frame(msgpack.packb([version, "something", {"else": 1}]))
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -140,7 +140,7 @@ async def serving(
     limits: ServerLimits | None = None,
 ) -> AsyncIterator[tuple[RpcServer, PortWire]]:
     wire = wire or PortWire()
-    instances = Instances(SILENCE_S)
+    instances = PeerProcessRegistry(SILENCE_S)
     server = RpcServer(wire, me or identity(N2), instances, handle, limits=limits or ServerLimits())
     await server.start(Address("127.0.0.1", 0))
     try:
@@ -179,7 +179,7 @@ async def peering(
     peers = kind(
         wire or TcpWire(),
         me or identity(N1),
-        Instances(SILENCE_S),
+        PeerProcessRegistry(SILENCE_S),
         resolve=addresses.get,
         rng=random.Random(1),
         on_outcome=seen.outcome,
@@ -187,7 +187,7 @@ async def peering(
         on_lost=seen.lost,
         limits=limits or PeersLimits(),
     )
-    peers.keep(addresses)
+    peers.keep_connected_to(addresses)
     try:
         yield peers
     finally:
@@ -195,8 +195,8 @@ async def peering(
 
 
 async def connect(peers: Peers, *nodes: NodeId) -> None:
-    peers.keep(nodes)
-    await until(lambda: peers.connected == set(nodes))
+    peers.keep_connected_to(nodes)
+    await until(lambda: peers.connected_peers == set(nodes))
 
 
 class MemoryTransport(asyncio.Transport):

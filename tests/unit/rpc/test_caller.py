@@ -8,13 +8,13 @@ import pytest
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, HandshakeRefused, Overloaded, PeerLost, PeerUnreachable
-from dynamo.rpc.caller import CallerOwner, OutgoingConnection, PeersLimits
-from dynamo.rpc.frames import Decoder, Encoder, frame, parse_request
-from dynamo.rpc.handshake import HANDSHAKE_S_MAX, hello, refuse, welcome
-from dynamo.rpc.instances import Instances
+from dynamo.rpc.caller import OutgoingConnection, OutgoingState, PeersLimits
+from dynamo.rpc.frames import FrameDecoder, FrameEncoder, encode_frame, parse_request
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX, encode_hello, encode_refusal, encode_welcome
+from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.membership import Heartbeat
-from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet, ReplicaPut
 from tests.unit.rpc.harness import (
     N1,
     N2,
@@ -28,15 +28,15 @@ from tests.unit.rpc.harness import (
 )
 
 MIB = 2**20
-ENCODER = Encoder(MIB)
+ENCODER = FrameEncoder(MIB)
 
 
-class Owner(CallerOwner):
+class Owner(OutgoingState):
     def __init__(self, limits: PeersLimits) -> None:
         self.seen = Seen()
-        super().__init__(identity(N1), Instances(SILENCE_S), limits, self.seen.outcome)
+        super().__init__(identity(N1), PeerProcessRegistry(SILENCE_S), limits, self.seen.outcome)
 
-    def lost(self, caller: OutgoingConnection) -> None:
+    def on_connection_lost(self, caller: OutgoingConnection) -> None:
         self.seen.lost(caller.node)
 
 
@@ -51,32 +51,32 @@ def dialled(limits: PeersLimits | None = None) -> Line:
 
 def connected(limits: PeersLimits | None = None) -> Line:
     caller, transport, owner = dialled(limits)
-    caller.data_received(welcome(identity(N2)))
+    caller.data_received(encode_welcome(identity(N2)))
     transport.writes.clear()
     return caller, transport, owner
 
 
 def sent(transport: MemoryTransport) -> list[int]:
     """Ids of the calls that were written."""
-    return [parse_request(body)[0] for body in Decoder(MIB).feed(b"".join(transport.writes))]
+    return [parse_request(body)[0] for body in FrameDecoder(MIB).feed(b"".join(transport.writes))]
 
 
 def reply(call_id: int) -> bytes:
-    return ENCODER.reply(call_id, Done())
+    return ENCODER.encode_reply(call_id, Done())
 
 
 async def test_a_caller_sends_a_hello_and_waits_for_the_welcome() -> None:
     caller, transport, _ = dialled()
-    assert transport.writes == [hello(identity(N1), N2)]
+    assert transport.writes == [encode_hello(identity(N1), N2)]
     assert not caller.handshake_done.done()
-    caller.data_received(welcome(identity(N2)))
+    caller.data_received(encode_welcome(identity(N2)))
     assert caller.handshake_done.result() is None
     caller.abort()
 
 
 async def test_a_refusal_is_reported_and_ends_the_connection() -> None:
     caller, transport, _ = dialled()
-    caller.data_received(refuse("n2 is of cluster 'books', n1 of 'films'"))
+    caller.data_received(encode_refusal("n2 is of cluster 'books', n1 of 'films'"))
     error = caller.handshake_done.result()
     assert isinstance(error, HandshakeRefused)
     assert str(error) == "n2 is of cluster 'books', n1 of 'films'"
@@ -85,7 +85,7 @@ async def test_a_refusal_is_reported_and_ends_the_connection() -> None:
 
 async def test_nothing_after_a_refusal_is_read() -> None:
     caller, _, owner = dialled()
-    caller.data_received(refuse("no") + frame(b"\x05"))
+    caller.data_received(encode_refusal("no") + encode_frame(b"\x05"))
     assert isinstance(caller.handshake_done.result(), HandshakeRefused)
     assert owner.protocol_errors == 0
 
@@ -99,7 +99,9 @@ async def test_a_connection_given_up_before_it_is_made_ends_when_it_is() -> None
     await caller.lost
 
 
-@pytest.mark.parametrize("answer", [frame(b"\x05"), b"HTTP/1.1 400 Bad Request\r\n", bytes(8)])
+@pytest.mark.parametrize(
+    "answer", [encode_frame(b"\x05"), b"HTTP/1.1 400 Bad Request\r\n", bytes(8)]
+)
 async def test_a_malformed_welcome_ends_the_connection(answer: bytes) -> None:
     caller, transport, owner = dialled()
     caller.data_received(answer)
@@ -123,7 +125,7 @@ async def test_a_late_welcome_is_refused(monkeypatch: pytest.MonkeyPatch) -> Non
     later_s = loop.time() + HANDSHAKE_S_MAX + 0.1
     with monkeypatch.context() as patch:
         patch.setattr(loop, "time", lambda: later_s)
-        caller.data_received(welcome(identity(N2)))
+        caller.data_received(encode_welcome(identity(N2)))
     error = caller.handshake_done.result()
     assert isinstance(error, PeerUnreachable)
     assert transport.is_closing()
@@ -139,7 +141,7 @@ async def test_a_request_carries_the_time_since_the_hello(
         patch.setattr(loop, "time", lambda: later_s)
         caller.send(Heartbeat(), 5.0, Outcomes())
     await tick()
-    [body] = Decoder(MIB).feed(b"".join(transport.writes))
+    [body] = FrameDecoder(MIB).feed(b"".join(transport.writes))
     _, timeout_ms, sent_ms, _ = parse_request(body)
     assert timeout_ms == 5000
     assert sent_ms == pytest.approx(5000, abs=1000)
@@ -177,7 +179,7 @@ async def test_calls_of_one_tick_leave_in_one_write() -> None:
     await tick()
     assert len(transport.writes) == 2
     assert owner.requests_out == 6
-    assert owner.bytes_out == sum(map(len, transport.writes)) + len(hello(identity(N1), N2))
+    assert owner.bytes_out == sum(map(len, transport.writes)) + len(encode_hello(identity(N1), N2))
     caller.abort()
 
 
@@ -192,9 +194,9 @@ async def test_replies_find_their_calls_in_any_order() -> None:
         caller.send(Heartbeat(), 5.0, note(number))
     caller.send(ReplicaGet(b"k", "", False), 5.0, note(3))
     await tick()
-    caller.data_received(ENCODER.reply(3, CopyHeld(b"x")) + reply(1))
+    caller.data_received(ENCODER.encode_reply(3, CopyReply(b"x")) + reply(1))
     caller.data_received(reply(2))
-    assert got == [(3, CopyHeld(b"x")), (1, Done()), (2, Done())]
+    assert got == [(3, CopyReply(b"x")), (1, Done()), (2, Done())]
     # One outcome for all replies that arrive together.
     assert owner.seen.events == [("ok", N2), ("ok", N2)]
     caller.abort()
@@ -207,7 +209,7 @@ async def test_a_reply_that_does_not_fit_fails_only_its_call(answer) -> None:
     for _ in range(2):
         caller.send(Heartbeat(), 5.0, lambda _node, outcome: got.append(outcome))
     await tick()
-    caller.data_received(frame(msgpack.packb(answer)) + reply(2))
+    caller.data_received(encode_frame(msgpack.packb(answer)) + reply(2))
     assert [*map(type, got)] == [PeerLost, Done]
     assert not got[0].definite
     caller.abort()
@@ -376,7 +378,7 @@ async def test_replies_before_bad_bytes_count_and_later_ones_do_not() -> None:
     for _ in range(3):
         caller.send(Heartbeat(), 5.0, outcomes)
     await tick()
-    caller.data_received(reply(1) + frame(b"\xc1") + reply(2))
+    caller.data_received(reply(1) + encode_frame(b"\xc1") + reply(2))
     caller.data_received(reply(3))
     await tick()
     assert outcomes.kinds == [Done, PeerLost, PeerLost]

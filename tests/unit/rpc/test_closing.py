@@ -20,6 +20,6 @@ async def test_calls_at_work_are_answered_and_all_later_ones_fail_definitely():
         peers.send(N2, Heartbeat(), PATIENCE_S, outcomes)
         held.answer_all()
         await draining
-        await until(lambda: not peers.connected)
+        await until(lambda: not peers.connected_peers)
         assert outcomes.kinds == [PeerUnreachable, PeerUnreachable, Done]
         assert len(held.requests) == 1

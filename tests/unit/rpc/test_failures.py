@@ -18,12 +18,12 @@ from dynamo.errors import (
     StorageError,
 )
 from dynamo.rpc.failures import TEXT_CHARS_MAX, FailureCode, to_error, to_failed
-from dynamo.rpc.frames import Encoder, parse_reply
+from dynamo.rpc.frames import FrameEncoder, parse_reply
 from dynamo.rpc.messages.base import Failed
 
 
 def across(error: DynamoError) -> DynamoError:
-    _, reply = parse_reply(Encoder(2**20).reply(1, to_failed(error))[4:])
+    _, reply = parse_reply(FrameEncoder(2**20).encode_reply(1, to_failed(error))[4:])
     assert isinstance(reply, Failed)
     return to_error(reply)
 

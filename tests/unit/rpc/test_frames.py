@@ -11,15 +11,15 @@ from hypothesis import strategies as st
 from dynamo.errors import BadRequest, ProtocolError
 from dynamo.rpc.frames import (
     SENT_MS_MAX,
-    Decoder,
-    Encoder,
-    frame,
+    FrameDecoder,
+    FrameEncoder,
+    encode_frame,
     parse_reply,
     parse_request,
 )
 from dynamo.rpc.messages.base import LIST_LEN_MAX, Done, Failed, Reply, Request
 from dynamo.rpc.messages.membership import GossipDigest, GossipExchange, GossipFacts, Heartbeat
-from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet, ReplicaPut
 
 MIB = 2**20
 
@@ -38,7 +38,7 @@ def replies() -> st.SearchStrategy[Reply]:
     small = st.binary(max_size=20)
     return st.one_of(
         st.builds(Done),
-        st.builds(CopyHeld, small),
+        st.builds(CopyReply, small),
         st.builds(GossipDigest, st.lists(small, max_size=4), st.lists(small, max_size=4)),
         st.builds(
             Failed,
@@ -64,10 +64,10 @@ def cut(stream: bytes, offsets: list[int]) -> list[bytes]:
 def test_bodies_come_out_whole_however_the_stream_is_cut(
     bodies: list[bytes], places: list[int]
 ) -> None:
-    decoder = Decoder(30)
+    decoder = FrameDecoder(30)
     out = [
         bytes(body)
-        for piece in cut(b"".join(map(frame, bodies)), places)
+        for piece in cut(b"".join(map(encode_frame, bodies)), places)
         for body in decoder.feed(piece)
     ]
     assert out == bodies
@@ -77,7 +77,7 @@ def test_bodies_come_out_whole_however_the_stream_is_cut(
 @given(st.binary(max_size=60), st.lists(st.integers(0, 60), max_size=8))
 def test_any_bytes_decode_the_same_in_pieces_as_at_once(data: bytes, places: list[int]) -> None:
     def outcome(pieces: list[bytes]) -> list[bytes] | None:
-        decoder = Decoder(300)
+        decoder = FrameDecoder(300)
         out: list[bytes] = []
         try:
             for piece in pieces:
@@ -91,7 +91,7 @@ def test_any_bytes_decode_the_same_in_pieces_as_at_once(data: bytes, places: lis
 
 @pytest.mark.parametrize("read_before", [0, 1, 3])
 def test_a_length_above_the_limit_is_refused_at_once(read_before: int) -> None:
-    decoder = Decoder(100)
+    decoder = FrameDecoder(100)
     length = struct.pack(">I", 101)
     assert decoder.feed(length[:read_before]) == []
     with pytest.raises(ProtocolError):
@@ -101,7 +101,7 @@ def test_a_length_above_the_limit_is_refused_at_once(read_before: int) -> None:
 def test_a_declared_length_allocates_no_memory() -> None:
     tracemalloc.start()
     try:
-        decoders = [Decoder(64 * MIB) for _ in range(100)]
+        decoders = [FrameDecoder(64 * MIB) for _ in range(100)]
         for decoder in decoders:
             assert decoder.feed(struct.pack(">I", 64 * MIB) + b"x") == []
         peak = tracemalloc.get_traced_memory()[1]
@@ -113,8 +113,8 @@ def test_a_declared_length_allocates_no_memory() -> None:
 def test_a_large_frame_in_small_pieces_is_not_copied_often() -> None:
     # Measures allocated memory instead of time: it stays near the size of the frame.
     body = bytes(50 * MIB)
-    stream = frame(body)
-    decoder = Decoder(50 * MIB)
+    stream = encode_frame(body)
+    decoder = FrameDecoder(50 * MIB)
     tracemalloc.start()
     try:
         out = [
@@ -130,24 +130,26 @@ def test_a_large_frame_in_small_pieces_is_not_copied_often() -> None:
 
 
 def test_the_bound_may_rise_between_frames() -> None:
-    decoder = Decoder(4)
-    assert decoder.feed(frame(b"1234")) == [b"1234"]
+    decoder = FrameDecoder(4)
+    assert decoder.feed(encode_frame(b"1234")) == [b"1234"]
     decoder.frame_bytes_max = 5
-    assert decoder.feed(frame(b"12345")) == [b"12345"]
+    assert decoder.feed(encode_frame(b"12345")) == [b"12345"]
 
 
 @given(requests(), st.integers(0, 2**63), st.integers(0, 2**31), st.integers(0, 2**40))
 def test_a_request_survives_the_wire(
     request: Request, call_id: int, timeout_ms: int, sent_ms: int
 ) -> None:
-    [body] = Decoder(MIB).feed(Encoder(MIB).request(call_id, request, timeout_ms, sent_ms))
+    [body] = FrameDecoder(MIB).feed(
+        FrameEncoder(MIB).encode_request(call_id, request, timeout_ms, sent_ms)
+    )
     assert parse_request(body) == (call_id, timeout_ms, sent_ms, request)
     assert type(parse_request(body)[3]) is type(request)
 
 
 @given(replies(), st.integers(0, 2**63))
 def test_a_reply_survives_the_wire(reply: Reply, call_id: int) -> None:
-    [body] = Decoder(MIB).feed(Encoder(MIB).reply(call_id, reply))
+    [body] = FrameDecoder(MIB).feed(FrameEncoder(MIB).encode_reply(call_id, reply))
     assert parse_reply(body) == (call_id, reply)
     assert type(parse_reply(body)[1]) is type(reply)
 
@@ -165,7 +167,7 @@ def test_any_body_is_a_message_or_a_protocol_error(body: bytes) -> None:
 def test_a_damaged_request_is_a_request_or_a_protocol_error(
     request: Request, place: int, byte: int, drop: bool
 ) -> None:
-    body = bytearray(Encoder(MIB).request(7, request, 1000, 0)[4:])
+    body = bytearray(FrameEncoder(MIB).encode_request(7, request, 1000, 0)[4:])
     place %= len(body)
     body[place : place + 1] = b"" if drop else bytes([byte])
     try:
@@ -275,28 +277,28 @@ def test_no_memory_is_allocated_for_a_list_above_its_limit() -> None:
 
 def test_the_longest_list_passes_in_both_directions() -> None:
     facts = GossipFacts([b""] * LIST_LEN_MAX)
-    assert parse_reply(Encoder(MIB).reply(1, facts)[4:]) == (1, facts)
+    assert parse_reply(FrameEncoder(MIB).encode_reply(1, facts)[4:]) == (1, facts)
 
 
 def test_an_encoder_refuses_what_the_decoder_would() -> None:
-    encoder = Encoder(MIB)
+    encoder = FrameEncoder(MIB)
     with pytest.raises(BadRequest):
-        encoder.request(1, ReplicaPut(b"k", bytes(MIB), ""), 1000, 0)
+        encoder.encode_request(1, ReplicaPut(b"k", bytes(MIB), ""), 1000, 0)
     with pytest.raises(BadRequest):
-        encoder.reply(1, GossipFacts([b""] * (LIST_LEN_MAX + 1)))
+        encoder.encode_reply(1, GossipFacts([b""] * (LIST_LEN_MAX + 1)))
 
 
 def test_an_encoder_works_after_an_error() -> None:
-    encoder = Encoder(MIB)
-    good = encoder.request(2, Heartbeat(), 1000, 0)
+    encoder = FrameEncoder(MIB)
+    good = encoder.encode_request(2, Heartbeat(), 1000, 0)
     with pytest.raises(ValueError):
-        encoder.request(1, ReplicaPut(b"k" * 100, b"s", "\udc80"), 1000, 0)
+        encoder.encode_request(1, ReplicaPut(b"k" * 100, b"s", "\udc80"), 1000, 0)
     with pytest.raises(BadRequest):
-        encoder.request(1, ReplicaPut(b"k", bytes(2 * MIB), ""), 1000, 0)
-    assert encoder.request(2, Heartbeat(), 1000, 0) == good
+        encoder.encode_request(1, ReplicaPut(b"k", bytes(2 * MIB), ""), 1000, 0)
+    assert encoder.encode_request(2, Heartbeat(), 1000, 0) == good
 
 
 @pytest.mark.parametrize("answer", [b"HTTP/1.1 501 Not Implemented", b"-ERR Protocol error"])
 def test_the_answer_of_a_port_for_clients_names_the_right_port(answer):
     with pytest.raises(ProtocolError, match="rpc_port"):
-        Decoder(4096).feed(answer)
+        FrameDecoder(4096).feed(answer)

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.cluster.levels import Program
-from dynamo.core.cluster.lineage import ID_BYTES, ORIGINALS_MAX, LineagePoint, forget_start
+from dynamo.core.cluster.levels import ReleaseInfo
+from dynamo.core.cluster.lineage import ID_BYTES, ORIGINALS_MAX, LineagePoint, without_start_number
 from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.peer_admission import NAMES_MAX, MembershipStatement, encode_names
 from dynamo.core.ids import Address, NodeId
@@ -18,10 +18,10 @@ from dynamo.rpc.handshake import (
     HelloVerdict,
     PeerProcess,
     check_answer,
-    hello,
-    judge,
-    refuse,
-    welcome,
+    encode_hello,
+    encode_refusal,
+    encode_welcome,
+    judge_hello,
 )
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
 from dynamo.tls.names import node_uri
@@ -32,38 +32,42 @@ FIRST_N1 = PeerProcess(b"the diskfirst___", "n1:9098")
 
 
 def test_a_node_of_the_cluster_is_accepted() -> None:
-    assert judge(ME, hello(identity(N1), N2)[4:]) == HelloVerdict(N1, "", process=FIRST_N1)
-    assert check_answer(identity(N1), welcome(ME)[4:], N2) == PeerProcess(
+    assert judge_hello(ME, encode_hello(identity(N1), N2)[4:]) == HelloVerdict(
+        N1, "", process=FIRST_N1
+    )
+    assert check_answer(identity(N1), encode_welcome(ME)[4:], N2) == PeerProcess(
         b"the diskfirst___", "n2:9098"
     )
 
 
 @pytest.mark.parametrize(
-    ("with_tls", "program"), [(True, Program()), (False, Program("0.2.0", 2, 1))]
+    ("with_tls", "program"), [(True, ReleaseInfo()), (False, ReleaseInfo("0.2.0", 2, 1))]
 )
 def test_only_the_first_release_may_leave_out_its_standing(with_tls, program):
     silent = replace(identity(N1), program=lambda: program)
     proven = node_uri("books", N1) if with_tls else None
-    assert "standing" in judge(ME, hello(silent, N2)[4:], proven).refusal
+    assert "standing" in judge_hello(ME, encode_hello(silent, N2)[4:], proven).refusal
     with pytest.raises(HandshakeRefused, match="standing"):
-        check_answer(ME, welcome(silent)[4:], N1, proven)
+        check_answer(ME, encode_welcome(silent)[4:], N1, proven)
 
 
 @pytest.mark.parametrize(
     ("body", "incompatible"),
     [
-        (hello(identity(N1, cluster="films"), N2)[4:], False),
-        (hello(identity(N1, fingerprint="partitions=64"), N2)[4:], True),
-        (hello(identity(N1), N3)[4:], False),
+        (encode_hello(identity(N1, cluster="films"), N2)[4:], False),
+        (encode_hello(identity(N1, fingerprint="partitions=64"), N2)[4:], True),
+        (encode_hello(identity(N1), N3)[4:], False),
     ],
 )
 def test_both_sides_get_the_same_reason_for_a_refusal(body, incompatible) -> None:
-    judgement = judge(ME, body)
+    judgement = judge_hello(ME, body)
     assert judgement == HelloVerdict(N1, judgement.refusal, incompatible)
     assert "n1" in judgement.refusal
     assert "n2" in judgement.refusal
     with pytest.raises(HandshakeRefused) as refused:
-        check_answer(identity(N1), refuse(judgement.refusal, incompatible=incompatible)[4:], N2)
+        check_answer(
+            identity(N1), encode_refusal(judgement.refusal, incompatible=incompatible)[4:], N2
+        )
     assert str(refused.value) == judgement.refusal
     assert refused.value.definite
     assert refused.value.incompatible == incompatible
@@ -73,7 +77,7 @@ def test_both_sides_get_the_same_reason_for_a_refusal(body, incompatible) -> Non
     "rest", [[], [{1: [b"x"]}, msgpack.ExtType(3, b"later")], [b"", 5, None, "", "", "", ""]]
 )
 def test_another_version_is_refused_whatever_follows_its_number(rest: list[object]) -> None:
-    judgement = judge(ME, msgpack.packb([9, *rest]))
+    judgement = judge_hello(ME, msgpack.packb([9, *rest]))
     assert judgement.refusal
     assert judgement.node is None
     assert judgement.incompatible
@@ -84,19 +88,19 @@ def test_a_refusal_for_bucket_types_names_the_settings_and_shows_no_hashes() -> 
     plain = identity(N1, fingerprint=settings)
     typed = identity(N2, fingerprint=f"{settings} bucket_types=12345678")
     for refusal in (
-        judge(typed, hello(plain, N2)[4:]).refusal,
-        judge(plain, hello(typed, N1)[4:]).refusal,
+        judge_hello(typed, encode_hello(plain, N2)[4:]).refusal,
+        judge_hello(plain, encode_hello(typed, N1)[4:]).refusal,
     ):
         assert "bucket_types, bucket_defaults and type_defaults" in refusal
         assert "12345678" not in refusal
     other = identity(N1, fingerprint="partitions=8 hash=h bucket_types=87654321")
-    assert "partitions=8" in judge(typed, hello(other, N2)[4:]).refusal
+    assert "partitions=8" in judge_hello(typed, encode_hello(other, N2)[4:]).refusal
 
 
 def test_a_later_version_may_add_parts_at_the_end() -> None:
-    longer = [*msgpack.unpackb(hello(identity(N1), N2)[4:]), {"zone": "a"}]
-    assert judge(ME, msgpack.packb(longer)) == HelloVerdict(N1, "", process=FIRST_N1)
-    answer = [*msgpack.unpackb(welcome(ME)[4:]), {"more": 1}]
+    longer = [*msgpack.unpackb(encode_hello(identity(N1), N2)[4:]), {"zone": "a"}]
+    assert judge_hello(ME, msgpack.packb(longer)) == HelloVerdict(N1, "", process=FIRST_N1)
+    answer = [*msgpack.unpackb(encode_welcome(ME)[4:]), {"more": 1}]
     assert check_answer(identity(N1), msgpack.packb(answer), N2) == PeerProcess(
         b"the diskfirst___", "n2:9098"
     )
@@ -112,23 +116,32 @@ def test_a_welcome_from_another_version_or_node_is_refused() -> None:
     with pytest.raises(HandshakeRefused):
         check_answer(identity(N1), msgpack.packb([9, True, "n2"]), N2)
     with pytest.raises(HandshakeRefused):
-        check_answer(identity(N1), welcome(identity(N3))[4:], N2)
+        check_answer(identity(N1), encode_welcome(identity(N3))[4:], N2)
 
 
 def test_texts_of_strangers_stay_short_and_on_one_line() -> None:
     loud = "a\nb" * 1000
-    assert len(refuse(judge(ME, hello(identity(N1, cluster=loud), N2)[4:]).refusal)) < 400
-    assert "\n" not in judge(ME, hello(identity(N1, cluster=loud), N2)[4:]).refusal
+    assert (
+        len(
+            encode_refusal(
+                judge_hello(ME, encode_hello(identity(N1, cluster=loud), N2)[4:]).refusal
+            )
+        )
+        < 400
+    )
+    assert "\n" not in judge_hello(ME, encode_hello(identity(N1, cluster=loud), N2)[4:]).refusal
     for reason in ("x" * 4000, loud):
         with pytest.raises(HandshakeRefused) as refused:
-            check_answer(identity(N1), refuse(reason)[4:], N2)
+            check_answer(identity(N1), encode_refusal(reason)[4:], N2)
         assert len(str(refused.value)) <= 500
         assert "\n" not in str(refused.value)
 
 
 def test_a_refused_duplicate_learns_the_address_of_the_other_process() -> None:
     with pytest.raises(HandshakeRefused) as refused:
-        check_answer(identity(N1), refuse("n1 runs already", name_taken_at="10.0.0.1:9098")[4:], N2)
+        check_answer(
+            identity(N1), encode_refusal("n1 runs already", name_taken_at="10.0.0.1:9098")[4:], N2
+        )
     assert refused.value.name_taken_at == "10.0.0.1:9098"
     assert not refused.value.incompatible
     for other in ([PROTOCOL_VERSION, False, "no"], [PROTOCOL_VERSION, False, "no", False, 5]):
@@ -157,22 +170,22 @@ def record(node: NodeId, start: bytes, host: str = "") -> dict[NodeId, MemberRec
 def test_a_copy_learns_that_its_node_has_started_elsewhere() -> None:
     copy = identity(N1, start=b"1st copy")
     later = b"the disklater___"
-    for answer in (welcome(ME, later), refuse("n1 runs already", last_start=later)):
+    for answer in (encode_welcome(ME, later), encode_refusal("n1 runs already", last_start=later)):
         with pytest.raises(HandshakeRefused) as refused:
             check_answer(copy, answer[4:], N2)
         assert refused.value.outdated
     with pytest.raises(HandshakeRefused) as refused:
-        check_answer(copy, welcome(ME, forget_start(later))[4:], N2)
+        check_answer(copy, encode_welcome(ME, without_start_number(later))[4:], N2)
     assert not refused.value.outdated, "the other is a copy"
     for harmless in (copy.lineage.last_start, b"old disklater___", b""):
-        check_answer(copy, welcome(ME, harmless)[4:], N2)
+        check_answer(copy, encode_welcome(ME, harmless)[4:], N2)
 
 
 def test_a_listener_refuses_a_dialler_that_knows_a_later_start_of_it() -> None:
     dialler = identity(N1, known=record(N2, b"the disklater___"))
-    assert judge(ME, hello(dialler, N2)[4:]).refusal
+    assert judge_hello(ME, encode_hello(dialler, N2)[4:]).refusal
     dialler = identity(N1, known=record(N2, ME.lineage.last_start))
-    assert not judge(ME, hello(dialler, N2)[4:]).refusal
+    assert not judge_hello(ME, encode_hello(dialler, N2)[4:]).refusal
 
 
 @pytest.mark.parametrize(("host", "in_place"), [("elsewhere", False), ("n1", True)])
@@ -180,22 +193,22 @@ def test_a_detached_copy_and_the_original_refuse_each_other(host: str, *, in_pla
     """At the address of an original node, a copy is a mistake and must stop."""
     known = record(N1, b"originalsomehow_", host)
     copy, original = identity(N1, originals=(b"original",)), identity(N2, known=known)
-    judgement = judge(original, hello(copy, N2)[4:])
+    judgement = judge_hello(original, encode_hello(copy, N2)[4:])
     assert judgement.refusal
     assert judgement.incompatible == in_place
-    assert judge(copy, hello(identity(N2, known=known), N1)[4:]).refusal
+    assert judge_hello(copy, encode_hello(identity(N2, known=known), N1)[4:]).refusal
 
 
 def test_a_process_that_dials_its_own_node_id_is_refused() -> None:
     other = identity(N1, start=b"another_")
-    assert judge(identity(N1), hello(other, N1)[4:]).name_taken_at == "n1:9098"
+    assert judge_hello(identity(N1), encode_hello(other, N1)[4:]).name_taken_at == "n1:9098"
 
 
 def test_the_longest_hello_fits_its_bound() -> None:
     name = NodeId("n" * 64)
     originals = (bytes(ID_BYTES),) * ORIGINALS_MAX
     me = identity(name, cluster="c" * 64, fingerprint="f" * 200, originals=originals)
-    assert len(hello(me, name)) < HELLO_BYTES_MAX / 4
+    assert len(encode_hello(me, name)) < HELLO_BYTES_MAX / 4
     many, most = encode_names(map(str, range(2 * NAMES_MAX))), 2**63
     standing = MembershipStatement(
         **dict.fromkeys(["born_ms", "epoch", "side_size"], most),
@@ -206,7 +219,7 @@ def test_the_longest_hello_fits_its_bound() -> None:
         your_marks=(LineagePoint(bytes(16), most),) * 2,
         you_are_removed=True,
     )
-    longest = hello(replace(me, gate=SimpleNamespace(standing=lambda _: standing)), name)
+    longest = encode_hello(replace(me, gate=SimpleNamespace(membership_statement=lambda _: standing)), name)
     assert len(longest) < HELLO_BYTES_MAX - 512
 
 
@@ -229,7 +242,7 @@ def test_the_longest_hello_fits_its_bound() -> None:
 )
 def test_a_malformed_hello_is_a_protocol_error(parts: object) -> None:
     with pytest.raises(ProtocolError):
-        judge(ME, msgpack.packb(parts))
+        judge_hello(ME, msgpack.packb(parts))
 
 
 @pytest.mark.parametrize(
@@ -245,6 +258,6 @@ def test_a_malformed_answer_is_a_protocol_error(parts: object) -> None:
 def test_any_bytes_are_judged_or_a_protocol_error(body: bytes) -> None:
     for prefix in (b"", msgpack.packb([PROTOCOL_VERSION])[:-1] + b"\x01", b"\x95\x02\xa5books"):
         with contextlib.suppress(ProtocolError):
-            assert judge(ME, prefix + body).refusal
+            assert judge_hello(ME, prefix + body).refusal
         with contextlib.suppress(ProtocolError, HandshakeRefused):
             check_answer(identity(N1), prefix + body, N2)

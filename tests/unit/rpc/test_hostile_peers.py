@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 
 from dynamo.core.ids import Address
 from dynamo.errors import PeerError
-from dynamo.rpc.frames import Encoder, frame
-from dynamo.rpc.handshake import hello, welcome
+from dynamo.rpc.frames import FrameEncoder, encode_frame
+from dynamo.rpc.handshake import encode_hello, encode_welcome
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.membership import Heartbeat
-from dynamo.rpc.messages.replicas import CopyHeld, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyReply, ReplicaPut
 from tests.unit.rpc.harness import (
     N1,
     N2,
@@ -28,15 +28,15 @@ from tests.unit.rpc.harness import (
     until,
 )
 
-ENCODER = Encoder(2**20)
-HELLO = hello(identity(N3), N2)
-PUT = ENCODER.request(1, ReplicaPut(b"key", b"state" * 10, ""), 1000, 0)
+ENCODER = FrameEncoder(2**20)
+HELLO = encode_hello(identity(N3), N2)
+PUT = ENCODER.encode_request(1, ReplicaPut(b"key", b"state" * 10, ""), 1000, 0)
 
 
 def streams() -> st.SearchStrategy[bytes]:
     """Random bytes, random bytes after a hello, and damaged requests."""
     noise = st.binary(max_size=200)
-    bodies = st.binary(max_size=60).map(frame)
+    bodies = st.binary(max_size=60).map(encode_frame)
     damaged = st.tuples(st.integers(0, len(PUT) - 1), st.binary(max_size=3)).map(
         lambda change: PUT[: change[0]] + change[1] + PUT[change[0] + 1 :]
     )
@@ -67,7 +67,7 @@ def test_no_bytes_on_the_port_disturb_other_connections(thrown: list[bytes]) -> 
             for data in thrown:
                 await throw(wire.address, data)
                 assert await peers.call(N2, Heartbeat(), PATIENCE_S) == Done()
-            await until(lambda: server.connections == 1)
+            await until(lambda: server.connection_count == 1)
             assert peers.dials == 1
             assert len(asyncio.all_tasks()) == 2
 
@@ -100,19 +100,19 @@ async def answering(data: bytes) -> AsyncIterator[Address]:
     st.booleans(),
     st.one_of(
         st.binary(max_size=100),
-        st.binary(max_size=40).map(frame),
-        st.integers(0, 3).map(lambda call_id: ENCODER.reply(call_id, CopyHeld(b"x"))),
+        st.binary(max_size=40).map(encode_frame),
+        st.integers(0, 3).map(lambda call_id: ENCODER.encode_reply(call_id, CopyReply(b"x"))),
     ),
 )
 def test_no_answer_of_a_peer_disturbs_calls_to_others(greets: bool, data: bytes) -> None:
     async def scenario() -> None:
-        said = welcome(identity(N3)) + data if greets else data
+        said = encode_welcome(identity(N3)) + data if greets else data
         async with (
             serving() as (_, wire),
             answering(said) as strange,
             peering({N2: wire.address, N3: strange}) as peers,
         ):
-            await until(lambda: N2 in peers.connected)
+            await until(lambda: N2 in peers.connected_peers)
             with contextlib.suppress(PeerError):
                 await peers.call(N3, Heartbeat(), 0.05)
             assert await peers.call(N2, Heartbeat(), PATIENCE_S) == Done()
@@ -145,11 +145,11 @@ async def test_many_connections_that_say_nothing_do_not_hinder_a_node() -> None:
     async with serving() as (server, wire), peering({N2: wire.address}) as peers:
         silent = [await asyncio.open_connection(*wire.address) for _ in range(200)]
         assert await peers.call(N2, Heartbeat(), PATIENCE_S) == Done()
-        await until(lambda: server.connections == 201)
+        await until(lambda: server.connection_count == 201)
         for _, writer in silent:
             writer.close()
             await writer.wait_closed()
-        await until(lambda: server.connections == 1)
+        await until(lambda: server.connection_count == 1)
 
 
 async def test_an_incomplete_frame_only_ends_its_connection() -> None:

@@ -2,7 +2,7 @@
 
 from dynamo.core.ids import NodeId
 from dynamo.rpc.handshake import PeerProcess
-from dynamo.rpc.instances import SEEN_S, Instances, NodeIdHolder
+from dynamo.rpc.instances import SEEN_S, NodeIdHolder, PeerProcessRegistry
 from tests.unit.rpc.harness import N1, N2
 
 
@@ -23,49 +23,49 @@ class Line:
 
 
 def test_one_process_may_have_several_connections() -> None:
-    instances = Instances(silence_s=3.0)
+    instances = PeerProcessRegistry(silence_s=3.0)
     for heard_s in (0.0, 1.0, 9.0):
-        assert instances.enter(Line("old", heard_s).claim) is None
-    assert instances.enter(Line("other", 0.0, node=N2).claim) is None
-    assert instances.duplicates(9.0) == {}
+        assert instances.register_connection(Line("old", heard_s).claim) is None
+    assert instances.register_connection(Line("other", 0.0, node=N2).claim) is None
+    assert instances.duplicate_nodes(9.0) == {}
 
 
 def test_another_process_is_refused_while_the_first_is_heard() -> None:
-    instances = Instances(silence_s=3.0)
+    instances = PeerProcessRegistry(silence_s=3.0)
     old = Line("old", 0.0)
-    assert instances.enter(old.claim) is None
-    assert instances.enter(Line("new", 2.9).claim) is old.claim
+    assert instances.register_connection(old.claim) is None
+    assert instances.register_connection(Line("new", 2.9).claim) is old.claim
     old.claim.heard_s = 3.0
-    assert instances.enter(Line("new", 5.9).claim) is old.claim
+    assert instances.register_connection(Line("new", 5.9).claim) is old.claim
     assert not old.ended
 
 
 def test_a_silent_process_loses_its_claim_and_its_connections() -> None:
-    instances = Instances(silence_s=3.0)
+    instances = PeerProcessRegistry(silence_s=3.0)
     old, new = Line("old", 0.0), Line("new", 3.0)
-    assert instances.enter(old.claim) is None
-    assert instances.enter(new.claim) is None
+    assert instances.register_connection(old.claim) is None
+    assert instances.register_connection(new.claim) is None
     assert old.ended
-    assert instances.enter(Line("old", 3.1).claim) is new.claim
+    assert instances.register_connection(Line("old", 3.1).claim) is new.claim
 
 
 def test_a_process_loses_its_claim_with_its_last_connection() -> None:
-    instances = Instances(silence_s=3.0)
+    instances = PeerProcessRegistry(silence_s=3.0)
     lines = [Line("old", 0.0), Line("old", 0.0)]
     for line in lines:
-        assert instances.enter(line.claim) is None
-    instances.leave(lines[0].claim)
+        assert instances.register_connection(line.claim) is None
+    instances.unregister_connection(lines[0].claim)
     refused = Line("new", 0.1)
-    assert instances.enter(refused.claim) is lines[1].claim
-    instances.leave(refused.claim)
-    assert instances.enter(refused.claim) is lines[1].claim
-    instances.leave(lines[1].claim)
-    assert instances.enter(refused.claim) is None
+    assert instances.register_connection(refused.claim) is lines[1].claim
+    instances.unregister_connection(refused.claim)
+    assert instances.register_connection(refused.claim) is lines[1].claim
+    instances.unregister_connection(lines[1].claim)
+    assert instances.register_connection(refused.claim) is None
 
 
 def test_a_duplicate_is_reported_for_a_while_after_its_last_attempt() -> None:
-    instances = Instances(silence_s=3.0)
-    instances.enter(Line("old", 0.0).claim)
-    instances.enter(Line("new", 1.0).claim)
-    assert instances.duplicates(SEEN_S) == {N1: "new:9098"}
-    assert instances.duplicates(1.0 + SEEN_S) == {}
+    instances = PeerProcessRegistry(silence_s=3.0)
+    instances.register_connection(Line("old", 0.0).claim)
+    instances.register_connection(Line("new", 1.0).claim)
+    assert instances.duplicate_nodes(SEEN_S) == {N1: "new:9098"}
+    assert instances.duplicate_nodes(1.0 + SEEN_S) == {}

@@ -5,14 +5,14 @@ import msgspec
 import pytest
 
 from dynamo.errors import ProtocolError
-from dynamo.rpc.frames import Encoder, parse_reply, parse_request
+from dynamo.rpc.frames import FrameEncoder, parse_reply, parse_request
 from dynamo.rpc.messages.base import (
     LIST_LEN_MAX,
     REPLIES,
     REQUESTS,
-    Awaits,
     Done,
     EpochCheck,
+    Precondition,
     Request,
     request,
 )
@@ -30,7 +30,7 @@ def parsed(number, fields):
 
 
 def test_the_messages_of_level_1_keep_their_fields_and_their_bytes():
-    encoder = Encoder(2**20)
+    encoder = FrameEncoder(2**20)
     for number, (name, names, sample) in LEVEL_1.items():
         message = parsed(number, msgpack.unpackb(bytes.fromhex(sample)))
         assert type(message).__name__ == name
@@ -38,9 +38,9 @@ def test_the_messages_of_level_1_keep_their_fields_and_their_bytes():
         added = message.added if number in REQUESTS else 0
         assert (",".join(fields[: len(fields) - added]) or "-") == names
         sent = (
-            encoder.request(1, message, 1, 0, is_level_1=True)
+            encoder.encode_request(1, message, 1, 0, is_level_1=True)
             if number in REQUESTS
-            else encoder.reply(1, message)
+            else encoder.encode_reply(1, message)
         )
         assert sent.hex().endswith(sample), name
 
@@ -83,7 +83,7 @@ def test_an_epoch_cannot_be_declared_without_a_fence():
         epoch: int
 
     with pytest.raises(TypeError, match="fence"):
-        request(63, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)(Careless)
+        request(63, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)(Careless)
 
 
 def test_a_request_that_awaits_objects_must_name_their_keys() -> None:
@@ -91,7 +91,7 @@ def test_a_request_that_awaits_objects_must_name_their_keys() -> None:
         name: bytes
 
     with pytest.raises(TypeError, match="key"):
-        request(63, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.STATES)(Keyless)
+        request(63, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.STATES)(Keyless)
 
 
 def test_a_number_cannot_be_declared_twice():
@@ -99,4 +99,4 @@ def test_a_number_cannot_be_declared_twice():
         pass
 
     with pytest.raises(TypeError, match="ReplicaPut"):
-        request(2, fence=EpochCheck.NONE, is_write=False, awaits=Awaits.NOTHING)(Second)
+        request(2, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)(Second)

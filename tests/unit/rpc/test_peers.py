@@ -25,7 +25,7 @@ from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.link import REDIAL_S_MAX, REDIAL_S_MIN, REDIALS_AT_ONCE
 from dynamo.rpc.messages.base import PROTOCOL_VERSION, Done, Request
 from dynamo.rpc.messages.membership import Heartbeat
-from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet, ReplicaPut
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Respond, ServerLimits
 from dynamo.rpc.wire import ProtocolFactory, TcpWire
@@ -50,7 +50,7 @@ class HastyPeers(Peers):
 
     pauses_s: list[float]
 
-    def pause_s(self, redial_s: float) -> float:
+    def redial_backoff_s(self, redial_s: float) -> float:
         self.__dict__.setdefault("pauses_s", []).append(redial_s)
         return 0.0
 
@@ -85,13 +85,13 @@ async def refused_address() -> Address:
 async def test_a_call_dials_and_is_answered() -> None:
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
         assert isinstance(message, ReplicaGet)
-        respond(CopyHeld(message.key * 2))
+        respond(CopyReply(message.key * 2))
 
     async with serving(handle) as (server, wire), peering({N2: wire.address}) as peers:
-        assert await peers.call(N2, ReplicaGet(b"k", "", False), 5.0) == CopyHeld(b"kk")
-        assert peers.connected == {N2}
+        assert await peers.call(N2, ReplicaGet(b"k", "", False), 5.0) == CopyReply(b"kk")
+        assert peers.connected_peers == {N2}
         assert (peers.requests_out, server.requests_in) == (1, 1)
-        assert (peers.connections, server.connections) == (1, 1)
+        assert (peers.connection_count, server.connection_count) == (1, 1)
         assert peers.bytes_out == server.bytes_in > 0
         assert peers.bytes_in == server.bytes_out > 0
 
@@ -108,7 +108,7 @@ async def test_many_calls_share_one_connection_and_few_writes() -> None:
         held.answer_all()
         await until(lambda: len(outcomes) == 500)
         assert set(outcomes.kinds) == {Done}
-        assert server.connections == 1
+        assert server.connection_count == 1
 
 
 async def test_a_failed_call_raises_the_error_of_the_peer() -> None:
@@ -125,10 +125,10 @@ async def test_a_large_value_arrives_whole() -> None:
     value = random.Random(1).randbytes(20 * 2**20)
 
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
-        respond(CopyHeld(message.key))
+        respond(CopyReply(message.key))
 
     async with serving(handle) as (_, wire), peering({N2: wire.address}) as peers:
-        assert await peers.call(N2, ReplicaGet(value, "", False), 10.0) == CopyHeld(value)
+        assert await peers.call(N2, ReplicaGet(value, "", False), 10.0) == CopyReply(value)
 
 
 async def test_send_without_a_connection_fails_soon() -> None:
@@ -139,7 +139,7 @@ async def test_send_without_a_connection_fails_soon() -> None:
         await tick()
         assert outcomes.kinds == [PeerUnreachable]
         assert str(outcomes.all[0]) == "n2 is being dialled"
-        await until(lambda: peers.connected == {N2})
+        await until(lambda: peers.connected_peers == {N2})
 
 
 async def test_a_call_waits_for_a_dial_no_longer_than_its_timeout() -> None:
@@ -175,7 +175,7 @@ async def test_a_call_without_an_answer_is_lost_at_its_deadline() -> None:
         await connect(peers, N2)
         with pytest.raises(PeerLost):
             await peers.call(N2, Heartbeat(), 0.02)
-        assert peers.connected == {N2}
+        assert peers.connected_peers == {N2}
         assert seen.events == [("connected", N2), ("bad", N2)]
 
 
@@ -219,7 +219,7 @@ async def test_requests_use_only_connections_that_their_sender_dialled() -> None
             await peers2.call(N1, Heartbeat(), 5.0)
         assert asked == [("n2", N1)]
         assert (server1.requests_in, server2.requests_in) == (0, 1)
-        assert server1.connections == 0
+        assert server1.connection_count == 0
 
 
 # -- handshakes --
@@ -262,7 +262,7 @@ async def test_another_protocol_version_is_refused_on_both_sides(
 ) -> None:
     old = harness.hello_of_version(PROTOCOL_VERSION - 1)
     async with serving() as (server, wire):
-        monkeypatch.setattr("dynamo.rpc.handshake.hello", lambda _me, _wanted: old)
+        monkeypatch.setattr("dynamo.rpc.handshake.encode_hello", lambda _me, _wanted: old)
         async with peering({N2: wire.address}) as peers:
             with pytest.raises(HandshakeRefused) as refused:
                 await peers.call(N2, Heartbeat(), 5.0)
@@ -287,7 +287,7 @@ async def test_the_end_of_a_connection_loses_its_calls_at_once() -> None:
         assert not any(
             outcome.definite for outcome in outcomes.all if isinstance(outcome, DynamoError)
         )
-        assert N2 not in peers.connected
+        assert N2 not in peers.connected_peers
         assert seen.events[:3] == [("connected", N2), ("lost", N2), ("bad", N2)]
 
 
@@ -297,21 +297,21 @@ async def test_a_returning_node_is_connected_to_again() -> None:
         await connect(peers, N2)
     assert wire.port
     async with peering({N2: wire.address}, seen=seen) as peers:
-        peers.keep([N2])
+        peers.keep_connected_to([N2])
         await until(lambda: peers.dials_failed >= 2)
         async with serving(wire=wire):
-            await until(lambda: peers.connected == {N2})
+            await until(lambda: peers.connected_peers == {N2})
             assert await peers.call(N2, Heartbeat(), 5.0) == Done()
-        await until(lambda: not peers.connected)
+        await until(lambda: not peers.connected_peers)
         async with serving(wire=wire):
-            await until(lambda: peers.connected == {N2})
+            await until(lambda: peers.connected_peers == {N2})
             assert await peers.call(N2, Heartbeat(), 5.0) == Done()
 
 
 async def test_pauses_between_dials_grow_to_a_second() -> None:
     async with peering({N2: await refused_address()}, kind=HastyPeers) as peers:
         assert isinstance(peers, HastyPeers)
-        peers.keep([N2])
+        peers.keep_connected_to([N2])
         await until(lambda: peers.dials_failed >= 8)
         assert peers.pauses_s[:7] == [0.05, 0.1, 0.2, 0.4, 0.8, REDIAL_S_MAX, REDIAL_S_MAX]
 
@@ -321,7 +321,7 @@ async def test_a_connection_that_ends_at_once_does_not_shorten_the_pauses() -> N
         assert isinstance(peers, HastyPeers)
         for _ in range(4):
             await connect(peers, N2)
-            peers.reset(N2)
+            peers.reset_connection(N2)
         assert peers.pauses_s[:3] == [0.05, 0.1, 0.2]
 
 
@@ -337,7 +337,7 @@ def test_silent_peers_are_dialled_in_turns_and_delay_no_restarting_or_urgent_one
     async def dial_for_ten_seconds(_loop):
         async with peering({}, kind=FailingPeers) as peers:
             peers.urgent = {N3}
-            peers.keep([N2, N3, *silent])
+            peers.keep_connected_to([N2, N3, *silent])
             await asyncio.sleep(10)
 
     simulate(dial_for_ten_seconds, limit_s=20)
@@ -350,7 +350,7 @@ def test_silent_peers_are_dialled_in_turns_and_delay_no_restarting_or_urgent_one
 
 async def test_pauses_between_dials_are_randomized() -> None:
     async with peering({}) as peers:
-        pauses = {peers.pause_s(REDIAL_S_MIN) for _ in range(20)}
+        pauses = {peers.redial_backoff_s(REDIAL_S_MIN) for _ in range(20)}
         assert len(pauses) == 20
         assert all(REDIAL_S_MIN / 2 <= pause_s <= REDIAL_S_MIN for pause_s in pauses)
 
@@ -362,17 +362,17 @@ async def test_reset_loses_the_calls_and_dials_anew() -> None:
         outcomes = Outcomes()
         peers.send(N2, Heartbeat(), 600.0, outcomes)
         await until(lambda: held.responds)
-        peers.reset(N2)
-        assert peers.connected == set()
+        peers.reset_connection(N2)
+        assert peers.connected_peers == set()
         await until(lambda: outcomes.all)
         assert outcomes.kinds == [PeerLost]
-        await until(lambda: peers.connected == {N2})
+        await until(lambda: peers.connected_peers == {N2})
         assert [event for event in seen.events if event[0] != "bad"] == [
             ("connected", N2),
             ("lost", N2),
             ("connected", N2),
         ]
-        peers.reset(N3)
+        peers.reset_connection(N3)
 
 
 async def test_after_a_lost_connection_errors_name_the_loss() -> None:
@@ -381,8 +381,8 @@ async def test_after_a_lost_connection_errors_name_the_loss() -> None:
         with pytest.raises(PeerUnreachable):
             await peers.call(N2, Heartbeat(), 5.0)
         addresses[N2] = wire.address
-        await until(lambda: peers.connected == {N2})
-        peers.reset(N2)
+        await until(lambda: peers.connected_peers == {N2})
+        peers.reset_connection(N2)
         outcomes = Outcomes()
         peers.send(N2, Heartbeat(), 5.0, outcomes)
         await tick()
@@ -395,19 +395,19 @@ async def test_a_dial_into_silence_is_given_up() -> None:
         with pytest.raises(PeerUnreachable):
             await peers.call(N2, Heartbeat(), 5.0)
         await until(lambda: peers.dials >= 3)
-        assert peers.connections <= 1
+        assert peers.connection_count <= 1
 
 
 async def test_the_address_is_looked_up_for_every_dial() -> None:
     addresses: dict[NodeId, Address] = {}
     async with serving() as (_, wire), peering(addresses) as peers:
-        peers.keep([N2])
+        peers.keep_connected_to([N2])
         with pytest.raises(PeerUnreachable):
             await peers.call(N2, Heartbeat(), 5.0)
         addresses[N2] = await refused_address()
         await until(lambda: peers.dials_failed >= 3)
         addresses[N2] = wire.address
-        await until(lambda: peers.connected == {N2})
+        await until(lambda: peers.connected_peers == {N2})
 
 
 async def test_a_malformed_address_only_fails_the_dial(
@@ -424,7 +424,7 @@ async def test_a_malformed_address_only_fails_the_dial(
         with pytest.raises(PeerUnreachable):
             await peers.call(N2, Heartbeat(), 5.0)
         addresses[N2] = wire.address
-        await until(lambda: peers.connected == {N2})
+        await until(lambda: peers.connected_peers == {N2})
     assert "a dial failed" in caplog.text
 
 
@@ -438,16 +438,16 @@ async def test_keep_holds_connections_to_its_nodes_and_no_others() -> None:
         serving(me=identity(N3)) as (server3, wire3),
         peering({N2: wire2.address, N3: wire3.address}, seen=seen, kind=HastyPeers) as peers,
     ):
-        peers.keep([N1, N2, N3])
-        await until(lambda: peers.connected == {N2, N3})
+        peers.keep_connected_to([N1, N2, N3])
+        await until(lambda: peers.connected_peers == {N2, N3})
         outcomes = Outcomes()
         peers.send(N3, Heartbeat(), 5.0, outcomes)
-        peers.keep([N2])
-        assert peers.connected == {N2}
-        await until(lambda: server3.connections == 0)
+        peers.keep_connected_to([N2])
+        assert peers.connected_peers == {N2}
+        await until(lambda: server3.connection_count == 0)
         assert outcomes.kinds == [PeerUnreachable]
         assert ("lost", N3) in seen.events
-        assert peers.connections == 1
+        assert peers.connection_count == 1
         for _ in range(10):
             assert await peers.call(N2, Heartbeat(), 5.0) == Done()
         assert peers.dials == 2
@@ -456,31 +456,31 @@ async def test_keep_holds_connections_to_its_nodes_and_no_others() -> None:
 async def test_a_call_to_an_unwanted_node_fails_without_a_dial() -> None:
     async with serving() as (_, wire), peering({N2: wire.address}) as peers:
         await connect(peers, N2)
-        peers.keep([])
+        peers.keep_connected_to([])
         outcomes = Outcomes()
         peers.send(N2, Heartbeat(), 5.0, outcomes)
         with pytest.raises(PeerUnreachable):
             await peers.call(N2, Heartbeat(), 5.0)
         assert outcomes.kinds == [PeerUnreachable]
-        await until(lambda: peers.connections == 0)
+        await until(lambda: peers.connection_count == 0)
         assert peers.dials == 1
         await connect(peers, N2)
 
 
 async def test_a_node_dropped_while_it_is_dialled_stays_dropped() -> None:
     async with swallowing() as address, peering({N2: address}) as peers:
-        peers.keep([N2])
-        peers.keep([])
-        peers.keep([N2])
-        await until(lambda: peers.connections == 1)
-        peers.keep([])
-        await until(lambda: peers.connections == 0)
+        peers.keep_connected_to([N2])
+        peers.keep_connected_to([])
+        peers.keep_connected_to([N2])
+        await until(lambda: peers.connection_count == 1)
+        peers.keep_connected_to([])
+        await until(lambda: peers.connection_count == 0)
         assert peers.dials == 1
 
 
 async def test_the_view_of_connected_nodes_is_live() -> None:
     async with serving() as (_, wire), peering({N2: wire.address}) as peers:
-        view = peers.connected
+        view = peers.connected_peers
         assert N2 not in view
         await connect(peers, N2)
         assert N2 in view
@@ -499,7 +499,7 @@ async def test_a_failing_hook_does_not_end_the_link(caplog: pytest.LogCaptureFix
     seen = Failing()
     async with serving() as (_, wire), peering({N2: wire.address}, seen=seen) as peers:
         await connect(peers, N2)
-        peers.reset(N2)
+        peers.reset_connection(N2)
         await until(lambda: len(seen.events) == 3)
         assert await peers.call(N2, Heartbeat(), 5.0) == Done()
     assert "a hook failed" in caplog.text
@@ -515,7 +515,7 @@ async def test_a_failed_link_is_created_again_by_the_next_call(
 
     addresses: dict[NodeId, Address] = {}
     async with serving() as (_, wire), peering(addresses, seen=Failing()) as peers:
-        peers.keep([N2])
+        peers.keep_connected_to([N2])
         await until(lambda: "a link failed" in caplog.text)
         addresses[N2] = wire.address
         assert await peers.call(N2, Heartbeat(), 5.0) == Done()
@@ -530,17 +530,17 @@ async def test_close_ends_everything_and_later_calls_fail() -> None:
         serving(held) as (_, wire),
         peering({N2: wire.address, N3: await refused_address()}) as peers,
     ):
-        peers.keep([N2, N3])
-        await until(lambda: peers.connected == {N2})
+        peers.keep_connected_to([N2, N3])
+        await until(lambda: peers.connected_peers == {N2})
         peers.send(N2, Heartbeat(), 600.0, outcomes)
         await until(lambda: held.responds)
         await peers.close()
         assert outcomes.kinds == [PeerLost]
-        assert peers.connections == 0
-        assert peers.connected == set()
+        assert peers.connection_count == 0
+        assert peers.connected_peers == set()
         with pytest.raises(PeerUnreachable):
             await peers.call(N2, Heartbeat(), 5.0)
-        peers.keep([N2])
+        peers.keep_connected_to([N2])
         await tick()
         assert [t for t in asyncio.all_tasks() if t.get_name().startswith("link")] == []
 
@@ -553,24 +553,24 @@ async def test_close_during_a_dial_leaves_nothing() -> None:
 
     async with serving() as (server, wire):
         async with peering({N2: wire.address}, wire=SlowWire()) as peers:
-            peers.keep([N2])
-            await until(lambda: server.connections == 1)
-        await until(lambda: peers.connections == 0)
-        await until(lambda: server.connections == 0)
+            peers.keep_connected_to([N2])
+            await until(lambda: server.connection_count == 1)
+        await until(lambda: peers.connection_count == 0)
+        await until(lambda: server.connection_count == 0)
 
 
 async def test_a_dial_that_is_cancelled_just_as_it_connects_leaves_nothing(monkeypatch):
     async with serving() as (_, wire), peering({}) as peers:
-        opened = peers.opened
+        opened = peers.on_opened
 
         def opened_and_cancelled(connection):
             opened(connection)
             dial.cancel()
 
-        monkeypatch.setattr(peers, "opened", opened_and_cancelled)
+        monkeypatch.setattr(peers, "on_opened", opened_and_cancelled)
         dial = asyncio.create_task(peers.connect_to(N2, wire.address))
         await until(dial.cancelled)
-        await until(lambda: peers.connections == 0)
+        await until(lambda: peers.connection_count == 0)
 
 
 async def test_a_server_that_is_slow_to_read_is_not_sent_without_bound() -> None:
@@ -593,7 +593,7 @@ async def test_a_server_that_is_slow_to_read_is_not_sent_without_bound() -> None
 
 async def test_more_replies_than_the_servers_buffer_all_arrive() -> None:
     def handle(_node: NodeId, _message: Request, _deadline_s: float, respond: Respond) -> None:
-        respond(CopyHeld(bytes(2**17)))
+        respond(CopyReply(bytes(2**17)))
 
     limits = ServerLimits(reply_buffer_bytes_max=2**20)
     async with serving(handle, limits=limits) as (_, wire), peering({N2: wire.address}) as peers:
@@ -602,7 +602,7 @@ async def test_more_replies_than_the_servers_buffer_all_arrive() -> None:
         for _ in range(300):
             peers.send(N2, ReplicaGet(b"k", "", False), 600.0, outcomes)
         await until(lambda: len(outcomes) == 300)
-        assert set(outcomes.kinds) == {CopyHeld}
+        assert set(outcomes.kinds) == {CopyReply}
 
 
 async def test_a_request_that_is_too_large_is_not_kept_in_memory_by_its_error() -> None:

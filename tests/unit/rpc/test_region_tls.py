@@ -9,14 +9,14 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from dynamo.core.cluster.levels import Program
+from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.ids import Address
 from dynamo.core.regions.facts import RegionFacts
 from dynamo.core.regions.region_config import Card, Region, RegionConfig
 from dynamo.errors import ConfigError, PeerError
-from dynamo.rpc.instances import Instances
+from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.peers import Peers
-from dynamo.rpc.regions.handshake import RegionGreeter
+from dynamo.rpc.regions.handshake import RegionHandshakeParty
 from dynamo.rpc.regions.wire import PlainRegionWire, region_wire
 from dynamo.rpc.server import RpcServer
 from dynamo.rpc.wire import TcpWire
@@ -39,7 +39,9 @@ def greeter_of(name, cards, wire):
     others = {card.identity: Region(card) for card in cards if card.name != name}
     facts.region_config = RegionConfig(IDENTITIES[name], name, others)
     wire.trust(lambda: cards)
-    return RegionGreeter("n1", facts, lambda: Program(can=3, at=3), str, has_tls=wire.has_tls)
+    return RegionHandshakeParty(
+        "n1", facts, lambda: ReleaseInfo(can=3, at=3), str, has_tls=wire.has_tls
+    )
 
 
 @pytest.mark.parametrize("shown", ["us", "asia", "stranger", "none"])
@@ -60,16 +62,18 @@ async def test_only_the_authority_of_us_vouches_for_a_node_of_us(tmp_path, shown
         Address("127.0.0.1", free_base_port(1)),
         wires.get(shown) or PlainRegionWire(TcpWire()),
     )
-    server = RpcServer(wires["eu"], greeter_of("eu", cards, wires["eu"]), Instances(0), answer_done)
+    server = RpcServer(
+        wires["eu"], greeter_of("eu", cards, wires["eu"]), PeerProcessRegistry(0), answer_done
+    )
     peers = Peers(
         wire,
         greeter_of("us", cards, wire),
-        Instances(0),
+        PeerProcessRegistry(0),
         resolve=lambda _: address,
         rng=random.Random(0),
         on_outcome=lambda *_: None,
     )
-    server.proven_by, peers.proven_by = wires["eu"].proven_by, wire.proven_by
+    server.proven_by, peers.proven_by = wires["eu"].proven_names, wire.proven_names
     await server.start(address)
     caller = None
     with suppress(PeerError):
@@ -130,8 +134,8 @@ def test_a_card_takes_up_the_renewal_of_its_authority_and_nothing_else(tmp_path)
     assert eu.valid_until_s(old) < today_s()
     assert not links(us, eu, old)
     for offered in (stranger.authority(), expired, "", "-----BEGIN CERTIFICATE-----\nx"):
-        assert eu.renewed(old, offered) == expired
-    new = replace(old, authority=eu.renewed(old, stranger.authority() + us.authority()))
+        assert eu.renewed_authority(old, offered) == expired
+    new = replace(old, authority=eu.renewed_authority(old, stranger.authority() + us.authority()))
     assert new == card_of(us)
-    assert eu.renewed(new, expired) == new.authority
+    assert eu.renewed_authority(new, expired) == new.authority
     assert links(us, eu, new)

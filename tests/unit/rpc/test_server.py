@@ -9,12 +9,18 @@ import pytest
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import BadRequest, HandshakeRefused, QuorumError
 from dynamo.rpc.failures import FailureCode
-from dynamo.rpc.frames import SENT_MS_MAX, Decoder, Encoder, frame, parse_reply
-from dynamo.rpc.handshake import Identity, check_answer, hello, refuse, welcome
-from dynamo.rpc.instances import Instances
+from dynamo.rpc.frames import SENT_MS_MAX, FrameDecoder, FrameEncoder, encode_frame, parse_reply
+from dynamo.rpc.handshake import (
+    Identity,
+    check_answer,
+    encode_hello,
+    encode_refusal,
+    encode_welcome,
+)
+from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.base import PROTOCOL_VERSION, Done, Failed, Reply, Request
 from dynamo.rpc.messages.membership import Heartbeat
-from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet, ReplicaPut
 from dynamo.rpc.server import Handle, Respond, RpcServer, ServerLimits
 from dynamo.rpc.wire import ListeningPort, ProtocolFactory
 from tests.unit.rpc import harness
@@ -32,7 +38,7 @@ from tests.unit.rpc.harness import (
 )
 
 MIB = 2**20
-ENCODER = Encoder(MIB)
+ENCODER = FrameEncoder(MIB)
 
 
 class MemoryWire:
@@ -56,18 +62,18 @@ class MemoryWire:
         return transport
 
     def connect(self, me: Identity | None = None) -> MemoryTransport:
-        return self.strange(hello(me or identity(N1), N2))
+        return self.strange(encode_hello(me or identity(N1), N2))
 
 
 def request(
     call_id: int, message: Request | None = None, timeout_ms: int = 60_000, sent_ms: int = 0
 ) -> bytes:
-    return ENCODER.request(call_id, message or Heartbeat(), timeout_ms, sent_ms)
+    return ENCODER.encode_request(call_id, message or Heartbeat(), timeout_ms, sent_ms)
 
 
 def replies(transport: MemoryTransport) -> list[tuple[int, Reply]]:
     """The replies after the handshake."""
-    _, *bodies = Decoder(2 * MIB).feed(b"".join(transport.writes))
+    _, *bodies = FrameDecoder(2 * MIB).feed(b"".join(transport.writes))
     return [parse_reply(body) for body in bodies]
 
 
@@ -79,7 +85,7 @@ class World:
         self.server = RpcServer(
             self.wire,
             identity(N2),
-            Instances(SILENCE_S),
+            PeerProcessRegistry(SILENCE_S),
             handle,
             limits=limits or ServerLimits(frame_bytes_max=MIB),
         )
@@ -101,7 +107,7 @@ async def test_a_welcome_is_answered_and_requests_are_handled() -> None:
     async with World(held) as world:
         line = world.connect()
         await tick()
-        assert line.writes == [welcome(identity(N2))]
+        assert line.writes == [encode_welcome(identity(N2))]
         now_s = asyncio.get_running_loop().time()
         line.feed(request(1, ReplicaGet(b"k", "", False), timeout_ms=2000))
         [(node, message, deadline_s)] = held.requests
@@ -122,12 +128,12 @@ async def test_a_refused_dialler_gets_a_reason_that_is_logged_once_a_minute(
         )
         for _ in range(3):
             line = world.connect(identity(N1, cluster="films"))
-            assert line.writes == [refuse(sentence)]
+            assert line.writes == [encode_refusal(sentence)]
             assert line.is_closing()
         world.connect(identity(N3, cluster="films"))
         await tick()
         assert world.server.refused == 4
-        assert world.server.connections == 0
+        assert world.server.connection_count == 0
         logged = [record.__dict__ for record in caplog.records]
         assert [(r["msg"], r["address"]) for r in logged] == [
             ("handshake refused", "10.0.0.1:4000")
@@ -148,7 +154,7 @@ async def test_a_second_process_of_a_node_is_refused_until_the_first_has_ended()
         assert why.value.name_taken_at == identity(N1).address
         assert not first.is_closing()
         now_s = asyncio.get_running_loop().time()
-        assert world.server.instances.duplicates(now_s) == {N1: second.address}
+        assert world.server.instances.duplicate_nodes(now_s) == {N1: second.address}
         # The first process may connect again. Its claim ends with its connections.
         again = world.connect()
         for line in (first, again):
@@ -160,7 +166,7 @@ async def test_a_second_process_of_a_node_is_refused_until_the_first_has_ended()
 async def test_frames_after_a_refusal_are_ignored() -> None:
     held = harness.Held()
     async with World(held) as world:
-        line = world.wire.strange(hello(identity(N1), N3) + request(1))
+        line = world.wire.strange(encode_hello(identity(N1), N3) + request(1))
         line.feed(request(2))
         assert held.requests == []
 
@@ -169,10 +175,10 @@ async def test_a_silent_connection_is_closed() -> None:
     limits = ServerLimits(handshake_timeout_s=0.02)
     async with serving(limits=limits) as (server, wire):
         reader, writer = await asyncio.open_connection(*wire.address)
-        await until(lambda: server.connections == 1)
+        await until(lambda: server.connection_count == 1)
         async with asyncio.timeout(harness.PATIENCE_S):
             assert await reader.read() == b""
-        await until(lambda: server.connections == 0)
+        await until(lambda: server.connection_count == 0)
         writer.close()
         await writer.wait_closed()
 
@@ -198,7 +204,7 @@ async def test_connections_are_bounded() -> None:
         lines = [world.connect(identity(NodeId(f"c{number}"))) for number in range(3)]
         await tick()
         assert [line.is_closing() for line in lines] == [False, False, True]
-        assert world.server.connections == 2
+        assert world.server.connection_count == 2
 
 
 # -- requests --
@@ -252,7 +258,9 @@ async def test_errors_of_a_handler_are_sent_and_the_connection_stays(
 async def test_an_unknown_request_gets_an_error_and_keeps_the_connection() -> None:
     async with World(lambda _node, _request, _deadline_s, respond: respond(Done())) as world:
         line = world.connect()
-        line.feed(frame(msgpack.packb([1, 63, 1000, 0, [b"from a later version"]])) + request(2))
+        line.feed(
+            encode_frame(msgpack.packb([1, 63, 1000, 0, [b"from a later version"]])) + request(2)
+        )
         await tick()
         (_, refusal), second = replies(line)
         assert (refusal.code, refusal.definite) == (FailureCode.NOT_READY, True)
@@ -263,7 +271,7 @@ async def test_an_unknown_request_gets_an_error_and_keeps_the_connection() -> No
 async def test_a_reply_that_cannot_be_sent_is_a_failure_at_the_caller() -> None:
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
         too_large = isinstance(message, Heartbeat)
-        respond(CopyHeld(bytes(2 * MIB)) if too_large else Failed(0, "\udc80", "", 0, 0, True))
+        respond(CopyReply(bytes(2 * MIB)) if too_large else Failed(0, "\udc80", "", 0, 0, True))
 
     async with World(handle) as world:
         line = world.connect()
@@ -271,7 +279,7 @@ async def test_a_reply_that_cannot_be_sent_is_a_failure_at_the_caller() -> None:
         await tick()
         [(_, first), (_, second)] = replies(line)
         assert isinstance(first, Failed)
-        assert first.text.startswith("the reply of n2 cannot be sent: CopyHeld takes")
+        assert first.text.startswith("the reply of n2 cannot be sent: CopyReply takes")
         assert isinstance(second, Failed)
         assert not first.definite
         assert not second.definite
@@ -281,7 +289,7 @@ async def test_a_reply_that_is_too_large_is_logged_once_a_minute(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     def handle(_node: NodeId, _message: Request, _deadline_s: float, respond: Respond) -> None:
-        respond(CopyHeld(bytes(2 * MIB)))
+        respond(CopyReply(bytes(2 * MIB)))
 
     async with World(handle) as world:
         line = world.connect()
@@ -290,14 +298,14 @@ async def test_a_reply_that_is_too_large_is_logged_once_a_minute(
         assert len(replies(line)) == 3
     [record] = caplog.records
     assert (record.levelno, record.getMessage()) == (logging.WARNING, "a reply cannot be sent")
-    assert record.__dict__["reason"].startswith("CopyHeld takes")
+    assert record.__dict__["reason"].startswith("CopyReply takes")
     assert record.exc_info is None
 
 
 async def test_a_second_answer_is_a_bug_and_is_not_sent(caplog: pytest.LogCaptureFixture) -> None:
     def handle(_node: NodeId, _message: Request, _deadline_s: float, respond: Respond) -> None:
         respond(Done())
-        respond(CopyHeld(b"again"))
+        respond(CopyReply(b"again"))
 
     async with World(handle) as world:
         line = world.connect()
@@ -318,7 +326,7 @@ async def test_an_answer_after_the_connection_is_gone_is_harmless() -> None:
         await tick()
         held.answer_all()
         await tick()
-        assert line.writes == [welcome(identity(N2))]
+        assert line.writes == [encode_welcome(identity(N2))]
 
 
 async def test_an_expired_request_is_dropped_without_work() -> None:
@@ -387,7 +395,7 @@ async def test_a_call_id_in_use_ends_the_connection() -> None:
 async def test_a_reply_sent_to_the_server_ends_the_connection() -> None:
     async with World(answer_done) as world:
         line = world.connect()
-        line.feed(ENCODER.reply(1, Done()))
+        line.feed(ENCODER.encode_reply(1, Done()))
         assert line.is_closing()
 
 
@@ -464,7 +472,7 @@ async def test_replies_of_one_tick_are_bounded() -> None:
 
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
         handled.append(message)
-        respond(CopyHeld(bytes(1000)))
+        respond(CopyReply(bytes(1000)))
 
     limits = ServerLimits(frame_bytes_max=MIB, reply_buffer_bytes_max=10_000)
     async with World(handle, limits) as world:
@@ -484,7 +492,7 @@ async def test_what_waits_to_be_read_leaves_less_room_for_replies() -> None:
 
     def handle(_node: NodeId, message: Request, _deadline_s: float, respond: Respond) -> None:
         handled.append(message)
-        respond(CopyHeld(bytes(1000)))
+        respond(CopyReply(bytes(1000)))
 
     limits = ServerLimits(frame_bytes_max=MIB, reply_buffer_bytes_max=10_000)
     async with World(handle, limits) as world:
@@ -502,7 +510,7 @@ async def test_malformed_bytes_in_the_backlog_end_the_connection() -> None:
     held = harness.Held()
     async with World(held, ServerLimits(requests_in_flight_max=1)) as world:
         line = world.connect()
-        line.feed(request(1) + frame(b"\xc1") + request(2))
+        line.feed(request(1) + encode_frame(b"\xc1") + request(2))
         assert not line.is_closing()
         held.answer_all()
         await tick()
@@ -536,24 +544,24 @@ async def test_a_connection_that_comes_while_closing_is_closed() -> None:
         await world.server.close()
         assert world.connect().is_closing()
         await tick()
-        assert world.server.connections == 0
+        assert world.server.connection_count == 0
 
 
 async def test_close_sends_what_was_answered_and_leaves_nothing() -> None:
     held = harness.Held()
     async with serving(held) as (server, wire):
         reader, writer = await asyncio.open_connection(*wire.address)
-        writer.write(hello(identity(N1), N2))
-        await reader.readexactly(len(welcome(identity(N2))))
+        writer.write(encode_hello(identity(N1), N2))
+        await reader.readexactly(len(encode_welcome(identity(N2))))
         writer.write(request(1))
         await until(lambda: held.responds)
         held.answer_all()
         await server.close()
-        assert await reader.read() == ENCODER.reply(1, Done())
-        assert server.connections == 0
+        assert await reader.read() == ENCODER.encode_reply(1, Done())
+        assert server.connection_count == 0
         writer.close()
         await writer.wait_closed()
 
 
 def test_hello_of_this_version_is_a_list_with_the_version_first() -> None:
-    assert msgpack.unpackb(hello(identity(N1), N2)[4:])[0] == PROTOCOL_VERSION
+    assert msgpack.unpackb(encode_hello(identity(N1), N2)[4:])[0] == PROTOCOL_VERSION

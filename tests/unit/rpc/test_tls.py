@@ -9,7 +9,7 @@ import pytest
 from dynamo.core.cluster.peer_admission import MembershipStatement
 from dynamo.core.ids import Address
 from dynamo.errors import PeerError
-from dynamo.rpc.instances import Instances
+from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.rpc.server import RpcServer
@@ -37,7 +37,7 @@ async def listening(certificates, *, requires_tls=True):
         replace(identity(N2), gate=GATE, requires_tls=requires_tls),
         Address("127.0.0.1", free_base_port(1)),
     )
-    server = RpcServer(TcpWire(certificates), me, Instances(SILENCE_S), answer_done)
+    server = RpcServer(TcpWire(certificates), me, PeerProcessRegistry(SILENCE_S), answer_done)
     await server.start(address)
     try:
         yield server, address

@@ -65,5 +65,5 @@ def test_a_long_timeout_is_cut_and_the_fingerprint_stays(tmp_path, text, used_s,
     [(1, {}, 1), (2, {}, 0), (1, {"n_val": 1}, 0), (2, {"pw": "all"}, 1), (1, {"w": 4}, 0)],
 )
 def test_a_cluster_that_is_too_small_for_a_write_gets_a_warning(nodes, given, warnings):
-    defaults = Properties.of({**DEFAULTS, **given}, rw_is_set=False)
+    defaults = Properties.from_checked({**DEFAULTS, **given}, rw_is_set=False)
     assert len(list(warnings_about_size(nodes, defaults))) == warnings

@@ -22,7 +22,7 @@ from dynamo.settings.toml_files import (
     write_shared,
 )
 
-SAMPLES = Path(__file__).parents[2] / "config"
+SAMPLES = Path(__file__).parents[3] / "config"
 
 MINIMAL = '[node]\nnode_id = "n1"\ndata_dir = "data"\n'
 

@@ -13,7 +13,7 @@ from dynamo.errors import ConfigError
 from dynamo.settings import variables
 from dynamo.settings.toml_files import load
 
-SAMPLE = Path(__file__).parents[2] / "config" / "node.toml"
+SAMPLE = Path(__file__).parents[3] / "config" / "node.toml"
 
 
 def test_variables_give_what_a_file_with_their_values_gives(tmp_path):
@@ -69,7 +69,7 @@ def test_any_text_is_taken_or_refused_with_a_message(variable, text):
 def test_only_unknown_variables_get_a_warning():
     of_clients = [text for name, text in vars(credentials).items() if name.endswith("_VARIABLE")]
     names = ["DYNAMO_SEED", "DYNAMO_ZONE", "DYNAMO_NODES", "HOME", *of_clients]
-    [warning] = variables.warnings(dict.fromkeys(names, "x"))
+    [warning] = variables.variable_warnings(dict.fromkeys(names, "x"))
     assert "DYNAMO_SEEDS" in warning
 
 
@@ -96,7 +96,7 @@ def test_a_data_directory_with_leftovers_is_refused_unless_it_is_in_use(tmp_path
         load(file, environment)
     (literal / "engine").mkdir(parents=True)
     assert load(file, environment).node.data_dir == literal
-    assert len([*variables.warnings(environment)]) == 1
+    assert len([*variables.variable_warnings(environment)]) == 1
 
 
 @pytest.mark.parametrize(
@@ -114,10 +114,10 @@ def test_a_data_directory_with_leftovers_is_refused_unless_it_is_in_use(tmp_path
 )
 def test_other_leftovers_get_a_warning_if_they_change_the_value(variable, text, warnings):
     load(SAMPLE, {variable: text})
-    assert len([*variables.warnings({variable: text})]) == warnings
+    assert len([*variables.variable_warnings({variable: text})]) == warnings
 
 
 def test_the_address_of_a_kubernetes_service_is_no_port():
     links = {f"DYNAMO_{name}_PORT": "tcp://10.0.0.1:6379" for name in ("REDIS", "HTTP", "RPC")}
     assert load(SAMPLE, links) == load(SAMPLE)
-    assert len([*variables.warnings(links)]) == 3
+    assert len([*variables.variable_warnings(links)]) == 3

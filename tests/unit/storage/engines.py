@@ -11,7 +11,7 @@ import lmdb
 
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
-from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
 
 QUEUED_BYTES_MAX = 64 * 2**20
 
@@ -34,7 +34,7 @@ class MemoryMedium:
     @contextmanager
     def failing_flush(self, engine):
         """The next group that is committed inside fails to reach the disk."""
-        engine.fail_next_commit(Fault.FLUSH)
+        engine.fail_next_commit(CommitFault.FLUSH)
         yield
 
 

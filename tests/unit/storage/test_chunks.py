@@ -10,11 +10,11 @@ from functools import cache
 
 import pytest
 
-from dynamo.core.chunks.chunk import InnerChunk, LeafChunk, Ref, encode_chunk, id_of
-from dynamo.core.chunks.heads import roots_in
+from dynamo.core.chunks.chunk import ChunkRef, InnerChunk, LeafChunk, encode_chunk, id_of
+from dynamo.core.chunks.heads import roots_of_siblings
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import Key, encode_key
-from dynamo.errors import ChunksMissing, CodecError, NoRoom
+from dynamo.errors import ChunksMissing, CodecError, NoDiskSpace
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.sweep import sweep_rows
 from dynamo.storage.memory_engine import Disk, MemoryEngine
@@ -38,7 +38,7 @@ class SteppedEngine(MemoryEngine):
 
     def end_one(self, *, fails=False):
         batch, on_commit = self.queue.pop(0)
-        on_commit(None if not fails and self.disk.store(batch) else NoRoom("full"))
+        on_commit(None if not fails and self.disk.store(batch) else NoDiskSpace("full"))
 
 
 @cache
@@ -52,7 +52,7 @@ def variant(bits):
             if name[0] == bits % 4 or name[1] > 3 - bits % 2
         }
     state, chunks = chunked_hash(fields, leaf_bytes=1)
-    return next(iter(state.dots()))[1], roots_in(state), chunks
+    return next(iter(state.dots()))[1], roots_of_siblings(state), chunks
 
 
 def ignore(_error):
@@ -70,10 +70,10 @@ class Schedule:
     def restart(self):
         self.engine = SteppedEngine(self.disk)
         self.objects = ObjectStore(self.engine, lambda _: 0, self.rng)
-        self.store, self.chunks = self.objects.chunks, self.objects.chunks.of(self.key)
+        self.store, self.chunks = self.objects.chunks, self.objects.chunks.chunks_of(self.key)
 
     def write(self):
-        rng, held = self.rng, decode_siblings(self.objects.newest(self.key) or b"")
+        rng, held = self.rng, decode_siblings(self.objects.newest_state(self.key) or b"")
         value, _, chunks = variant(rng.choice(self.variants))
         if rng.random() < 0.7:
             self.store.cache.receive(chunks.values(), "peer")
@@ -88,7 +88,7 @@ class Schedule:
         pin = self.chunks.pin(roots, 1, awaits_head=self.rng.random() < 0.8)
         self.store.cache.receive(chunks[one] for one in pin.walk.lacking)
         pin.walk.retry([*pin.walk.lacking])
-        self.chunks.fill(roots, ignore)
+        self.chunks.store_pinned_slice(roots, ignore)
 
     def unpin(self):
         for roots in [*self.chunks.pins][:1]:
@@ -100,7 +100,7 @@ class Schedule:
             assert not missing_and_left_over(self.engine)[0], "chunks are missing"
 
     def free(self):
-        self.chunks.free(ignore)
+        self.chunks.free_garbage_slice(ignore)
 
     def sweep(self):
         rows = self.engine.scan(Table.CHUNKS, *ALL)
@@ -174,14 +174,14 @@ async def test_a_full_disk_frees_the_chunks_of_a_removed_key(monkeypatch):
         schedule.write()
         schedule.settle()
     schedule.disk.full = True
-    schedule.objects.forget(schedule.key, schedule.objects.get(schedule.key), ignore)
+    schedule.objects.remove_if_unchanged(schedule.key, schedule.objects.get(schedule.key), ignore)
     schedule.settle()
     assert not schedule.disk.count(Table.CHUNKS)
 
 
 async def test_a_chunk_that_is_referred_to_from_the_wrong_slot_is_refused():
     schedule, leaf = Schedule(1), encode_chunk(LeafChunk({b"\x10": b""}))
-    root = encode_chunk(InnerChunk("", dict.fromkeys("12", Ref(id_of(leaf), 1, 1))))
+    root = encode_chunk(InnerChunk("", dict.fromkeys("12", ChunkRef(id_of(leaf), 1, 1))))
     schedule.store.cache.receive([root, leaf])
     with pytest.raises(CodecError):
         schedule.chunks.batch_for_head([], [id_of(root)])
@@ -197,12 +197,12 @@ async def test_large_members_are_stored_and_freed_a_few_at_a_time():
         engine.end_one()
 
     schedule.store.cache.receive(chunks.values())
-    while not schedule.chunks.pin(roots_in(state), 1, awaits_head=True).is_complete:
-        schedule.chunks.fill(roots_in(state), ignore)
+    while not schedule.chunks.pin(roots_of_siblings(state), 1, awaits_head=True).is_complete:
+        schedule.chunks.store_pinned_slice(roots_of_siblings(state), ignore)
         commit()
     schedule.objects.merge(key, encode_siblings(state), ignore)
     commit()
-    schedule.objects.forget(key, schedule.objects.get(key), ignore)
+    schedule.objects.remove_if_unchanged(key, schedule.objects.get(key), ignore)
     while engine.queue:
         commit()
         schedule.free()
@@ -214,9 +214,9 @@ async def test_large_members_that_two_tries_share_are_compared_a_few_at_a_time(m
     def held(fields):
         state, chunks = chunked_hash(fields)
         schedule.store.cache.receive(chunks.values())
-        while not schedule.chunks.pin(roots_in(state), 1, awaits_head=True).is_complete:
+        while not schedule.chunks.pin(roots_of_siblings(state), 1, awaits_head=True).is_complete:
             found.append(0)
-            schedule.chunks.fill(roots_in(state), ignore)
+            schedule.chunks.store_pinned_slice(roots_of_siblings(state), ignore)
             while schedule.engine.queue:
                 schedule.engine.end_one()
 

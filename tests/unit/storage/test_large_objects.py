@@ -72,13 +72,13 @@ async def test_a_large_object_is_dropped_with_its_head_and_is_not_read_for_it(op
 
 async def test_a_damaged_large_object_is_not_served_and_then_shows_no_clock(opened):
     opened.corrupt(KEY)
-    assert await opened.store.fetcher.fetched([KEY], math.inf)
+    assert await opened.store.fetcher.await_fetch([KEY], math.inf)
     assert (opened.store.get(KEY), opened.store.clock(KEY)) == (None, None)
 
 
 async def test_a_fetched_state_is_used_for_one_turn_of_the_loop(opened):
     opened.engine.is_cold, on_loop = True, objects_read_on_loop(opened.engine)
-    assert await opened.store.fetcher.fetched([KEY], math.inf)
+    assert await opened.store.fetcher.await_fetch([KEY], math.inf)
     assert (opened.store.get(KEY), on_loop) == (LARGE, [])
     await asyncio.sleep(0)
     assert opened.store.fetcher.would_wait(KEY)
@@ -99,7 +99,7 @@ async def test_a_state_that_was_replaced_while_it_was_fetched_is_not_used(opened
 
 async def test_a_fetch_ends_at_its_deadline(opened):
     opened.engine.is_cold, opened.engine.read_s = True, lambda: 3600
-    assert not await opened.store.fetcher.fetched([KEY], asyncio.get_running_loop().time())
+    assert not await opened.store.fetcher.await_fetch([KEY], asyncio.get_running_loop().time())
 
 
 async def test_large_objects_are_known_beyond_the_keys_that_memory_keeps(monkeypatch):
@@ -143,7 +143,7 @@ def test_the_values_of_a_range_are_fetched_in_one_read(tmp_path, monkeypatch):
     rows = [(b"%02d" % number, random.Random(number).randbytes(10_000)) for number in range(20)]
     with closing(LmdbStore(tmp_path, sync=False, map_bytes_max=2**26)) as store:
         store.write({Table.OBJECTS: rows})
-        store.touch_ranges([KeyRange(Table.OBJECTS, b"05", None, 100, 95_000)])
+        store.load_ranges_into_cache([KeyRange(Table.OBJECTS, b"05", None, 100, 95_000)])
     [extent] = reads
     fetched = (tmp_path / "data.mdb").read_bytes()[extent.start : extent.stop]
     assert [row for row in rows if row[1] in fetched] == rows[5:15]

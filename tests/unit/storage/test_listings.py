@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from dynamo.core.objects.conflicts import Liveness, liveness
+from dynamo.core.objects.conflicts import Liveness, liveness_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
@@ -22,7 +22,7 @@ def buckets(opened):
 
 
 def shows_value(encoded):
-    return liveness(encoded, SIBLINGS, 0) is Liveness.LIVE
+    return liveness_of(encoded, SIBLINGS, 0) is Liveness.LIVE
 
 
 def bucket(name):

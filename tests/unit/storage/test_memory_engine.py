@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from dynamo.errors import CommitFailed, Corrupted, NoRoom
+from dynamo.errors import CommitFailed, Corrupted, NoDiskSpace
 from dynamo.storage.engine import DeleteRow, PutRow
-from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
 from dynamo.storage.records import seal, unseal
 from dynamo.storage.tables import Table
 from tests.unit.storage.engines import committed
@@ -71,10 +71,10 @@ async def test_a_crash_keeps_so_many_whole_batches_of_the_group_under_way(surviv
     told = []
     engine.commit([K1], told.append)
     engine.commit([DeleteRow(OBJECTS, K1.key), K2, K3], told.append)
-    assert engine.under_way == 0
+    assert engine.pending_commit_count == 0
     await asyncio.sleep(0)
     engine.commit([PutRow(OBJECTS, b"of the next group", b"v")], told.append)
-    assert engine.under_way == 2
+    assert engine.pending_commit_count == 2
     engine.crash(survivors)
     assert told == []
     assert stored(disk) == kept
@@ -85,7 +85,7 @@ async def test_nothing_is_under_way_once_it_was_acknowledged():
     engine = MemoryEngine(disk)
     await committed(engine, K1)
     await committed(engine, DeleteRow(OBJECTS, K1.key))
-    assert engine.under_way == 0
+    assert engine.pending_commit_count == 0
     engine.crash(survivors=2)
     assert stored(disk) == []
 
@@ -93,7 +93,7 @@ async def test_nothing_is_under_way_once_it_was_acknowledged():
 async def test_a_group_whose_flush_failed_may_be_there_after_a_crash_but_nothing_behind_it():
     disk = Disk()
     engine = MemoryEngine(disk)
-    engine.fail_next_commit(Fault.FLUSH)
+    engine.fail_next_commit(CommitFault.FLUSH)
     assert await committed(engine, K1) is not None
     assert await committed(engine, K2) is not None
     assert stored(disk) == []
@@ -104,7 +104,7 @@ async def test_a_group_whose_flush_failed_may_be_there_after_a_crash_but_nothing
 async def test_a_batch_that_does_not_fit_fails_alone():
     disk = Disk()
     engine = MemoryEngine(disk)
-    engine.fail_next_commit(Fault.FULL)
+    engine.fail_next_commit(CommitFault.FULL)
     told = await asyncio.gather(committed(engine, K1), committed(engine, K2))
     assert isinstance(told[0], CommitFailed)
     assert told[1] is None
@@ -116,8 +116,8 @@ async def test_a_failed_flush_takes_the_whole_group_along():
     engine = MemoryEngine(disk)
     told = []
     engine.commit([K1], told.append)
-    engine.fail_next_commit(Fault.FULL)
-    engine.fail_next_commit(Fault.FLUSH)
+    engine.fail_next_commit(CommitFault.FULL)
+    engine.fail_next_commit(CommitFault.FLUSH)
     engine.commit([K2], told.append)
     await committed(engine, K3)
     assert [type(error) for error in told] == [CommitFailed, CommitFailed]
@@ -148,7 +148,7 @@ async def test_a_full_disk_refuses_every_batch_until_there_is_free_space_again()
     told = await asyncio.gather(
         committed(engine, K2), committed(engine, DeleteRow(OBJECTS, K1.key))
     )
-    assert [type(error) for error in told] == [NoRoom] * 2
+    assert [type(error) for error in told] == [NoDiskSpace] * 2
     assert engine.failure is None
     assert stored(disk) == [b"1"]
     disk.exhausted = False
@@ -170,25 +170,25 @@ async def test_a_disk_that_lies_loses_what_it_acknowledged_since_at_the_next_pow
     disk = Disk()
     engine = MemoryEngine(disk)
     await committed(engine, K1)
-    disk.lie()
+    disk.start_losing_fsyncs()
     assert await committed(engine, K2) is None
-    disk.lie()  # it lies already: what it has kept is of before
+    disk.start_losing_fsyncs()  # it lies already: what it has kept is of before
     assert await committed(engine, DeleteRow(OBJECTS, K1.key)) is None
     assert stored(disk) == [b"2"]
     engine.crash()
-    disk.lose_tail()
+    disk.lose_unsynced_commits()
     assert stored(disk) == [b"1"]
     await committed(MemoryEngine(disk), K3)
-    disk.lose_tail()  # honest again
+    disk.lose_unsynced_commits()  # honest again
     assert stored(disk) == [b"1", b"3"]
 
 
 async def test_what_was_restored_or_wiped_on_a_disk_that_lies_stays_so():
     disk = Disk()
     await committed(MemoryEngine(disk), K1)
-    disk.lie()
+    disk.start_losing_fsyncs()
     disk.wipe()
-    disk.lose_tail()
+    disk.lose_unsynced_commits()
     assert stored(disk) == []
 
 

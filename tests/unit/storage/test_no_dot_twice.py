@@ -17,7 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.storage.engine import PutRow
-from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
 from tests.unit.storage import samples
@@ -87,11 +87,11 @@ class ForgetfulNode(RuleBasedStateMachine):
 
     @rule(after=st.integers(0, 2))
     def fill_disk(self, after):
-        self.engine.fail_next_commit(Fault.FULL, after=after)
+        self.engine.fail_next_commit(CommitFault.FULL, after=after)
 
     @rule()
     def break_disk(self):
-        self.engine.fail_next_commit(Fault.FLUSH)
+        self.engine.fail_next_commit(CommitFault.FLUSH)
 
     @rule()
     def crash(self):

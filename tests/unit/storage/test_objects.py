@@ -7,7 +7,7 @@ import pytest
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import CodecError, CommitFailed, Overloaded
-from dynamo.storage.memory_engine import Fault
+from dynamo.storage.memory_engine import CommitFault
 from dynamo.storage.pages import PAGE_BYTES_MAX
 from tests.unit.storage.samples import (
     TOMBSTONE,
@@ -107,7 +107,7 @@ async def test_a_failing_update_leaves_nothing_behind():
 
 async def test_a_failed_write_survives_in_one_that_was_built_on_it():
     opened = Opened()
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     first = Told()
     write_one(opened.store, K, blind(b"1"), first)
     await opened.write(K, blind(b"2"))
@@ -118,7 +118,7 @@ async def test_a_failed_write_survives_in_one_that_was_built_on_it():
 async def test_after_a_failed_write_the_state_is_the_durable_one_again():
     opened = Opened()
     durable = await opened.write(K, blind(b"1"))
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     failing = Told()
     write_one(opened.store, K, blind(b"2"), failing)
     assert isinstance(await failing.error(), CommitFailed)
@@ -180,7 +180,7 @@ async def test_what_is_on_its_way_to_the_disk_is_told_when_it_is_there():
 
 async def test_what_fails_on_its_way_to_the_disk_is_told_to_all_who_wait_for_it():
     opened = Opened()
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     first, second, third = Told(), Told(), Told()
     opened.store.merge(K, state(A, b"1"), first)
     opened.store.merge(K, state(A, b"1"), second)
@@ -262,7 +262,7 @@ async def test_drops_in_more_buckets_than_are_remembered_change_the_actor(monkey
 async def test_a_failed_commit_changes_the_actor():
     opened = Opened()
     before = await actor_of_a_write(opened)
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     failing = Told()
     opened.store.merge(K, state(A, b"1"), failing)
     await failing.error()
@@ -310,14 +310,16 @@ async def test_a_corrupted_record_is_lost_once_until_it_is_replaced():
 
 async def test_a_partition_with_any_record_is_not_empty_whether_it_can_be_read_or_not():
     opened = Opened()
-    assert opened.store.not_empty([6, 7, 8]) == []
+    assert opened.store.non_empty_partitions([6, 7, 8]) == []
     await opened.merge(K, deleted(A))
-    assert opened.store.not_empty([6, 7, 8]) == [7]
+    assert opened.store.non_empty_partitions([6, 7, 8]) == [7]
     opened.corrupt(K)
     assert opened.store.get(K) is None
-    assert opened.store.not_empty([6, 7, 8]) == [7]
+    assert opened.store.non_empty_partitions([6, 7, 8]) == [7]
     await opened.merge(K, state(A, bytes(PAGE_BYTES_MAX)))
-    assert opened.store.not_empty([6, 7, 8]) == [7, 8], "too much was read to look any further"
+    assert opened.store.non_empty_partitions([6, 7, 8]) == [7, 8], (
+        "too much was read to look any further"
+    )
 
 
 async def test_a_value_that_a_dump_brings_back_after_its_collection_makes_no_dot_be_used_twice():
@@ -351,7 +353,7 @@ async def test_a_batch_is_one_commit_in_which_a_key_may_come_twice():
 
 async def test_a_batch_fails_with_the_pending_commit_of_a_key_that_it_does_not_change():
     opened, told = Opened(), Told()
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     opened.store.merge(K, state(A, b"1"), Told())
     opened.store.merge_batch([(K, state(A, b"1")), (key(b"other"), state(A, b"2"))], told)
     assert isinstance(await told.error(), CommitFailed)
@@ -367,7 +369,7 @@ async def test_a_batch_holds_only_a_few_large_states_at_a_time():
     told, small, large = Told(), key(b"small"), key(b"large")
     batch = [(small, blind(b"x")), (large, blind(bytes(5 * 2**20)))]
     assert len(opened.store.write_batch(batch, told)) == 1
-    assert (await told.error(), opened.store.newest(large)) == (None, None)
+    assert (await told.error(), opened.store.newest_state(large)) == (None, None)
     told, batches = Told(), opened.engine.commit_counts.batches
     opened.store.merge_batch([(name, state(B, b"y")) for name in names], told)
     assert await told.error() is None
@@ -380,17 +382,17 @@ async def test_a_batch_holds_only_a_few_large_states_at_a_time():
 
 async def test_a_write_or_merge_that_does_not_fit_is_definite():
     opened, written, merged = Opened(), Told(), Told()
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     encoded = write_one(opened.store, K, blind(b"1"), written)
     assert (await written.error()).definite
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     opened.store.merge(K, encoded, merged)
     assert (await merged.error()).definite
 
 
 async def test_a_write_that_does_not_fit_is_not_definite_if_the_next_has_built_on_it():
     opened, first = Opened(), Told()
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     write_one(opened.store, K, blind(b"1"), first)
     assert value(b"1") in texts(await opened.write(K, blind(b"2")))
     assert not (await first.error()).definite
@@ -398,6 +400,6 @@ async def test_a_write_that_does_not_fit_is_not_definite_if_the_next_has_built_o
 
 async def test_two_writes_of_a_key_in_one_batch_are_not_definite():
     opened, told = Opened(), Told()
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     opened.store.write_batch([(K, blind(b"1")), (K, blind(b"2"))], told)
     assert not (await told.error()).definite

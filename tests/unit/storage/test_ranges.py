@@ -52,7 +52,7 @@ async def test_a_key_with_a_damaged_index_entry_stays_until_that_is_repaired():
     opened = await filled()
     opened.disk.corrupt(Table.TREES, opened.trees.index.storage_key(INSIDE[0]), random.Random(1))
     assert drop_page(opened.store, opened.trees, BUCKET, Told()).kept == 1
-    assert opened.trees.take_suspects() == {PARTITION: [INSIDE[0]]}
+    assert opened.trees.take_suspect_keys() == {PARTITION: [INSIDE[0]]}
 
 
 @pytest.mark.parametrize(

@@ -73,7 +73,7 @@ def test_an_answer_or_its_error_is_given_once_and_what_follows_it_is_no_step():
             answers.append(type(answer))
             engine.get(OBJECTS, KEYS[1])
 
-        engine.steps.answer(refuse, respond)
+        engine.steps.run_and_respond(refuse, respond)
         await asyncio.sleep(5 * READ_S)
         return answers
 

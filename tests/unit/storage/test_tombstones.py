@@ -14,7 +14,7 @@ from dynamo.core.ids import Actor
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.storage.engine import PutRow
-from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
 from dynamo.storage.tombstones import Tombstone, TombstoneStore
@@ -50,7 +50,7 @@ class Listed:
 
     async def forget(self, key, state):
         told = Told()
-        assert self.store.forget(key, state, told)
+        assert self.store.remove_if_unchanged(key, state, told)
         await told.error()
 
     def listed(self):
@@ -85,7 +85,7 @@ async def test_a_key_is_listed_from_its_deletion_to_its_next_value_or_its_end(na
     assert Listed(listed.disk).listed() == {name: 1000}
     await listed.forget(name, gone)
     assert listed.listed() == {}
-    assert listed.list.held == 0
+    assert listed.list.entry_count == 0
 
 
 @pytest.mark.parametrize("name", [K, LONG])
@@ -96,17 +96,17 @@ async def test_a_key_that_is_dropped_unread_leaves_the_list_and_is_told_as_gone(
     told = Told()
     listed.store.drop({name: 1}, told)
     await told.error()
-    assert (listed.list.held, len(listed.gone)) == (0, 1)
+    assert (listed.list.entry_count, len(listed.gone)) == (0, 1)
 
 
 async def test_a_deleted_key_that_is_written_anew_is_no_longer_listed():
     listed = Listed()
     await listed.merge(K, deleted(A))
-    assert listed.list.held == 1
+    assert listed.list.entry_count == 1
     told = Told()
     write_one(listed.store, K, blind(b"new"), told)
     await told.error()
-    assert listed.list.held == 0
+    assert listed.list.entry_count == 0
 
 
 @pytest.mark.parametrize("name", [K, LONG])
@@ -171,11 +171,11 @@ async def test_an_entry_that_makes_no_sense_is_left_out():
 
 async def test_an_entry_is_there_though_the_commit_before_it_failed():
     listed = Listed()
-    listed.engine.fail_next_commit(Fault.FULL)
+    listed.engine.fail_next_commit(CommitFault.FULL)
     await listed.merge(K, deleted(A))
     assert listed.listed() == {}
     first, second = Told(), Told()
-    listed.engine.fail_next_commit(Fault.FULL)
+    listed.engine.fail_next_commit(CommitFault.FULL)
     once = decode_siblings(deleted(A))
     twice = once.write(A, TOMBSTONE, {}, 0)
     listed.store.merge(K, encode_siblings(once), first)
@@ -250,9 +250,11 @@ class ListAndObjects(RuleBasedStateMachine):
 
     @rule(key=some_key)
     def forget(self, key):
-        newest = self.listed.store.newest(key)
+        newest = self.listed.store.newest_state(key)
         if newest is not None and is_dead(newest, 0):
-            assert self.on_loop(lambda: self.listed.store.forget(key, newest, lambda error: None))
+            assert self.on_loop(
+                lambda: self.listed.store.remove_if_unchanged(key, newest, lambda error: None)
+            )
 
     @rule()
     def settle(self):
@@ -265,7 +267,7 @@ class ListAndObjects(RuleBasedStateMachine):
 
     @rule(after=st.integers(0, 3))
     def fill_disk(self, after):
-        self.listed.engine.fail_next_commit(Fault.FULL, after=after)
+        self.listed.engine.fail_next_commit(CommitFault.FULL, after=after)
 
     @rule()
     def crash(self):
@@ -287,7 +289,7 @@ class ListAndObjects(RuleBasedStateMachine):
         stored = {name for name in KEYS if is_dead(self.listed.store.get(name) or b"", 0)}
         listed = set(self.listed.listed())
         assert stored <= listed
-        assert self.listed.list.held == len(listed)
+        assert self.listed.list.entry_count == len(listed)
 
     def teardown(self):
         self.settle()
@@ -295,7 +297,7 @@ class ListAndObjects(RuleBasedStateMachine):
         store = self.listed.store
         for name in self.listed.listed():
             if not is_dead(store.get(name) or b"", 0):
-                self.on_loop(partial(self.listed.list.strike, name, lambda error: None))
+                self.on_loop(partial(self.listed.list.remove_wrong_entry, name, lambda error: None))
         self.settle()
         stored = {name for name in KEYS if is_dead(store.get(name) or b"", 0)}
         assert set(self.listed.listed()) == stored

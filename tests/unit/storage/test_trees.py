@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.merkle import digest_of, position_of
 from dynamo.errors import Overloaded
-from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
 from dynamo.storage.trees import MerkleTrees
@@ -32,7 +32,7 @@ class Opened:
 
     async def barrier(self):
         told = Told()
-        self.trees.barrier(told)
+        self.trees.call_when_durable(told)
         assert await told.error() is None
 
     async def load(self, limit=100):
@@ -84,7 +84,7 @@ async def test_what_is_forgotten_is_in_neither():
     await opened.load()
     await opened.merge(KEYS[0], state(A, b"1"))
     told = Told()
-    opened.store.forget(KEYS[0], state(A, b"1"), told)
+    opened.store.remove_if_unchanged(KEYS[0], state(A, b"1"), told)
     assert await told.error() is None
     assert opened.root == 0
     assert opened.trees.index.page(PARTITION, b"", 10) == ([], False)
@@ -129,13 +129,13 @@ async def test_after_a_failed_commit_there_is_no_tree_until_it_is_loaded_anew():
     opened = Opened()
     await opened.load()
     await opened.merge(KEYS[0], state(A, b"1"))
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     told = Told()
     opened.store.merge(KEYS[1], state(A, b"1"), told)
     assert await told.error() is not None
     assert opened.root is None
-    assert PARTITION in opened.trees.unloaded()
-    assert opened.trees.take_suspects() == {PARTITION: [KEYS[1]]}
+    assert PARTITION in opened.trees.unloaded_partitions()
+    assert opened.trees.take_suspect_keys() == {PARTITION: [KEYS[1]]}
     await opened.load()
     assert opened.root == opened.by_objects() != 0
 
@@ -146,17 +146,19 @@ async def test_a_listing_goes_through_positions_in_order_and_on_from_any_of_them
         await opened.merge(name, state(A, b"1"))
     in_order = sorted(KEYS, key=position_of)
     everything = 0, 2**32 - 1
-    whole, more = opened.trees.index.span(PARTITION, *everything, b"", 100)
+    whole, more = opened.trees.index.entries_in_span(PARTITION, *everything, b"", 100)
     assert ([entry.key for entry in whole], more) == (in_order, False)
     after, listed = b"", []
     for _ in KEYS:
-        [entry], more = opened.trees.index.span(PARTITION, *everything, after, 1)
+        [entry], more = opened.trees.index.entries_in_span(PARTITION, *everything, after, 1)
         listed.append(entry.key)
         after = opened.trees.index.storage_key(entry.key or b"")
     assert (listed, more) == (in_order, False)
     one = position_of(KEYS[3])
-    assert [e.key for e in opened.trees.index.span(PARTITION, one, one, b"", 9)[0]] == [KEYS[3]]
-    assert opened.trees.index.span(
+    assert [e.key for e in opened.trees.index.entries_in_span(PARTITION, one, one, b"", 9)[0]] == [
+        KEYS[3]
+    ]
+    assert opened.trees.index.entries_in_span(
         PARTITION, one, one, opened.trees.index.storage_key(KEYS[3]), 9
     ) == (
         [],
@@ -186,8 +188,8 @@ def test_a_tree_loaded_with_writes_going_on_is_the_one_of_the_objects(before, me
         if what == "write" and isinstance(on, bytes):
             write_one(opened.store, on, blind(b"x"), lambda error: None)
         elif what == "forget" and isinstance(on, bytes):
-            if (newest := opened.store.newest(on)) is not None:
-                opened.store.forget(on, newest, lambda error: None)
+            if (newest := opened.store.newest_state(on)) is not None:
+                opened.store.remove_if_unchanged(on, newest, lambda error: None)
         elif what == "page" and isinstance(on, int):
             return opened.trees.load_page(PARTITION, on)
         await asyncio.sleep(0)

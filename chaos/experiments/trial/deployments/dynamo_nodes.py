@@ -73,7 +73,7 @@ class DynamoNodes(ProxiedDeployment):
         for region in dict.fromkeys(map(region_of, plan.nodes)):
             local = await cleanup.enter_async_context(self._cluster(region, command))
             if plan.newcomers:
-                await local.add(plan.newcomers, partial(dataclasses.replace, join="ask"))
+                await local.add_nodes(plan.newcomers, partial(dataclasses.replace, join="ask"))
             self._clusters[region], self.login = local, local.credentials
             self._processes |= {
                 name_in_region(region, name): one for name, one in local.nodes.items()
@@ -129,7 +129,7 @@ class DynamoNodes(ProxiedDeployment):
     async def wait_for_moves(self, within_s: float) -> bool:
         try:
             for cluster in self._clusters.values():
-                await cluster.settled(within_s)
+                await cluster.wait_until_settled(within_s)
         except StartupError:
             return False
         return True

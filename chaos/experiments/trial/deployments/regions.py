@@ -18,7 +18,7 @@ from chaos.experiments.trial.deployments.deployment import ClusterOverrides
 from chaos.experiments.trial.deployments.dynamo_nodes import DynamoNodes
 from chaos.faults.links import Link, Stream, all_links, latency, toxics_effect
 from dynamo.errors import DynamoError
-from dynamo.local.regions import admin_of
+from dynamo.local.regions import admin_client_of
 
 DELAY_MS: Final = 40
 """Each way between regions, also for a client that turns to another region."""
@@ -63,7 +63,7 @@ class LinkedRegions(DynamoNodes):
         await self._mesh.apply("distance", toxics_effect("distance", far))
         await self._link()
         for cluster in self._clusters.values():
-            async with admin_of(cluster) as client:
+            async with admin_client_of(cluster) as client:
                 for kind in dict.fromkeys(mode.conflicts for mode in self._plan.modes):
                     claims = str(self._plan.parameters["claims"]) if kind is Conflicts.REDIS else ""
                     await client.regions.share(kind, among=[*self._clusters], claims=claims)
@@ -75,15 +75,15 @@ class LinkedRegions(DynamoNodes):
         for name, other in permutations(self._clusters, 2):
             links = zip(self.nodes_of(other), self.nodes_of(name), strict=True)
             addresses = [str(self._mesh.address_of(Link(*link))) for link in links]
-            async with admin_of(self._clusters[name]) as client:
+            async with admin_client_of(self._clusters[name]) as client:
                 cards[other] = await client.regions.card(name, addresses)
         for name, card in cards.items():
-            async with admin_of(self._clusters[name]) as client:
+            async with admin_client_of(self._clusters[name]) as client:
                 await client.regions.add(card)
 
     async def _all_serve(self) -> bool:
         for cluster in self._clusters.values():
-            async with admin_of(cluster) as client:
+            async with admin_client_of(cluster) as client:
                 status = await client.regions.status()
             if status.silent or any(share.stage != "serving" for share in status.shares):
                 return False
@@ -96,7 +96,7 @@ class LinkedRegions(DynamoNodes):
     async def has_converged(self, nodes: Sequence[str]) -> bool:
         with suppress(DynamoError):
             for name, other in permutations(set(map(region_of, nodes)), 2):
-                async with admin_of(self._clusters[name]) as client:
+                async with admin_client_of(self._clusters[name]) as client:
                     await client.regions.wait(other, _WAIT_S)
             return await super().has_converged(nodes)
         return False

@@ -123,7 +123,7 @@ class RedisWithSentinel(ProxiedDeployment):
                 servers[name] = server
                 cleanup.push_async_callback(server.kill)
                 await server.start()
-                await server.ready()
+                await server.wait_until_ready()
             if not await wait_until(is_ready, within_s=_ACQUAINTED_S_MAX):
                 raise ClusterError(f"after {_ACQUAINTED_S_MAX:g} s {names} do not know each other")
 
@@ -148,8 +148,8 @@ class RedisWithSentinel(ProxiedDeployment):
         return lines if name == SERVERS[0] else [*lines, f"replicaof {primary}"]
 
     async def _replicate(self) -> bool:
-        said = await _ask(self._own[SERVERS[0]], "INFO", "replication")
-        return str(said).count("state=online") == len(SERVERS) - 1
+        reply_text = await _ask(self._own[SERVERS[0]], "INFO", "replication")
+        return str(reply_text).count("state=online") == len(SERVERS) - 1
 
     async def _know_all(self) -> bool:
         known = f"slaves={len(SERVERS) - 1},sentinels={len(SENTINELS)}"

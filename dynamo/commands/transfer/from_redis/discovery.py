@@ -71,14 +71,14 @@ class _SlotRange(msgspec.Struct, array_like=True):
     master: _Node
 
 
-class Discovery:
+class TopologyDiscovery:
     """Examines the source of a URL, and owns the connections to its servers."""
 
     def __init__(self, url: RedisUrl) -> None:
         self._url = url
         self._servers: dict[tuple[Address | str, Login | None], SourceServer] = {}
 
-    def topology(self) -> Topology:
+    def discover_topology(self) -> Topology:
         """Discover the source's current servers. Raises `SourceError`."""
         first, info = self._enter()
         found = Topology(str(first.address))
@@ -113,11 +113,11 @@ class Discovery:
         """
         server = self._server(self._url.address, self._url.sentinel_login)
         try:
-            return server, info_of(server)
+            return server, read_info_fields(server)
         except LoginRefused as refusal:
             server = self._server(self._url.address, Login())
             with suppress(LoginRefused):
-                if _mode(info := info_of(server)) == "sentinel":
+                if _mode(info := read_info_fields(server)) == "sentinel":
                     return server, info
                 if info:
                     refusal.add_note("It answers without a login, so try it without one.")
@@ -138,16 +138,16 @@ class Discovery:
         for _ in range(_CHAIN_MAX):
             if info.get("role", "master") == "master":
                 return
-            said = f"{server.address} is a replica"
+            message = f"{server.address} is a replica"
             if info.get("master_link_status", "up") != "up":
                 found.gaps.append(
-                    f"{said} without a link to its master, so its data is old or missing. Import"
+                    f"{message} without a link to its master, so its data is old or missing. Import"
                     " from the master"
                 )
                 return
             try:
                 master = self._server(Address(info["master_host"], int(info["master_port"])))
-                theirs = info_of(master)
+                theirs = read_info_fields(master)
                 if theirs.get("master_replid") != info.get("master_replid"):
                     break  # from this machine, the master's address reaches another server
                 behind_bytes = _lag_bytes(server, int(theirs["master_repl_offset"]))
@@ -155,7 +155,7 @@ class Discovery:
                 break
             if behind_bytes:
                 found.gaps.append(
-                    f"{said} that is {pluralize(behind_bytes, 'byte')} behind its master. Import"
+                    f"{message} that is {pluralize(behind_bytes, 'byte')} behind its master. Import"
                     f" from the master, {master.address}"
                 )
                 return
@@ -166,11 +166,11 @@ class Discovery:
         )
 
     def _add_master_of_sentinel(self, found: Topology, sentinel: SourceServer) -> None:
-        masters = map(_fields, sentinel.ask(("SENTINEL", "MASTERS"), list[list[Any]]))
+        masters = map(_fields, sentinel.send_command(("SENTINEL", "MASTERS"), list[list[Any]]))
         by_name = {master.get("name", ""): master for master in masters}
         name = self._url.master or (next(iter(by_name)) if len(by_name) == 1 else "")
         if not (master := by_name.get(name, {})).get("port", "").isdecimal():
-            raise sentinel.error(
+            raise sentinel.make_error(
                 "it is a Sentinel, so end the URL with ?master=NAME. Its masters are:"
                 f" {', '.join(sorted(by_name)) or 'none'}"
             )
@@ -178,7 +178,7 @@ class Discovery:
         found.name = f"the master {name} at {server.address}"
         if {"s_down", "o_down", "failover_in_progress"} & {*master.get("flags", "").split(",")}:
             found.gaps.append(f"the Sentinel takes {found.name} for down. Wait for the failover")
-        self._add(found, Shard(server), info_of(server))
+        self._add(found, Shard(server), read_info_fields(server))
 
     def _add_cluster(self, found: Topology, first: SourceServer) -> None:
         masters, first_id = _masters(first), _own_nodes_line(first)[0]
@@ -193,7 +193,11 @@ class Discovery:
             # advertised address may be unreachable.
             server = first if node_id == first_id else self._server(address)
             try:
-                info, own, their_view = info_of(server), _own_nodes_line(server), _masters(server)
+                info, own, their_view = (
+                    read_info_fields(server),
+                    _own_nodes_line(server),
+                    _masters(server),
+                )
             except SourceError as error:
                 found.gaps.append(f"the keys of one master are missing: {error}")
                 continue
@@ -207,16 +211,16 @@ class Discovery:
             self._add(found, Shard(server, slots), info)
 
 
-def info_of(server: SourceServer) -> Info:
+def read_info_fields(server: SourceServer) -> Info:
     """The fields of INFO. If INFO is refused, the fields of HELLO, which has `mode` and `role`."""
     try:
-        lines = _text(server.ask(("INFO",), bytes)).splitlines()
+        lines = _text(server.send_command(("INFO",), bytes)).splitlines()
         return dict(line.split(":", 1) for line in lines if ":" in line)
     except CommandRefused as refusal:
         if refusal.code == "DENIED":  # protected mode; the server then closes the connection
             raise
     with suppress(CommandRefused):
-        return _fields(server.ask(("HELLO", 2), list[Any]))
+        return _fields(server.send_command(("HELLO", 2), list[Any]))
     return {}
 
 
@@ -229,7 +233,7 @@ def _mode(info: Info) -> str | None:
 def _lag_bytes(replica: SourceServer, offset: int) -> int:
     """The bytes by which a replica still trails `offset`, after waiting up to `CATCH_UP_S`."""
     deadline_s = time.monotonic() + CATCH_UP_S
-    while (lag := offset - int(info_of(replica)["slave_repl_offset"])) > 0:
+    while (lag := offset - int(read_info_fields(replica)["slave_repl_offset"])) > 0:
         if time.monotonic() > deadline_s:
             return lag
         time.sleep(_POLL_S)
@@ -238,7 +242,7 @@ def _lag_bytes(replica: SourceServer, offset: int) -> int:
 
 def _has_slots(server: SourceServer) -> bool:
     with suppress(CommandRefused):
-        return bool(server.ask(("CLUSTER", "SLOTS"), list[Any]))
+        return bool(server.send_command(("CLUSTER", "SLOTS"), list[Any]))
     return False
 
 
@@ -263,7 +267,7 @@ def _own_nodes_line(node: SourceServer) -> list[str]:
 
 def _ask_cluster(node: SourceServer, what: str, shape: object) -> Any:  # noqa: ANN401
     try:
-        return node.ask(("CLUSTER", what), shape)
+        return node.send_command(("CLUSTER", what), shape)
     except CommandRefused as refusal:
         refusal.add_note("In a Redis Cluster, the user needs +cluster|slots +cluster|nodes.")
         raise

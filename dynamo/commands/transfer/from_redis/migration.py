@@ -18,20 +18,25 @@ from dynamo.api.databases import DATABASES
 from dynamo.client.sync_client import SyncBucketClient, SyncClient
 from dynamo.client.values import Found
 from dynamo.commands.dump_requests import ProgressLine
-from dynamo.commands.printing import printable
+from dynamo.commands.printing import printable_text
 from dynamo.commands.transfer import redis_values
 from dynamo.commands.transfer.collection_spool import SpooledCollection
-from dynamo.commands.transfer.exporting import all_of, list_into, listed
-from dynamo.commands.transfer.from_redis.discovery import Discovery, Topology
+from dynamo.commands.transfer.exporting import read_all_or_raise, read_spooled_keys, spool_keys
+from dynamo.commands.transfer.from_redis.discovery import Topology, TopologyDiscovery
 from dynamo.commands.transfer.from_redis.server import SourceError
-from dynamo.commands.transfer.from_redis.source import TOO_LARGE, Source, SourceKey, Unfit
+from dynamo.commands.transfer.from_redis.source import (
+    TOO_LARGE,
+    SourceKey,
+    SourceReader,
+    UnimportableKey,
+)
 from dynamo.commands.transfer.from_redis.url import parse_url
 from dynamo.commands.transfer.importer import Importer, pages_of
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
-from dynamo.commands.transfer.requests import Requests
+from dynamo.commands.transfer.requests import TransferClient
 from dynamo.commands.transfer.summary import TransferSummary, key_text
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.bulk.transfers import Elements, Limits, is_sorted_set
+from dynamo.core.bulk.transfers import BucketLimits, ListElements, is_sorted_set
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -53,7 +58,7 @@ class TargetDatabase(NamedTuple):
     importer: Importer
 
 
-class Findings:
+class KeysByReason:
     """Counts keys by reason, and keeps the first few names for each reason."""
 
     def __init__(self) -> None:
@@ -71,7 +76,7 @@ class Findings:
             names.append(key_text(key))
         self._by_reason[reason] = count + 1, names
 
-    def say(self, heading: str) -> None:
+    def print_counts(self, heading: str) -> None:
         """Print the findings, if there are any."""
         if self.count:
             _say(f"{heading}:")
@@ -85,10 +90,10 @@ class Migration:
 
     def __init__(
         self,
-        source: Source,
+        source: SourceReader,
         sizes: dict[int, int],
         targets: dict[int, TargetDatabase],
-        limits: Limits,
+        limits: BucketLimits,
         retry_s: float,
     ) -> None:
         """`sizes` and `targets` are keyed by source database. One without a target is skipped."""
@@ -98,9 +103,9 @@ class Migration:
         self._limits = limits
         self._retry_s = retry_s
 
-    def check(self, name: str) -> int:
+    def dry_run(self, name: str) -> int:
         """The dry run. Returns how many keys cannot be imported, or only in part."""
-        unfit, sketches, partly, count = Findings(), Findings(), Findings(), 0
+        unfit, sketches, partly, count = KeysByReason(), KeysByReason(), KeysByReason(), 0
         for database, entries in self._databases("checking", unfit, partly):
             for entry in entries:
                 count += 1
@@ -108,34 +113,36 @@ class Migration:
                     sketches.add(database, entry.key, "a HyperLogLog")
         self._total = count + unfit.count
         _say(f"{pluralize(count, 'key')} of {name} can move")
-        sketches.say("these move as strings, and there is no PFCOUNT here")
-        partly.say("these move without the expiries of their fields, as there is no HEXPIRE here")
-        unfit.say(f"{pluralize(unfit.count, 'key')} cannot move")
+        sketches.print_counts("these move as strings, and there is no PFCOUNT here")
+        partly.print_counts(
+            "these move without the expiries of their fields, as there is no HEXPIRE here"
+        )
+        unfit.print_counts(f"{pluralize(unfit.count, 'key')} cannot move")
         return unfit.count + partly.count
 
-    def copy(self) -> None:
+    def copy_keys(self) -> None:
         """The import. It stops after a page in which a key has failed."""
         summary = TransferSummary(0)
         try:
-            for database, entries in self._databases("importing", Findings(), Findings()):
+            for database, entries in self._databases("importing", KeysByReason(), KeysByReason()):
                 if target := self._targets.get(database):
                     target.importer.run(entries, summary.add)
                 if summary.failed:
-                    raise click.ClickException(summary.failure())
+                    raise click.ClickException(summary.failure_message())
         finally:
             for line in summary.lines():
                 _say(line)
 
-    def compare(self, *, allows_unfit: bool) -> int:
+    def compare_keys(self, *, allows_unfit: bool) -> int:
         """The comparison. Returns how many source keys are missing or different in the cluster."""
-        differing, further, equal = Findings(), Findings(), 0
-        unfit, partly = (Findings(), Findings()) if allows_unfit else (differing, differing)
+        differing, further, equal = KeysByReason(), KeysByReason(), 0
+        unfit, partly = (KeysByReason(), KeysByReason()) if allows_unfit else (differing, differing)
         for database, entries in self._databases("comparing", unfit, partly):
             for page in filter(None, pages_of(entries)):
                 read = partial(self._targets[database].bucket.get_each, sloppy_quorum=False)
                 began_s = time.time()
-                for key, found in all_of(read, [*page], self._retry_s):
-                    holds = partial(self._targets[database].importer.large.holds, key)
+                for key, found in read_all_or_raise(read, [*page], self._retry_s):
+                    holds = partial(self._targets[database].importer.large.has_same_members, key)
                     if why := _difference(
                         page[key].siblings[0], found, holds, began_s, time.time()
                     ):
@@ -144,21 +151,21 @@ class Migration:
                         equal += 1
         for database, target in self._targets.items():
             with tempfile.TemporaryFile() as spool:
-                list_into(spool, target.bucket)
-                for keys in listed(spool):
-                    for key in self._source.lacks(database, keys):
+                spool_keys(spool, target.bucket)
+                for keys in read_spooled_keys(spool):
+                    for key in self._source.find_missing_keys(database, keys):
                         further.add(database, key, "only here")
         _say(f"compared: {pluralize(equal, 'key is', 'keys are')} equal")
         if allows_unfit:
-            partly.say("except that the fields of these no longer expire")
-        further.say(
+            partly.print_counts("except that the fields of these no longer expire")
+        further.print_counts(
             f"Redis does not have {pluralize(further.count, 'key')}, which an import never deletes"
         )
-        differing.say(pluralize(differing.count, "key differs", "keys differ"))
+        differing.print_counts(pluralize(differing.count, "key differs", "keys differ"))
         return differing.count
 
     def _databases(
-        self, doing: str, unfit: Findings, partly: Findings
+        self, doing: str, unfit: KeysByReason, partly: KeysByReason
     ) -> Iterator[tuple[int, Iterator[ImportEntry]]]:
         """The entries of each database.
 
@@ -168,17 +175,19 @@ class Migration:
         progress = ProgressLine(doing, total)
 
         def entries(database: int) -> Iterator[ImportEntry]:
-            for held in map(self._chunked_if_too_large, self._source.keys(database, self._limits)):
+            for held in map(
+                self._chunked_if_too_large, self._source.scan_keys(database, self._limits)
+            ):
                 count = next(counted)
                 progress.update(min(count, total), count)
-                if isinstance(held, Unfit):
+                if isinstance(held, UnimportableKey):
                     unfit.add(database, *held)
                 elif why := self._why_unfit(database, held):
                     unfit.add(database, held.key, why)
                 else:
                     if held.has_expiring_fields:
                         partly.add(database, held.key, _EXPIRING_FIELDS)
-                    value = redis_values.as_value(held.value)
+                    value = redis_values.as_record_value(held.value)
                     sibling = ImportedValue(
                         value, held.expires_at_s, redis=held.value, large=held.large
                     )
@@ -186,11 +195,13 @@ class Migration:
 
         return ((database, entries(database)) for database in self._sizes)
 
-    def _chunked_if_too_large(self, held: SourceKey | Unfit) -> SourceKey | Unfit:
+    def _chunked_if_too_large(
+        self, held: SourceKey | UnimportableKey
+    ) -> SourceKey | UnimportableKey:
         """Convert a collection to a chunked one if it was read whole but exceeds the size limit."""
-        if isinstance(held, Unfit) or held.large or isinstance(held.value, bytes):
+        if isinstance(held, UnimportableKey) or held.large or isinstance(held.value, bytes):
             return held
-        fits = redis_values.stored_bytes(held.value) <= self._limits.object_bytes_max
+        fits = redis_values.stored_bytes_max(held.value) <= self._limits.object_bytes_max
         if fits or not self._limits.has_chunks:
             return held
         return held._replace(large=SpooledCollection(held.value))
@@ -206,11 +217,11 @@ class Migration:
             )
         if not isinstance(held.value, bytes) and len(held.value) > MEMBERS_MAX:
             return f"more than {MEMBERS_MAX} members"
-        if redis_values.stored_bytes(held.value) > self._limits.object_bytes_max:
+        if redis_values.stored_bytes_max(held.value) > self._limits.object_bytes_max:
             return TOO_LARGE
         if self._limits.level < Feature.SORTED_SETS.level and is_sorted_set(held.value):
             return "a sorted set, which needs level 3 (`dynamo cluster upgrade`)"
-        if self._limits.level < Feature.ORDERING.level and isinstance(held.value, Elements):
+        if self._limits.level < Feature.ORDERING.level and isinstance(held.value, ListElements):
             return "a list, which needs level 4 (`dynamo cluster upgrade`)"
         return None
 
@@ -230,7 +241,7 @@ def _difference(
     if not found.exists:
         return None if at_s is not None and at_s < ended_s + EXPIRY_SLACK_S else "missing here"
     assert theirs.redis is not None
-    value, shown = found.siblings[0], redis_values.as_shown(theirs.redis)
+    value, shown = found.siblings[0], redis_values.as_http_body(theirs.redis)
     is_equal = holds(theirs.large) if theirs.large else (value.content_type, value.body) == shown
     if len(found.siblings) > 1 or not is_equal:
         return "another value here"
@@ -248,19 +259,19 @@ def _say(line: str) -> None:
 
 
 def _warn(text: str) -> None:
-    ProgressLine.print_message(f"Warning: {printable(text)}")
+    ProgressLine.print_message(f"Warning: {printable_text(text)}")
 
 
-def _warn_of_empty_database(source: Source, named: int) -> None:
+def _warn_of_empty_database(source: SourceReader, named: int) -> None:
     with suppress(SourceError):  # the login may be restricted to one database
-        if used := ", ".join(map(str, source.sizes(None))):
+        if used := ", ".join(map(str, source.estimate_key_counts(None))):
             _warn(f"database {named} is empty. These have keys: {used}")
 
 
 def _require_complete_source(topology: Topology, outcome: str, *, allows_gaps: bool) -> None:
     if topology.gaps and not (allows_gaps and topology.shards):
         insist = " To import what there is anyway, give --allow-incomplete." * bool(topology.shards)
-        gaps = (f"  {printable(gap).rstrip('.')}." for gap in topology.gaps)
+        gaps = (f"  {printable_text(gap).rstrip('.')}." for gap in topology.gaps)
         raise click.ClickException("\n".join(["the source lacks data:", *gaps, outcome + insist]))
     for text in (*topology.gaps, *topology.warnings):
         _warn(text)
@@ -271,7 +282,7 @@ def import_from(
     database: str | None,
     client: SyncClient,
     urls: list[str],
-    importer: Callable[[SyncBucketClient, Requests], Importer],
+    importer: Callable[[SyncBucketClient, TransferClient], Importer],
     *,
     is_dry: bool,
     skips_unfit: bool,
@@ -287,38 +298,38 @@ def import_from(
         raise click.UsageError(
             "with --from, BUCKET is a database from 0 to 15, for the one that the URL ends in"
         )
-    limits = Requests(urls, DATABASES[0]).limits()
+    limits = TransferClient(urls, DATABASES[0]).read_limits()
     if limits is None or not limits.is_redis_database:
         raise click.ClickException(
             "this cluster takes no keys of Redis clients: upgrade all its nodes, run `dynamo"
             " cluster upgrade`, and see that a type redis of your own has sloppy_quorum false"
         )
-    with closing(Discovery(url)) as discovery:
-        before = discovery.topology()
+    with closing(TopologyDiscovery(url)) as discovery:
+        before = discovery.discover_topology()
         _require_complete_source(before, "Nothing was imported.", allows_gaps=allows_gaps)
-        source = Source(before.shards, _warn)
-        sizes, targets = source.sizes(url.database), {}
+        source = SourceReader(before.shards, _warn)
+        sizes, targets = source.estimate_key_counts(url.database), {}
         if url.database is not None and not sizes[url.database]:
             _warn_of_empty_database(source, url.database)
         for number in sizes:
             if (name := database or str(number)) in names:
                 bucket = client.bucket(name, bucket_type=REDIS_TYPE)
-                requests = Requests(urls, DATABASES[int(name)])
+                requests = TransferClient(urls, DATABASES[int(name)])
                 targets[number] = TargetDatabase(bucket, importer(bucket, requests))
         migration = Migration(source, sizes, targets, limits, retry_s)
-        if migration.check(printable(before.name)) and not skips_unfit:
+        if migration.dry_run(printable_text(before.name)) and not skips_unfit:
             raise click.ClickException(
                 "Nothing was imported. To import what can move, give --skip-unsupported."
             )
         if is_dry:
             return
-        migration.copy()
-        if migration.compare(allows_unfit=skips_unfit):
+        migration.copy_keys()
+        if migration.compare_keys(allows_unfit=skips_unfit):
             raise click.ClickException(
                 "The comparison found differences. If Redis is still in use, stop its writers and"
                 " import again with --replace."
             )
-        after = discovery.topology()
+        after = discovery.discover_topology()
         _require_complete_source(
             after, "Then import again with --replace.", allows_gaps=allows_gaps
         )
@@ -327,7 +338,7 @@ def import_from(
                 "Redis had a restart, a failover or a resharding meanwhile, so keys may be missing."
                 " Import again with --replace."
             )
-        if missed := source.sizes(url.database).keys() - sizes.keys():
+        if missed := source.estimate_key_counts(url.database).keys() - sizes.keys():
             raise click.ClickException(
                 f"Redis is still in use: database {min(missed)} got its first keys meanwhile, and"
                 " was not imported. Stop its writers and import again with --replace."

@@ -12,7 +12,7 @@ import redis
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
-from dynamo.commands.printing import printable
+from dynamo.commands.printing import printable_text
 from dynamo.commands.transfer.from_redis.url import PASSWORD_VARIABLE, Login, RedisUrl
 from dynamo.core.ids import Address
 from dynamo.errors import DynamoError
@@ -62,11 +62,11 @@ class SourceServer:
         self._connection: Any = None  # redis-py's connection methods are untyped
         self._database = 0
 
-    def ask(self, command: Command, shape: object, database: int | None = None) -> Any:  # noqa: ANN401
-        """The reply to one command. See `ask_all`."""
-        return self.ask_all([command], shape, database)[0]
+    def send_command(self, command: Command, shape: object, database: int | None = None) -> Any:  # noqa: ANN401
+        """The reply to one command. See `send_pipeline`."""
+        return self.send_pipeline([command], shape, database)[0]
 
-    def ask_all(
+    def send_pipeline(
         self, commands: Sequence[Command], shape: object, database: int | None = None
     ) -> list[Any]:
         """The replies to a pipeline, each of the type `shape`. WRONGTYPE gives None.
@@ -98,11 +98,13 @@ class SourceServer:
         try:
             return [msgspec.convert(reply, shape) for reply in replies]
         except msgspec.ValidationError:
-            raise self.error(f"its reply to {commands[0][0]} is not that of Redis") from None
+            raise self.make_error(f"its reply to {commands[0][0]} is not that of Redis") from None
 
-    def error(self, cause: str) -> SourceError:
+    def make_error(self, cause: str) -> SourceError:
         """A `SourceError` that names this server."""
-        return SourceError(f"cannot read from Redis at {self.address}: {printable(cause[:400])}")
+        return SourceError(
+            f"cannot read from Redis at {self.address}: {printable_text(cause[:400])}"
+        )
 
     def close(self) -> None:
         """Close the connection, if there is one."""
@@ -140,7 +142,7 @@ class SourceServer:
                 replies.append(None)
                 if refusal is None and _code_of(error) != "WRONGTYPE":
                     cause = f"it refuses {command[0]}: {self._reply_of(error)}"
-                    refusal = CommandRefused(str(self.error(cause)))
+                    refusal = CommandRefused(str(self.make_error(cause)))
                     refusal.code = _code_of(error)
                     if refusal.code == "CLUSTERDOWN":
                         refusal.add_note(_READS_WHEN_DOWN)
@@ -167,9 +169,9 @@ class SourceServer:
         if isinstance(error, redis.AuthenticationError):
             return self._login_refused()
         if isinstance(error, redis.InvalidResponse | RecursionError):
-            return self.error("it does not speak the Redis protocol; check the port")
+            return self.make_error("it does not speak the Redis protocol; check the port")
         if isinstance(error, redis.RedisError) and error.status_code:  # such as LOADING
-            return self.error(self._reply_of(error))
+            return self.make_error(self._reply_of(error))
         remedy = ""
         if isinstance(error.__cause__ or error.__context__, ssl.SSLCertVerificationError):
             remedy = "Name its authority with ?ssl_ca_certs=FILE, and use the certificate's host"
@@ -177,4 +179,4 @@ class SourceServer:
             remedy = "If it has no TLS, begin the URL with redis://"
         elif "reset" in str(error) or "closed" in str(error):
             remedy = "If it needs TLS, begin the URL with rediss://" * (not self._url.is_tls)
-        return self.error(f"{str(error).rstrip('.')}. {remedy}".strip())
+        return self.make_error(f"{str(error).rstrip('.')}. {remedy}".strip())

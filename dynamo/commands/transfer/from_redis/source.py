@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 from redis.crc import key_slot
 
 from dynamo.commands.transfer.collection_spool import SpooledCollection
-from dynamo.commands.transfer.from_redis.discovery import SLOTS, Shard, info_of
+from dynamo.commands.transfer.from_redis.discovery import SLOTS, Shard, read_info_fields
 from dynamo.commands.transfer.from_redis.server import Command, CommandRefused, SourceServer
-from dynamo.core.bulk.transfers import Elements, Limits, RedisValue
+from dynamo.core.bulk.transfers import BucketLimits, ListElements, RedisValue
 from dynamo.core.datatypes.members.forms import CHUNKED_MEMBERS_MAX
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 
@@ -69,7 +69,7 @@ class SourceKey(NamedTuple):
     large: SpooledCollection | None = None
 
 
-class Unfit(NamedTuple):
+class UnimportableKey(NamedTuple):
     """A key that cannot be imported, and why."""
 
     key: bytes
@@ -82,14 +82,14 @@ class _Paged(NamedTuple):
     members: int
 
 
-class Source:
+class SourceReader:
     """Reads the keys of all shards of the source Redis. Its methods raise `SourceError`."""
 
     def __init__(self, shards: Sequence[Shard], warn: Callable[[str], None]) -> None:
         self._shards, self._warn = shards, warn
         self._without_hpttl: set[SourceServer] = set()
 
-    def sizes(self, named: int | None) -> dict[int, int]:
+    def estimate_key_counts(self, named: int | None) -> dict[int, int]:
         """The approximate key count of database `named`, or if None of each non-empty database.
 
         SCAN decides whether a database is empty, since some servers' DBSIZE is 0 until they count.
@@ -97,14 +97,19 @@ class Source:
         sizes = {} if named is None else {named: 0}
         for server, _ in self._shards:
             for database in self._databases(server) if named is None else [named]:
-                if server.ask(("SCAN", 0, "COUNT", _SCAN_KEYS), _PAGE, database) != (b"0", []):
+                if server.send_command(("SCAN", 0, "COUNT", _SCAN_KEYS), _PAGE, database) != (
+                    b"0",
+                    [],
+                ):
                     size = 0
                     with suppress(CommandRefused):
-                        size = server.ask(("DBSIZE",), int, database)
+                        size = server.send_command(("DBSIZE",), int, database)
                     sizes[database] = sizes.get(database, 0) + max(size, 1)
         return dict(sorted(sizes.items()))
 
-    def keys(self, database: int, limits: Limits) -> Iterator[SourceKey | Unfit]:
+    def scan_keys(
+        self, database: int, limits: BucketLimits
+    ) -> Iterator[SourceKey | UnimportableKey]:
         """All keys that exist throughout the scan. As with SCAN, a key may appear twice."""
         for shard in self._shards:
             for keys in _scan(shard.server, database):
@@ -113,7 +118,7 @@ class Source:
                 own = _keys_of_shard(shard, keys)
                 for key, kind, size in _measured(shard.server, database, own, limits):
                     if isinstance(size, str):
-                        yield Unfit(key, size)
+                        yield UnimportableKey(key, size)
                         continue
                     if isinstance(size, _Paged):
                         yield from self._read_large(shard.server, database, key, kind, size.members)
@@ -124,29 +129,31 @@ class Source:
                         some, some_bytes = [], 0
                 yield from self._read(shard.server, database, some)
 
-    def lacks(self, database: int, keys: Sequence[bytes]) -> Iterator[bytes]:
+    def find_missing_keys(self, database: int, keys: Sequence[bytes]) -> Iterator[bytes]:
         """The given keys that a database lacks. Each shard is asked only for the keys it owns."""
         for shard in self._shards:
             own = _keys_of_shard(shard, keys)
-            exist = shard.server.ask_all([("EXISTS", key) for key in own], int, database)
+            exist = shard.server.send_pipeline([("EXISTS", key) for key in own], int, database)
             yield from (key for key, exists in zip(own, exist, strict=True) if not exists)
 
     def _databases(self, server: SourceServer) -> list[int]:
         """A server's database numbers. A server that refuses or ignores SELECT has only 0."""
         with suppress(CommandRefused):
-            server.ask_all([], None, _NO_DATABASE)
+            server.send_pipeline([], None, _NO_DATABASE)
             return [0]
-        listed = {int(name[2:]) for name in info_of(server) if re.fullmatch("db[0-9]{1,9}", name)}
+        listed = {
+            int(name[2:]) for name in read_info_fields(server) if re.fullmatch("db[0-9]{1,9}", name)
+        }
         found = {0, *listed}
         try:
             for database in range(1, DATABASES_MAX):
-                server.ask_all([], None, database)
+                server.send_pipeline([], None, database)
                 found.add(database)
             why = f"has more than {DATABASES_MAX} databases"
         except CommandRefused as refusal:
             why = "" if refusal.is_unsupported else f"refuses SELECT ({refusal.code})"
         if why and not listed:
-            raise server.error(
+            raise server.make_error(
                 f"it {why}, and INFO lists no database. End the URL with one, such as /0"
             )
         return sorted(found)
@@ -159,7 +166,7 @@ class Source:
         for key, kind in keys:
             asked += (_TYPES[kind].read, key, *_TYPES[kind].options), ("PTTL", key)
         now_s = time.time()
-        replies = server.ask_all(asked, bytes | list[bytes] | int | None, database)
+        replies = server.send_pipeline(asked, bytes | list[bytes] | int | None, database)
         try:
             found = [
                 SourceKey(
@@ -171,7 +178,7 @@ class Source:
                 if reply not in (None, []) and left_ms != -2
             ]
         except (ValueError, TypeError):
-            raise server.error("its reply with a value is not that of Redis") from None
+            raise server.make_error("its reply with a value is not that of Redis") from None
         kinds = dict(keys)
         hashes = [held for held in found if kinds[held.key] == b"hash"]
         expiring = self._with_expiring_fields(server, database, hashes)
@@ -187,7 +194,7 @@ class Source:
             try:
                 page = SourceKey(key, _value_of(kind, reply), None)
             except ValueError:
-                raise server.error("its reply with a value is not that of Redis") from None
+                raise server.make_error("its reply with a value is not that of Redis") from None
             expires |= kind == b"hash" and bool(
                 self._with_expiring_fields(server, database, [page])
             )
@@ -195,7 +202,7 @@ class Source:
                 held = page._replace(large=SpooledCollection(page.value))
             else:
                 held.large.add(page.value)
-        now_s, left_ms = time.time(), server.ask(("PTTL", key), int, database)
+        now_s, left_ms = time.time(), server.send_command(("PTTL", key), int, database)
         if held is not None and left_ms != -2:
             at_s = None if left_ms == -1 else now_s + left_ms / 1000
             yield held._replace(expires_at_s=at_s, has_expiring_fields=expires)
@@ -210,7 +217,7 @@ class Source:
             ("HPTTL", held.key, "FIELDS", len(held.value), *held.value) for held in hashes
         ]
         try:
-            replies = server.ask_all(asked, list[int] | None, database)
+            replies = server.send_pipeline(asked, list[int] | None, database)
         except CommandRefused as refusal:
             if refusal.code == "NOPERM":
                 self._warn(f"{server.address} refuses HPTTL, so expiries of fields go unnoticed")
@@ -235,7 +242,7 @@ def _pages(
     if kind != b"list":
         return _scan(server, database, (_SCANS[kind], key), members)
     spans = ((at, at + members - 1) for at in range(0, CHUNKED_MEMBERS_MAX + 1, members))
-    pages = (server.ask(("LRANGE", key, *span), list[bytes], database) for span in spans)
+    pages = (server.send_command(("LRANGE", key, *span), list[bytes], database) for span in spans)
     return itertools.takewhile(bool, pages)
 
 
@@ -245,19 +252,21 @@ def _scan(
     """The pages of SCAN. It notices a cycle of cursors by Brent's method, in constant memory."""
     cursor, remembered, empty = b"0", b"0", 0
     for count in itertools.count(1):
-        cursor, keys = server.ask((*command, cursor, "COUNT", page_size), _PAGE, database)
+        cursor, keys = server.send_command((*command, cursor, "COUNT", page_size), _PAGE, database)
         yield keys
         if cursor == b"0":
             return
         empty = 0 if keys else empty + 1
         if cursor == remembered or empty > EMPTY_PAGES_MAX:
-            raise server.error("its SCAN does not end. If it is a proxy, name the server behind it")
+            raise server.make_error(
+                "its SCAN does not end. If it is a proxy, name the server behind it"
+            )
         if count.bit_count() == 1:
             remembered = cursor
 
 
 def _measured(
-    server: SourceServer, database: int, keys: Sequence[bytes], limits: Limits
+    server: SourceServer, database: int, keys: Sequence[bytes], limits: BucketLimits
 ) -> Iterator[tuple[bytes, bytes, int | str | _Paged]]:
     """Each key with its type and approximate size in bytes.
 
@@ -265,23 +274,27 @@ def _measured(
     must be read in pages.
     """
     bytes_max = limits.object_bytes_max
-    types = server.ask_all([("TYPE", key) for key in keys], bytes, database)
+    types = server.send_pipeline([("TYPE", key) for key in keys], bytes, database)
     kinds = dict(zip(keys, types, strict=True))
     known = [key for key, kind in kinds.items() if kind in _TYPES]
     asked: list[Command] = [(_TYPES[kinds[key]].length, key) for key in known]
-    lengths = dict(zip(known, server.ask_all(asked, int | None, database), strict=True))
+    lengths = dict(zip(known, server.send_pipeline(asked, int | None, database), strict=True))
     several = [k for k in known if kinds[k] != b"string" and (lengths[k] or 0) <= MEMBERS_MAX]
     used: dict[bytes, int | None] = {}
     with suppress(CommandRefused):  # some providers refuse MEMORY USAGE
         asked = [("MEMORY", "USAGE", key, "SAMPLES", 0) for key in several]
-        used = dict(zip(several, server.ask_all(asked, int | None, database), strict=True))
+        used = dict(zip(several, server.send_pipeline(asked, int | None, database), strict=True))
     for key, kind in kinds.items():
         length = lengths.get(key) or 0
         size_bytes = used.get(key) or length * _MEMBER_BYTES
         if kind == b"string":
             yield key, kind, TOO_LARGE if length > bytes_max else length
         elif length > MEMBERS_MAX:
-            yield key, kind, limits.too_many if length > limits.members_max else _Paged(_SCAN_KEYS)
+            yield (
+                key,
+                kind,
+                limits.why_too_many_members if length > limits.members_max else _Paged(_SCAN_KEYS),
+            )
         elif size_bytes > 2 * bytes_max + (length + 1) * _MEMBER_BYTES:
             member_bytes = size_bytes // max(length, 1)
             may_fit = limits.has_chunks and member_bytes <= 2 * (bytes_max + _MEMBER_BYTES)
@@ -299,7 +312,7 @@ def _value_of(kind: bytes, reply: object) -> RedisValue:
     if kind == b"string" or not isinstance(reply, list):
         raise ValueError
     if kind == b"list":
-        return Elements(reply)
+        return ListElements(reply)
     if kind == b"set":
         return sorted(reply)
     pairs = zip(reply[::2], reply[1::2], strict=True)

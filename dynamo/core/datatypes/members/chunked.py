@@ -21,9 +21,9 @@ from typing import Final
 import msgspec
 
 from dynamo.core.chunks import trie
-from dynamo.core.chunks.edits import edit_steps
-from dynamo.core.chunks.heads import Tries
-from dynamo.core.chunks.workspace import Forest
+from dynamo.core.chunks.edits import edit_trie_in_steps
+from dynamo.core.chunks.heads import TrieRoots
+from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.content import Children, Claim, ContentNode, Kind
 from dynamo.core.datatypes.members.queries import SELECTED_MAX
 from dynamo.core.ids import Actor
@@ -40,7 +40,8 @@ SCORE_BYTES: Final = 8
 NAMED_MAX: Final = 30_000
 
 _CHANGE_STEPS: Final = 10
-# The most members held in memory that `end_name` scans. With more, it first writes them to chunks.
+# The most members held in memory that `end_element_name` scans. With more, it first writes them to
+# chunks.
 _SCANNED_MEMBERS_MAX: Final = 128
 _CLAIMED, _CONTESTED = b"\0", b"\1"
 _DOUBLE: Final = struct.Struct(">d")
@@ -54,8 +55,8 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
     A member's `ContentNode` that was looked up may be changed in place, until `tries` is used.
 
-    Without a `Forest` to load chunks from, it is an *outline*: it has a length, but lookups raise
-    `ChunksMissing`.
+    Without a `ChunkWorkspace` to load chunks from, it is an *outline*: it has a length, but lookups
+    raise `ChunksMissing`.
 
     Attributes:
         grown: the encoding of the largest member that has grown, for checking the size limit.
@@ -66,11 +67,13 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
     held_bytes = 0
     _is_all_loaded = False
 
-    def __init__(self, kind: Kind, tries: Tries, forest: Forest | None = None) -> None:
+    def __init__(
+        self, kind: Kind, tries: TrieRoots, workspace: ChunkWorkspace | None = None
+    ) -> None:
         self.kind = kind
         self._tries = tries
-        self._forest = forest
-        self._count = trie.count_of(tries.members)
+        self._workspace = workspace
+        self._count = trie.count_items(tries.members)
         self._open: dict[bytes, ContentNode | None] = {}
         # The trie key and stored value of each member that was looked up.
         self._stored: dict[bytes, tuple[bytes, bytes | None]] = {}
@@ -80,18 +83,18 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
     @property
     def is_outline(self) -> bool:
-        """Whether only the member count is known, as there is no `Forest` to load chunks from."""
-        return self._forest is None
+        """Whether only the member count is known, as there is no workspace to load chunks from."""
+        return self._workspace is None
 
     @property
-    def forest(self) -> Forest:
+    def workspace(self) -> ChunkWorkspace:
         """The source of the chunks. Raises `ChunksMissing` for an outline."""
-        if self._forest is None:
+        if self._workspace is None:
             raise ChunksMissing
-        return self._forest
+        return self._workspace
 
     @property
-    def tries(self) -> Tries:
+    def trie_roots(self) -> TrieRoots:
         """The trie roots, after writing all pending changes to new chunks."""
         if self._open:
             self.flush()
@@ -104,12 +107,12 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
     def copy(self) -> "ChunkedMembers":
         """An independent copy, which shares the immutable chunks."""
-        return ChunkedMembers(self.kind, self.tries, self._forest)
+        return ChunkedMembers(self.kind, self.trie_roots, self._workspace)
 
     def fill(self, children: Children) -> None:
         """Give an empty collection its members."""
         self._open, self._count = dict(children), len(children)
-        self._tries = self.tries
+        self._tries = self.trie_roots
 
     def __len__(self) -> int:
         return self._count
@@ -133,28 +136,28 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         self._count -= 1
 
     def __iter__(self) -> Iterator[bytes]:
-        return map(self.name_in, self.trie_keys())
+        return map(self.member_name_in, self.trie_keys())
 
-    def key_of(self, name: bytes) -> bytes:
+    def trie_key_of(self, name: bytes) -> bytes:
         """The key of a member in its trie."""
         if self.kind not in HASHED_KINDS:
             return name
         return blake2b(name, digest_size=HASH_BYTES).digest() + name
 
-    def name_in(self, key: bytes) -> bytes:
-        """The inverse of `key_of`."""
+    def member_name_in(self, key: bytes) -> bytes:
+        """The inverse of `trie_key_of`."""
         return key[HASH_BYTES:] if self.kind in HASHED_KINDS else key
 
     def trie_keys(self, rank: int = 0) -> Iterator[bytes]:
         """Yield the members' trie keys in order, skipping the first `rank` members."""
-        return (key for key, _ in trie.items_from(self.forest, self.tries.members, rank))
+        return (key for key, _ in trie.items_from(self.workspace, self.trie_roots.members, rank))
 
     def members_from(self, rank: int) -> Iterator[tuple[bytes, ContentNode]]:
         """Yield (name, copy of the member) in trie order, skipping the first `rank` members."""
-        for key, value in trie.items_from(self.forest, self.tries.members, rank):
-            yield self.name_in(key), decode_member(value)
+        for key, value in trie.items_from(self.workspace, self.trie_roots.members, rank):
+            yield self.member_name_in(key), decode_member(value)
 
-    def end_name(self, *, at_end: bool) -> bytes:
+    def end_element_name(self, *, at_end: bool) -> bytes:
         """The name of the first element of a non-empty list, or of the last with `at_end`.
 
         Unlike access by rank, this needs no `flush`, so a series of pushes and pops builds new
@@ -163,20 +166,20 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         if len(self._open) > _SCANNED_MEMBERS_MAX:
             self.flush()
         names = [name for name, node in self._open.items() if node is not None]
-        count = trie.count_of(root := self._tries.members)
+        count = trie.count_items(root := self._tries.members)
         while (skipped := self._loaded_counts_at_ends[at_end]) < count:
             rank = count - 1 - skipped if at_end else skipped
-            name, _ = next(trie.items_from(self.forest, root, rank))
+            name, _ = next(trie.items_from(self.workspace, root, rank))
             if name not in self._open:
                 names.append(name)
                 break
             self._loaded_counts_at_ends[at_end] += 1
         return max(names) if at_end else min(names)
 
-    def indexed(self, prefix: bytes) -> list[bytes]:
+    def names_in_index(self, prefix: bytes) -> list[bytes]:
         """The member names in the index keys that start with `prefix`."""
-        forest, index = self.forest, self.tries.index
-        items = trie.items_from(forest, index, trie.count_below(forest, index, prefix))
+        workspace, index = self.workspace, self.trie_roots.index
+        items = trie.items_from(workspace, index, trie.count_below(workspace, index, prefix))
         found = takewhile(lambda item: item[0].startswith(prefix), items)
         return [key[len(prefix) :] for key, _ in found]
 
@@ -185,7 +188,9 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         if len(self._open) >= NAMED_MAX and name not in self._open:
             self._load_all()
         if not (self._is_all_loaded or name in self._open):
-            value = trie.value_at(self.forest, self._tries.members, key := self.key_of(name))
+            value = trie.value_at(
+                self.workspace, self._tries.members, key := self.trie_key_of(name)
+            )
             self._open[name] = None if value is None else decode_member(value)
             self._stored[name] = key, value
             self.held_bytes += len(key) + len(value or b"")
@@ -193,26 +198,26 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
     def _load_all(self) -> None:
         """Decode all members, so that further lookups are cheap. Refused if there are too many."""
-        if self._is_all_loaded or trie.count_of(self._tries.members) > SELECTED_MAX:
+        if self._is_all_loaded or trie.count_items(self._tries.members) > SELECTED_MAX:
             raise _too_many_names()
         opened: dict[bytes, ContentNode | None] = {
             name: one for name, one in self._open.items() if one
         }
-        for key, value in trie.items_from(self.forest, self._tries.members):
-            name = self.name_in(key)
+        for key, value in trie.items_from(self.workspace, self._tries.members):
+            name = self.member_name_in(key)
             opened[name] = self._open[name] if name in self._open else decode_member(value)
             self._stored[name] = key, value
         self._open, self._is_all_loaded = opened, True
 
     def flush_steps(self) -> Iterator[None]:
         """The generator behind `flush`. It yields wherever it can pause."""
-        forest, tries = self.forest, self._tries
+        workspace, tries = self.workspace, self._tries
         members: dict[bytes, bytes | None] = {}
         index: dict[bytes, bytes | None] = {}
         for name, node in self._open.items():
-            key, old = self._stored.get(name) or (self.key_of(name), None)
+            key, old = self._stored.get(name) or (self.trie_key_of(name), None)
             if (new := None if node is None else _encode(node)) != old:
-                forest.steps += _CHANGE_STEPS
+                workspace.steps += _CHANGE_STEPS
                 yield
                 members[key] = new
                 if new and len(new) > max(len(old or b""), len(self.grown)):
@@ -221,21 +226,21 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
                 after = self._index_keys(name, node) if node else []
                 if before != after:
                     index |= dict.fromkeys(before) | dict.fromkeys(after, b"")
-        new_members = yield from edit_steps(forest, tries.members, members)
-        new_index = yield from edit_steps(forest, tries.index, index)
-        self._tries = Tries(new_members, new_index, tries.origin)
+        new_members = yield from edit_trie_in_steps(workspace, tries.members, members)
+        new_index = yield from edit_trie_in_steps(workspace, tries.index, index)
+        self._tries = TrieRoots(new_members, new_index, tries.origin)
         self._open, self._stored, self._is_all_loaded, self.held_bytes = {}, {}, False, 0
         self._loaded_counts_at_ends = [0, 0]
 
     def _index_keys(self, name: bytes, node: ContentNode) -> list[bytes]:
         if self.kind is Kind.ZSET:
-            return [sortable(node.score) + name]
+            return [encode_sortable_score(node.score) + name]
         pending = [one for one in node.entries if type(one) is Claim and not one.is_confirmed]
         keys = [_claim_prefix(one.actor, one.counter) + name for one in pending]
         return [*keys, _CONTESTED + name] if len(keys) > 1 else keys
 
 
-def can_name(count: int, size: int) -> bool:
+def are_valid_member_names(count: int, size: int) -> bool:
     """Whether a request that names `count` members is within `NAMED_MAX`.
 
     If it is not, and the key's member count `size` exceeds `SELECTED_MAX`, this raises
@@ -250,11 +255,13 @@ def _too_many_names() -> BadRequest:
     return BadRequest(f"one request names at most {NAMED_MAX} members of a large key; send several")
 
 
-def in_chunks(children: Children, kind: Kind, forest: Forest) -> ChunkedMembers:
+def as_chunked(children: Children, kind: Kind, workspace: ChunkWorkspace) -> ChunkedMembers:
     """A chunked copy of the children, whether or not they are chunked already."""
     if type(children) is ChunkedMembers:
         return children.copy()
-    members = ChunkedMembers(kind, Tries(origin=first_dot(ContentNode((), children))), forest)
+    members = ChunkedMembers(
+        kind, TrieRoots(origin=first_dot(ContentNode((), children))), workspace
+    )
     members.fill(children)
     return members
 
@@ -265,18 +272,18 @@ def is_chunked(root: ContentNode) -> bool:
 
 
 def is_outline(root: ContentNode) -> bool:
-    """Whether a node's children are chunked, with no forest to read the chunks from."""
+    """Whether a node's children are chunked, with no workspace to read chunks from."""
     return type(root.children) is ChunkedMembers and root.children.is_outline
 
 
 def first_dot(root: ContentNode) -> tuple[Actor, int] | None:
     """The dot of the first entry; for a large collection, as recorded when it was chunked."""
     if type(root.children) is ChunkedMembers:
-        return root.children.tries.origin
+        return root.children.trie_roots.origin
     return min(root.dots, key=lambda dot: dot[::-1], default=None)
 
 
-def maybe_claimed(
+def children_with_possible_claims(
     root: ContentNode, dot: tuple[Actor, int] | None = None
 ) -> Mapping[bytes, ContentNode]:
     """The children that may hold an unconfirmed conditional write (`Claim`) with this dot.
@@ -286,7 +293,7 @@ def maybe_claimed(
     if type(members := root.children) is not ChunkedMembers:
         return members
     prefix = _claim_prefix(*dot) if dot else _CONTESTED
-    names = [] if members.kind is Kind.ZSET else members.indexed(prefix)
+    names = [] if members.kind is Kind.ZSET else members.names_in_index(prefix)
     return {name: members[name] for name in names if name in members}
 
 
@@ -298,13 +305,13 @@ def decode_member(value: bytes) -> ContentNode:
         raise CodecError(f"not a member of a collection: {error}") from error
 
 
-def sortable(score: float) -> bytes:
+def encode_sortable_score(score: float) -> bytes:
     """Bytes that sort as the scores do; the same for 0 and -0."""
     bits = int.from_bytes(_DOUBLE.pack(score + 0.0))
     return (bits ^ (_ALL_BITS if bits & _SIGN else _SIGN)).to_bytes(SCORE_BYTES)
 
 
-def score_in(key: bytes) -> float:
+def decode_index_score(key: bytes) -> float:
     """The score with which a key of the index begins. It raises only `CodecError`."""
     bits = int.from_bytes(key[:SCORE_BYTES])
     score: float = _DOUBLE.unpack((bits ^ (_SIGN if bits & _SIGN else _ALL_BITS)).to_bytes(8))[0]

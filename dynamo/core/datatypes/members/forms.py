@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from dynamo.core.chunks.workspace import Forest
+from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
-from dynamo.core.datatypes.members.chunked import HASHED_KINDS, ChunkedMembers, in_chunks
+from dynamo.core.datatypes.members.chunked import HASHED_KINDS, ChunkedMembers, as_chunked
 from dynamo.core.datatypes.versions import pack
 
 CHUNKED_KINDS: Final = HASHED_KINDS | {Kind.LIST}
@@ -12,7 +12,9 @@ CHUNKED_KINDS: Final = HASHED_KINDS | {Kind.LIST}
 CHUNKED_MEMBERS_MAX: Final = 10_000_000
 
 
-def choose_form(incarnation: Content, forest: Forest, members_max: int, bytes_max: int) -> None:
+def choose_form(
+    incarnation: Content, workspace: ChunkWorkspace, members_max: int, bytes_max: int
+) -> None:
     """Chunk a collection that exceeds two leaf chunks, and inline it again once it fits in one.
 
     The gap keeps a key from changing its form with every update. Where chunks are refused, a
@@ -21,16 +23,18 @@ def choose_form(incarnation: Content, forest: Forest, members_max: int, bytes_ma
     """
     children = incarnation.root.children
     if type(children) is ChunkedMembers:
-        root = children.tries.members
-        if root is None or root.size_bytes <= forest.leaf_bytes:
+        root = children.trie_roots.members
+        if root is None or root.size_bytes <= workspace.leaf_bytes:
             incarnation.root.children = dict(children.members_from(0))
-        elif forest.refusal and root.count <= members_max and root.size_bytes <= bytes_max:
+        elif workspace.refusal and root.count <= members_max and root.size_bytes <= bytes_max:
             whole = ContentNode((), dict(children.members_from(0)))
-            if sum(1 for _ in whole.below()) <= members_max:  # fields of a map have members too
+            if (
+                sum(1 for _ in whole.descendants()) <= members_max
+            ):  # fields of a map have members too
                 incarnation.root.children = whole.children
     elif (
         incarnation.kind in CHUNKED_KINDS
-        and not forest.refusal
-        and len(pack(children)) > 2 * forest.leaf_bytes
+        and not workspace.refusal
+        and len(pack(children)) > 2 * workspace.leaf_bytes
     ):
-        incarnation.root.children = in_chunks(children, incarnation.kind, forest)
+        incarnation.root.children = as_chunked(children, incarnation.kind, workspace)

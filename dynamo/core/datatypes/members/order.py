@@ -12,19 +12,19 @@ from itertools import chain, islice
 from typing import Final
 
 from dynamo.core.chunks import trie
-from dynamo.core.chunks.heads import Tries
+from dynamo.core.chunks.heads import TrieRoots
 from dynamo.core.datatypes.content import POSITION_BYTES, Children, ContentNode, Kind, Score
 from dynamo.core.datatypes.members.chunked import (
     HASH_BYTES,
     HASHED_KINDS,
     SCORE_BYTES,
     ChunkedMembers,
+    decode_index_score,
     decode_member,
-    score_in,
-    sortable,
+    encode_sortable_score,
 )
 from dynamo.core.datatypes.members.queries import MemberSpan, Ranks, Scores
-from dynamo.core.datatypes.members.rewrite import Rewrite, rewritten
+from dynamo.core.datatypes.members.rewrite import Rewrite, rewrite_collection
 from dynamo.core.ids import Actor
 
 PAGE_MEMBERS_MAX: Final = 1000
@@ -52,35 +52,39 @@ class MemberOrder(ABC):
         """The rank of a member, which must exist."""
 
     @abstractmethod
-    def below_score(self, score: float) -> int:
+    def count_below_score(self, score: float) -> int:
         """How many members of a sorted set have a lower score."""
 
     @abstractmethod
-    def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
+    def scan_page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
         """The next cursor and the members of a scan's page."""
 
     def names(self, first: int, stop: int) -> list[bytes]:
         """The names of the members from rank `first` up to, but excluding, `stop`."""
         return [name for name, _ in islice(self.members_from(first), max(stop - first, 0))]
 
-    def below_name(self, name: bytes | None) -> int:
+    def count_below_name(self, name: bytes | None) -> int:
         """How many members sort before `name` (all, if None). They must be in order of name."""
         if name is None:
             return len(self)
         return bisect_left(range(len(self)), [name], key=lambda at: self.names(at, at + 1))
 
-    def ranks(self, span: MemberSpan) -> range:
+    def ranks_in_span(self, span: MemberSpan) -> range:
         """The ranks of the members in a span."""
         if isinstance(span, Ranks):
-            return span.among(len(self))
+            return span.ranks_within(len(self))
         if isinstance(span, Scores):
-            first = self.below_score(span.low) if span.has_low else self._up_to(span.low)
-            stop = self._up_to(span.high) if span.has_high else self.below_score(span.high)
+            first = self.count_below_score(span.low) if span.has_low else self._up_to(span.low)
+            stop = self._up_to(span.high) if span.has_high else self.count_below_score(span.high)
             return range(first, stop)
-        return range(self.below_name(span.first), self.below_name(span.stop))
+        return range(self.count_below_name(span.first), self.count_below_name(span.stop))
 
     def _up_to(self, score: float) -> int:
-        return len(self) if score == math.inf else self.below_score(math.nextafter(score, math.inf))
+        return (
+            len(self)
+            if score == math.inf
+            else self.count_below_score(math.nextafter(score, math.inf))
+        )
 
 
 class PlainOrder(MemberOrder):
@@ -89,7 +93,7 @@ class PlainOrder(MemberOrder):
     def __init__(self, root: ContentNode, kind: Kind) -> None:
         super().__init__(len(root.children))
         self._children, self._is_list = root.children, kind is Kind.LIST
-        self._ranking = root.ranking if kind is Kind.ZSET else []
+        self._ranking = root.members_by_score if kind is Kind.ZSET else []
         self._names = [name for _, name in self._ranking] or sorted(root.children)
 
     def members_from(self, rank: int) -> Iterator[tuple[bytes, ContentNode]]:
@@ -102,16 +106,16 @@ class PlainOrder(MemberOrder):
     def rank(self, name: bytes) -> int:
         return self._names.index(name)
 
-    def below_score(self, score: float) -> int:
+    def count_below_score(self, score: float) -> int:
         return bisect_left(self._ranking, (score, b""))
 
-    def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
+    def scan_page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
         """Return all members in one page, as Redis does for a small key.
 
         A list starts at the cursor, so that no element is returned twice.
         """
         del count
-        first = self.below_name(cursor.to_bytes(POSITION_BYTES)) if self._is_list else 0
+        first = self.count_below_name(cursor.to_bytes(POSITION_BYTES)) if self._is_list else 0
         return 0, list(self.members_from(first))
 
 
@@ -120,49 +124,49 @@ class ChunkedOrder(MemberOrder):
 
     def __init__(self, members: ChunkedMembers) -> None:
         super().__init__(len(members))
-        self._members, self._forest = members.copy(), members.forest
+        self._members, self._workspace = members.copy(), members.workspace
         self._is_scored = members.kind is Kind.ZSET
-        self._trie = members.tries.index if self._is_scored else members.tries.members
+        self._trie = members.trie_roots.index if self._is_scored else members.trie_roots.members
 
     def members_from(self, rank: int) -> Iterator[tuple[bytes, ContentNode]]:
         if not self._is_scored:
             return self._members.members_from(rank)
         return (
-            (key[SCORE_BYTES:], ContentNode((Score(_NOBODY, 0, score_in(key)),)))
-            for key, _ in trie.items_from(self._forest, self._trie, rank)
+            (key[SCORE_BYTES:], ContentNode((Score(_NOBODY, 0, decode_index_score(key)),)))
+            for key, _ in trie.items_from(self._workspace, self._trie, rank)
         )
 
     def rank(self, name: bytes) -> int:
-        return trie.count_below(self._forest, self._trie, self._key(name, self._members[name]))
+        return trie.count_below(self._workspace, self._trie, self._key(name, self._members[name]))
 
-    def below_score(self, score: float) -> int:
-        return trie.count_below(self._forest, self._trie, sortable(score))
+    def count_below_score(self, score: float) -> int:
+        return trie.count_below(self._workspace, self._trie, encode_sortable_score(score))
 
-    def page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
+    def scan_page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
         """One page. A cursor is the next key's prefix: a name's hash, or a position in a list."""
-        members, root = self._members, self._members.tries.members
+        members, root = self._members, self._members.trie_roots.members
         width = HASH_BYTES if members.kind in HASHED_KINDS else POSITION_BYTES
         if root is None or cursor >= 256**width:
             return 0, []
-        first = trie.count_below(self._forest, root, cursor.to_bytes(width))
+        first = trie.count_below(self._workspace, root, cursor.to_bytes(width))
         found: list[tuple[bytes, ContentNode]] = []
         count, size_bytes, last = min(count, PAGE_MEMBERS_MAX), 0, b""
-        for key, value in trie.items_from(self._forest, root, first):
+        for key, value in trie.items_from(self._workspace, root, first):
             # A cursor cannot point between two members with the same hash.
             if (len(found) >= count or size_bytes >= PAGE_BYTES) and not key.startswith(last):
                 return int.from_bytes(last) + 1, found
-            found.append((members.name_in(key), decode_member(value)))
+            found.append((members.member_name_in(key), decode_member(value)))
             size_bytes, last = size_bytes + len(key) + len(value), key[:width]
         return 0, found
 
-    def without(self, ranks: range) -> Children:
-        """The members without those at `ranks`, which must exist. Raises `Unfinished`."""
+    def without_ranks(self, ranks: range) -> Children:
+        """The members without those at `ranks`, which must exist. Raises `WorkSliceExceeded`."""
         # The range that a sliding window removes grows a little between retries. So a rounded-down
         # count is removed first: a retry can reuse that work, and at most a quarter is left to do.
         rest = len(ranks) % (1 << max(len(ranks).bit_length() - 3, 0))
         if not rest or 2 * len(ranks) > len(self):
             return self._without(ranks)
-        return ChunkedOrder(self._without(ranks[:-rest])).without(ranks[:rest])
+        return ChunkedOrder(self._without(ranks[:-rest])).without_ranks(ranks[:rest])
 
     def _without(self, ranks: range) -> ChunkedMembers:
         members = self._members
@@ -174,17 +178,25 @@ class ChunkedOrder(MemberOrder):
 
         def keys(first: int, stop: int) -> Iterator[bytes]:
             some = islice(self.members_from(first), stop - first)
-            return (members.key_of(name) for name, _ in some)
+            return (members.trie_key_of(name) for name, _ in some)
 
         base, changed = members, keys(ranks.start, ranks.stop)
         # If most members are removed, it is less work to copy the remaining ones.
         if 2 * len(ranks) > len(self):
-            base = ChunkedMembers(members.kind, Tries(origin=members.tries.origin), self._forest)
+            base = ChunkedMembers(
+                members.kind, TrieRoots(origin=members.trie_roots.origin), self._workspace
+            )
             changed = chain(keys(0, ranks.start), keys(ranks.stop, len(self)))
-        return rewritten(Rewrite(("span", low, high), rule, [members], base, changed, None))
+        return rewrite_collection(
+            Rewrite(("span", low, high), rule, [members], base, changed, None)
+        )
 
     def _key(self, name: bytes, node: ContentNode) -> bytes:
-        return sortable(node.score) + name if self._is_scored else self._members.key_of(name)
+        return (
+            encode_sortable_score(node.score) + name
+            if self._is_scored
+            else self._members.trie_key_of(name)
+        )
 
 
 def order_of(root: ContentNode, kind: Kind) -> MemberOrder:

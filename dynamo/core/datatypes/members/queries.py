@@ -28,7 +28,7 @@ class Ranks(Struct, frozen=True, array_like=True, tag=True):
     first: int
     last: int
 
-    def among(self, count: int) -> range:
+    def ranks_within(self, count: int) -> range:
         """The ranks of this span that exist in a collection of `count` members."""
         return range(count)[self.first : self.last + 1 or None]
 

@@ -15,10 +15,10 @@ from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.chunks import trie
 from dynamo.core.chunks.chunk import id_of
-from dynamo.core.chunks.heads import Tries
+from dynamo.core.chunks.heads import TrieRoots
 from dynamo.core.chunks.workspace import RewriteProgress
 from dynamo.core.datatypes.content import ContentNode
-from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, in_chunks
+from dynamo.core.datatypes.members.chunked import ChunkedMembers, as_chunked, decode_member
 from dynamo.core.datatypes.versions import pack
 
 BATCH_MEMBERS: Final = 16
@@ -56,34 +56,41 @@ class Rewrite(NamedTuple):
     kept: Iterable[bytes] | None
 
 
-def rewritten(rewrite: Rewrite) -> ChunkedMembers:
-    """Run a rewrite, or resume it. Raises `Unfinished`, and what `Forest.load` raises."""
-    return run_rewrite(rewrite, rewrite.base.forest.progress_key((rewrite.name, rewrite.base.kind)))
+def rewrite_collection(rewrite: Rewrite) -> ChunkedMembers:
+    """Run a rewrite, or resume it.
+
+    Raises `WorkSliceExceeded`, and what `ChunkWorkspace.load` raises.
+    """
+    return run_rewrite(
+        rewrite, rewrite.base.workspace.progress_key((rewrite.name, rewrite.base.kind))
+    )
 
 
 def run_rewrite(
     rewrite: Rewrite, key: Hashable, *, notes: object = None, may_pause: bool = True
 ) -> ChunkedMembers:
-    """Run or resume a rewrite, saving its progress and `notes` in `Forest.progress[key]`."""
-    forest, kind = rewrite.base.forest, rewrite.base.kind
-    inputs = [one.tries for one in rewrite.inputs]
-    earlier, member_at = forest.progress.get(key), _member_finder(rewrite)
+    """Run or resume a rewrite, saving its progress and `notes` in the workspace, under `key`."""
+    workspace, kind = rewrite.base.workspace, rewrite.base.kind
+    inputs = [one.trie_roots for one in rewrite.inputs]
+    earlier, member_at = workspace.progress.get(key), _member_finder(rewrite)
     keys: Iterable[bytes | None]
     if earlier is not None and earlier.is_done:
         pairs = zip(earlier.inputs, inputs, strict=True)
-        keys = chain(*(trie.differing_keys(forest, old.members, new.members) for old, new in pairs))
+        keys = chain(
+            *(trie.differing_keys(workspace, old.members, new.members) for old, new in pairs)
+        )
         progress = RewriteProgress(inputs, earlier.result, earlier.inputs, earlier.pauses)
     else:
         start, keys = _start(rewrite, member_at)
         progress = RewriteProgress(inputs, start)
-    forest.progress[key], progress.notes = progress, notes
-    result = ChunkedMembers(kind, progress.result, forest)
-    forest.run(_visit(keys, member_at, result, progress), progress, may_pause=may_pause)
+    workspace.progress[key], progress.notes = progress, notes
+    result = ChunkedMembers(kind, progress.result, workspace)
+    workspace.run(_visit(keys, member_at, result, progress), progress, may_pause=may_pause)
     return result
 
 
 def without_names(members: ChunkedMembers, names: Set[bytes]) -> ChunkedMembers:
-    """A copy of `members` without `names`. Raises what `rewritten` raises.
+    """A copy of `members` without `names`. Raises what `rewrite_collection` raises.
 
     `names` must be determined by the update's dot, so that a paused update can resume the work.
     """
@@ -91,25 +98,27 @@ def without_names(members: ChunkedMembers, names: Set[bytes]) -> ChunkedMembers:
     def rule(name: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
         return None if name in names else nodes[0]
 
-    base, keys = members.copy(), sorted(map(members.key_of, names))
-    key = base.forest.progress_key(id_of(pack(keys)))
+    base, keys = members.copy(), sorted(map(members.trie_key_of, names))
+    key = base.workspace.progress_key(id_of(pack(keys)))
     rewrite = Rewrite(key, rule, [base], base, keys, None)
-    return run_rewrite(rewrite, key, may_pause=base.forest.pauses_commands)
+    return run_rewrite(rewrite, key, may_pause=base.workspace.pauses_commands)
 
 
-def as_inputs(roots: Sequence[ContentNode]) -> list[ChunkedMembers]:
+def as_rewrite_inputs(roots: Sequence[ContentNode]) -> list[ChunkedMembers]:
     """The members of each root in chunked form, as inputs of a `Rewrite`.
 
     The roots must be of one kind, and at least one must be chunked.
     """
     first = next(root.children for root in roots if type(root.children) is ChunkedMembers)
-    return [in_chunks(root.children, first.kind, first.forest) for root in roots]
+    return [as_chunked(root.children, first.kind, first.workspace) for root in roots]
 
 
 def keys_that_differ(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
     """The keys in which any of `others` differs from `one`."""
     for other in others:
-        yield from trie.differing_keys(one.forest, one.tries.members, other.tries.members)
+        yield from trie.differing_keys(
+            one.workspace, one.trie_roots.members, other.trie_roots.members
+        )
 
 
 def keys_in_common(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
@@ -126,12 +135,12 @@ def keys_of_all(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterat
 
 def _member_finder(rewrite: Rewrite) -> Callable[[bytes], ContentNode | None]:
     base = rewrite.base
-    cursors = [trie.TrieCursor(base.forest, one.tries.members) for one in rewrite.inputs]
+    cursors = [trie.TrieCursor(base.workspace, one.trie_roots.members) for one in rewrite.inputs]
 
     def member_at(key: bytes) -> ContentNode | None:
-        base.forest.steps += _MEMBER_STEPS
+        base.workspace.steps += _MEMBER_STEPS
         nodes = [decode_member(value) if (value := one.value_at(key)) else None for one in cursors]
-        node = rewrite.rule(base.name_in(key), nodes)
+        node = rewrite.rule(base.member_name_in(key), nodes)
         return node if node is not None and node.exists else None
 
     return member_at
@@ -139,20 +148,20 @@ def _member_finder(rewrite: Rewrite) -> Callable[[bytes], ContentNode | None]:
 
 def _start(
     rewrite: Rewrite, member_at: Callable[[bytes], ContentNode | None]
-) -> tuple[Tries, Iterable[bytes | None]]:
+) -> tuple[TrieRoots, Iterable[bytes | None]]:
     """Choose whether the result starts from `base` or empty.
 
     Returns the starting tries and the keys to visit.
     """
     base, changed = rewrite.base, iter(rewrite.changed)
     if rewrite.kept is None:
-        return base.tries, changed
+        return base.trie_roots, changed
     if len(first := list(islice(changed, BATCH_MEMBERS))) == BATCH_MEMBERS:
         ranks = (len(base) * at // _SAMPLES for at in range(_SAMPLES))
         sample = [member_at(key) for rank in ranks for key in islice(base.trie_keys(rank), 1)]
         if 2 * sample.count(None) > len(sample):
-            return Tries(origin=base.tries.origin), rewrite.kept
-    return base.tries, chain(first, changed)
+            return TrieRoots(origin=base.trie_roots.origin), rewrite.kept
+    return base.trie_roots, chain(first, changed)
 
 
 def _visit(
@@ -162,9 +171,9 @@ def _visit(
     progress: RewriteProgress,
 ) -> Iterator[None]:
     def flush() -> Iterator[None]:
-        result.forest.is_editing = True
+        result.workspace.is_editing = True
         yield from result.flush_steps()
-        progress.result, result.forest.is_editing = result.tries, False
+        progress.result, result.workspace.is_editing = result.trie_roots, False
 
     count = size_bytes = 0
     for key in keys:
@@ -172,11 +181,11 @@ def _visit(
         if key is None:
             continue
         if (node := member_at(key)) is not None:
-            result[result.name_in(key)] = node
+            result[result.member_name_in(key)] = node
             size_bytes += (its_bytes := len(pack(node)))
-            result.forest.steps += its_bytes // _BYTES_PER_STEP
+            result.workspace.steps += its_bytes // _BYTES_PER_STEP
         elif result:
-            result.pop(result.name_in(key), None)
+            result.pop(result.member_name_in(key), None)
         is_heavy = size_bytes + result.held_bytes > _FLUSH_BYTES
         if (count := count + 1) >= BATCH_MEMBERS * _BATCHES_PER_FLUSH or is_heavy:
             count = size_bytes = 0

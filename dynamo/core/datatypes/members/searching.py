@@ -1,16 +1,16 @@
 """Finds the elements of a list that equal a text.
 
-A long search pauses (`core/chunks/workspace.py`). The `Forest` remembers which subtrees have no
-match. So the retried request rereads only small chunks that contain a match, and chunks that have
-changed meanwhile.
+A long search pauses (`core/chunks/workspace.py`). The `ChunkWorkspace` remembers which subtrees
+have no match. So the retried request rereads only small chunks that contain a match, and chunks
+that have changed meanwhile.
 """
 
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
-from dynamo.core.chunks.chunk import ChunkId, LeafChunk, Ref
-from dynamo.core.chunks.workspace import Forest, RewriteProgress
+from dynamo.core.chunks.chunk import ChunkId, ChunkRef, LeafChunk
+from dynamo.core.chunks.workspace import ChunkWorkspace, RewriteProgress
 from dynamo.core.datatypes.content import ContentNode
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member
 from dynamo.core.datatypes.members.queries import SELECTED_MAX, EqualTo
@@ -19,48 +19,51 @@ _LEAF_STEPS: Final = 20
 _BYTES_PER_STEP: Final = 256
 
 
-class ElementAt(NamedTuple):
+class FoundElement(NamedTuple):
     """An element that was found."""
 
     rank: int
     name: bytes
 
 
-def equal_elements(root: ContentNode, query: EqualTo) -> list[ElementAt]:
+def find_equal_elements(root: ContentNode, query: EqualTo) -> list[FoundElement]:
     """The elements that match a query, in search order.
 
-    It stops at one more than `SELECTED_MAX`. Raises `Unfinished`, and what `Forest.load` raises.
+    It stops at one more than `SELECTED_MAX`. Raises `WorkSliceExceeded`, and what
+    `ChunkWorkspace.load` raises.
     """
     children, step = root.children, -1 if query.is_reversed else 1
     ranks = range(len(children))[::step][: query.within]
     count = min(query.count or SELECTED_MAX + 1, SELECTED_MAX + 1)
     if type(children) is ChunkedMembers:
-        forest, tries = children.forest, children.tries
-        search = _TrieSearch(forest, query.text, ranks, count)
-        key, progress = forest.progress_key(query), RewriteProgress([tries], tries)
-        progress.pauses = forest.progress.get(key, progress).pauses
-        forest.progress[key] = progress
+        workspace, tries = children.workspace, children.trie_roots
+        search = _TrieSearch(workspace, query.text, ranks, count)
+        key, progress = workspace.progress_key(query), RewriteProgress([tries], tries)
+        progress.pauses = workspace.progress.get(key, progress).pauses
+        workspace.progress[key] = progress
         if tries.members is not None:
-            forest.run(search.walk(tries.members), progress)
+            workspace.run(search.walk(tries.members), progress)
         return search.found[:count]
     names = sorted(children)
     equal = (at for at in ranks if children[names[at]].text == query.text)
-    return [ElementAt(at, names[at]) for at in islice(equal, count)]
+    return [FoundElement(at, names[at]) for at in islice(equal, count)]
 
 
 class _TrieSearch:
     """One attempt to find `count` elements equal to `text` within `ranks` of a chunked list."""
 
-    def __init__(self, forest: Forest, text: bytes, ranks: range, count: int) -> None:
-        self.found: list[ElementAt] = []
-        self._forest = forest
+    def __init__(self, workspace: ChunkWorkspace, text: bytes, ranks: range, count: int) -> None:
+        self.found: list[FoundElement] = []
+        self._workspace = workspace
         self._text = text
         self._ranks = ranks
         self._count = count
         self._passed = 0
-        self._has_match = forest.searched[text] = forest.searched.pop(text, {})  # now the newest
+        self._has_match = workspace.searched[text] = workspace.searched.pop(
+            text, {}
+        )  # now the newest
 
-    def walk(self, root: Ref) -> Iterator[None]:
+    def walk(self, root: ChunkRef) -> Iterator[None]:
         """Search the trie.
 
         Yields a chance to pause after each leaf that no earlier attempt has read.
@@ -68,19 +71,19 @@ class _TrieSearch:
         has_match = self._has_match
         # An inner chunk is revisited after its children, as (id, matches found before it), to
         # record whether its subtree had a match.
-        waiting: list[Ref | tuple[ChunkId, int]] = [root]
+        waiting: list[ChunkRef | tuple[ChunkId, int]] = [root]
         while waiting and self._passed < len(self._ranks) and len(self.found) < self._count:
-            if not isinstance(ref := waiting.pop(), Ref):
+            if not isinstance(ref := waiting.pop(), ChunkRef):
                 has_match[ref[0]] = len(self.found) > ref[1]
             elif (known := has_match.get(ref.id)) is False:
                 self._passed += ref.count
             elif isinstance(known, bytes):
-                self.found.append(ElementAt(self._ranks[self._passed], known))
+                self.found.append(FoundElement(self._ranks[self._passed], known))
                 self._passed += 1
-            elif isinstance(chunk := self._forest.load(ref), LeafChunk):
+            elif isinstance(chunk := self._workspace.load(ref), LeafChunk):
                 is_new, has_match[ref.id] = ref.id not in has_match, self._read(chunk)
                 if is_new:
-                    self._forest.steps += _LEAF_STEPS + ref.size_bytes // _BYTES_PER_STEP
+                    self._workspace.steps += _LEAF_STEPS + ref.size_bytes // _BYTES_PER_STEP
                     yield
             else:
                 waiting.append((ref.id, len(self.found)))
@@ -93,6 +96,6 @@ class _TrieSearch:
             for at, (name, value) in enumerate([*leaf.items.items()][:: ranks.step], self._passed)
             if text in value and decode_member(value).text == text
         ]
-        self.found += [ElementAt(ranks[at], name) for at, name in equal if at < len(ranks)]
+        self.found += [FoundElement(ranks[at], name) for at, name in equal if at < len(ranks)]
         self._passed += len(leaf.items)
         return equal[0][1] if len(equal) == len(leaf.items) == 1 else bool(equal)

@@ -22,15 +22,15 @@ from dynamo.core.datatypes.members.queries import (
     RankOf,
     Ranks,
 )
-from dynamo.core.datatypes.members.searching import equal_elements
+from dynamo.core.datatypes.members.searching import find_equal_elements
 from dynamo.core.datatypes.versions import pack
 
 _MEMBER_STEPS: Final = 4
 _BYTES_PER_STEP: Final = 256
 
 
-def select(root: ContentNode, kind: Kind, query: MemberQuery) -> MemberQueryResult:
-    """Answer a query on a collection in one go. Raises what `Forest.load` raises."""
+def select_members(root: ContentNode, kind: Kind, query: MemberQuery) -> MemberQueryResult:
+    """Answer a query on a collection in one go. Raises what `ChunkWorkspace.load` raises."""
     children = root.children
     if type(children) is dict and type(query) is ByName:  # fast path for the most common read
         found = [(name, children[name]) for name in query.names if name in children]
@@ -39,12 +39,12 @@ def select(root: ContentNode, kind: Kind, query: MemberQuery) -> MemberQueryResu
         number, ranks = _ranks_of(query, order := order_of(root, kind))
         found = [(name, children[name]) for name in order.names(ranks.start, ranks.stop)]
         return MemberQueryResult(len(children), number, found[::-1] if query.is_reversed else found)
-    selector = Selector(root, kind, query)
+    selector = MemberSelector(root, kind, query)
     selector.advance()
     return selector.selected
 
 
-class Selector:
+class MemberSelector:
     """A query in progress, which can resume after `ChunksMissing`.
 
     Attributes:
@@ -69,15 +69,15 @@ class Selector:
             selected.members += filter(None, rest)
         else:
             for at, member in enumerate(self._rest()):
-                forest = children.forest
+                workspace = children.workspace
                 # Never pause before the first member: loading it alone can use up a time slice.
-                if pauses and at and forest.is_slice_over:
+                if pauses and at and workspace.is_slice_over:
                     return False
                 self._taken += 1
                 if member is not None:
                     selected.members.append(member)
                     self.size_bytes += (size_bytes := len(pack(member)))
-                    forest.steps += _MEMBER_STEPS + size_bytes // _BYTES_PER_STEP
+                    workspace.steps += _MEMBER_STEPS + size_bytes // _BYTES_PER_STEP
                 if self.size_bytes > SELECTED_BYTES_MAX and self._taken > 1:
                     selected.members, selected.is_too_large = [], True
                     children.flush()
@@ -99,12 +99,14 @@ class Selector:
                 is_member = name in root.children
                 selected.number = order_of(root, self._kind).rank(name) if is_member else -1
             case FromCursor(_, cursor, count):
-                selected.cursor, selected.members = order_of(root, self._kind).page(cursor, count)
+                selected.cursor, selected.members = order_of(root, self._kind).scan_page(
+                    cursor, count
+                )
                 if type(root.children) is ChunkedMembers:
                     self.size_bytes = len(pack(selected))
-                    root.children.forest.steps += _MEMBER_STEPS * len(selected.members)
+                    root.children.workspace.steps += _MEMBER_STEPS * len(selected.members)
             case EqualTo():
-                selected.ranks = tuple(rank for rank, _ in equal_elements(root, query))
+                selected.ranks = tuple(rank for rank, _ in find_equal_elements(root, query))
                 selected.is_too_large = len(selected.ranks) > SELECTED_MAX
             case AtRandom() if root.children:
                 return self._at_random(query)
@@ -133,7 +135,7 @@ class Selector:
 
 def _ranks_of(query: InRange, order: MemberOrder) -> tuple[int, range]:
     """How many members the span has, and the ranks to select, the lowest first."""
-    ranks, step = order.ranks(query.span), -1 if query.is_reversed else 1
+    ranks, step = order.ranks_in_span(query.span), -1 if query.is_reversed else 1
     if query.is_reversed and type(query.span) is Ranks:
         ranks = range(len(order) - ranks.stop, len(order) - ranks.start)
     if not query.offset and query.count is None:

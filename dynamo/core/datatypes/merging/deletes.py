@@ -14,8 +14,8 @@ record. Clocks matter only when a delete finds nothing: it then ends all origins
 from collections.abc import Iterable, Sequence
 
 from dynamo.core.datatypes.members.chunked import first_dot
-from dynamo.core.datatypes.update_context import Moment
-from dynamo.core.datatypes.versions import Origins, Version
+from dynamo.core.datatypes.update_context import UpdateContext
+from dynamo.core.datatypes.versions import KeyCreations, Version
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.versioning.siblings import Context, join_contexts
@@ -29,13 +29,13 @@ def with_origins(versions: Sequence[Version]) -> list[Version]:
     return [one._replace(origins=_origins_of(one)) if one.incarnations else one for one in versions]
 
 
-def without_ended(versions: Sequence[Version]) -> Sequence[Version]:
+def without_cancelled_versions(versions: Sequence[Version]) -> Sequence[Version]:
     """The versions, with a tombstone in place of each one that a delete has cancelled."""
-    if (ended := ended_in(versions)) is None:
+    if (ended := merge_cancellations(versions)) is None:
         return versions
     counters = dict(ended.dots)
 
-    def is_ended(origins: Origins) -> bool:
+    def is_ended(origins: KeyCreations) -> bool:
         is_named = any(counter <= counters.get(actor, 0) for actor, counter in origins.dots)
         return is_named or origins.at_ms <= ended.at_ms
 
@@ -45,42 +45,51 @@ def without_ended(versions: Sequence[Version]) -> Sequence[Version]:
     ]
 
 
-def ended_in(versions: Iterable[Version]) -> Origins | None:
+def merge_cancellations(versions: Iterable[Version]) -> KeyCreations | None:
     """Merge the versions' records of the key creations that deletes have cancelled."""
     return _highest([one.ended for one in versions if one.ended])
 
 
-def ending(versions: Sequence[Version], context: Context, until_ms: int) -> Origins | None:
+def cancellations_after_delete(
+    versions: Sequence[Version], context: Context, until_ms: int
+) -> KeyCreations | None:
     """The record of cancelled key creations (`Version.ended`) that a new delete writes.
 
     It covers the earlier records, the origins of `versions`, the dots in `context`, and every
     creation up to `until_ms`.
     """
-    found = [Origins(_origins_of(one).dots, -1) for one in versions if one.incarnations]
+    found = [KeyCreations(_origins_of(one).dots, -1) for one in versions if one.incarnations]
     before = [one.ended for one in versions if one.ended]
-    return _highest([*before, *found, Origins([*context.items()], until_ms)])
+    return _highest([*before, *found, KeyCreations([*context.items()], until_ms)])
 
 
-def origins_after(
-    versions: Sequence[Version], dot: Dot, moment: Moment, ended: Origins | None, *, is_new: bool
-) -> Origins:
+def origins_after_update(
+    versions: Sequence[Version],
+    dot: Dot,
+    update_context: UpdateContext,
+    ended: KeyCreations | None,
+    *,
+    is_new: bool,
+) -> KeyCreations:
     """The `origins` (the updates that created the key) for the version that replaces `versions`.
 
     `is_new` means that the current update created the key.
     """
-    found = [] if is_new else [one for one in without_ended(versions) if one.incarnations]
+    found = (
+        [] if is_new else [one for one in without_cancelled_versions(versions) if one.incarnations]
+    )
     if not found:
-        return Origins([dot], max(moment.now_ms, ended.at_ms + 1 if ended else 0))
-    alive = [one for one in found if moment.read_at_ms < one.incarnations[-1].end_ms]
+        return KeyCreations([dot], max(update_context.now_ms, ended.at_ms + 1 if ended else 0))
+    alive = [one for one in found if update_context.read_at_ms < one.incarnations[-1].expiry_ms]
     all_origins = [*map(_origins_of, alive or found)]
     # Keep only each actor's first and last origin: a delete that cancels any of them cancels the
     # first, and one that cancels the last cancels all.
     dots = sorted({dot for origins in all_origins for dot in origins.dots})
     kept = {*dict(dots).items(), *dict(reversed(dots)).items()}
-    return Origins(sorted(kept), min(origins.at_ms for origins in all_origins))
+    return KeyCreations(sorted(kept), min(origins.at_ms for origins in all_origins))
 
 
-def _origins_of(version: Version) -> Origins:
+def _origins_of(version: Version) -> KeyCreations:
     """The updates that created a version's key.
 
     Below level 4 they are not stored, so the version's first entry is used instead.
@@ -89,12 +98,14 @@ def _origins_of(version: Version) -> Origins:
         return version.origins
     incarnation = version.incarnations[-1]
     first = [dot] if (dot := first_dot(incarnation.root)) else []
-    return Origins(first, min(incarnation.created_at_ms, NEVER_MS))
+    return KeyCreations(first, min(incarnation.created_at_ms, NEVER_MS))
 
 
-def _highest(ended: Sequence[Origins]) -> Origins | None:
+def _highest(ended: Sequence[KeyCreations]) -> KeyCreations | None:
     """Merge records of cancelled creations: each actor's highest dot, and the latest time."""
     counters: Context = dict[Actor, int]()
     for one in ended:
         counters = join_contexts(counters, dict(sorted(one.dots)))
-    return Origins(sorted(counters.items()), max(one.at_ms for one in ended)) if ended else None
+    return (
+        KeyCreations(sorted(counters.items()), max(one.at_ms for one in ended)) if ended else None
+    )

@@ -40,12 +40,12 @@ from dynamo.core.datatypes.members.rewrite import BATCH_MEMBERS
 from dynamo.core.datatypes.merging import large, resets
 from dynamo.core.datatypes.merging.trees import (
     SiblingTrees,
-    hides,
-    is_pending,
-    shown_texts,
-    without,
-    without_hidden,
-    without_hidden_by,
+    does_text_win,
+    is_unconfirmed_claim,
+    subtract_entries,
+    winning_texts,
+    without_losing_texts,
+    without_texts_hidden_by,
 )
 from dynamo.core.datatypes.versions import Version
 from dynamo.core.ids import Actor
@@ -77,7 +77,7 @@ class _Group:
     lapsed: list[int] = field(default_factory=list)
 
 
-class Incarnations:
+class IncarnationJoiner:
     """Joins the incarnations of a key (creation to expiry) across its concurrent versions.
 
     Methods refer to an incarnation by its index.
@@ -85,7 +85,9 @@ class Incarnations:
 
     def __init__(self, versions: Sequence[Version]) -> None:
         # A canonical order, so that every replica breaks ties the same way.
-        versions = sorted(resets.rebased(versions), key=lambda one: sorted(one.seen.items()))
+        versions = sorted(
+            resets.rebase_on_resets(versions), key=lambda one: sorted(one.seen.items())
+        )
         owned = [
             (incarnation, at)
             for at, version in enumerate(versions)
@@ -96,7 +98,9 @@ class Incarnations:
         # Add each version's counter resets as a further tree. Otherwise the join would take a reset
         # run for removed, and drop its later increments.
         trees = [(incarnation.root, at) for incarnation, at in owned]
-        trees += [(resets.tree_of(one.resets), at) for at, one in enumerate(versions) if one.resets]
+        trees += [
+            (resets.tree_of_reset(one.resets), at) for at, one in enumerate(versions) if one.resets
+        ]
         self._dots = cache(partial(_dots_of, self._incarnations))
         seen = [version.seen for version in versions]
         kinds = [incarnation.kind for incarnation in self._incarnations] + [None] * (
@@ -106,23 +110,23 @@ class Incarnations:
             seen, [at for _, at in trees], [root for root, _ in trees], kinds
         )
 
-    def joined(self) -> list[Content]:
+    def joined_incarnations(self) -> list[Content]:
         """The joined incarnations that are not empty, sorted by expiry."""
         found: list[tuple[Content, float]] = []
         for group in self._groups():
             root = self._trees.join(group.members).root
             for at in group.lapsed:
-                root = without(root, self._incarnations[at].root)
+                root = subtract_entries(root, self._incarnations[at].root)
             if root.exists:
                 updated_ms = max(map(self._updated_ms, group.members))
                 found.append((replace(group.incarnation, root=root), updated_ms))
         incarnations = [replace(incarnation) for incarnation, _ in found]
-        texts = cache(lambda at: shown_texts(found[at][0].root))
+        texts = cache(lambda at: winning_texts(found[at][0].root))
         for at, (one, updated_ms) in enumerate(found):
             hiding = [
                 position
                 for position, (other, _) in enumerate(found)
-                if position != at and _overlap(one, other) and updated_ms < other.end_ms
+                if position != at and _overlap(one, other) and updated_ms < other.expiry_ms
             ]
             for position in hiding:
                 _hide(incarnations[at], one, found[position][0])
@@ -131,9 +135,11 @@ class Incarnations:
                 continue
             roots = [found[position][0].root for position in alike]
             if any(map(is_chunked, (one.root, *roots))):
-                incarnations[at].root = reduce(without_hidden_by, roots, incarnations[at].root)
+                incarnations[at].root = reduce(
+                    without_texts_hidden_by, roots, incarnations[at].root
+                )
             else:
-                incarnations[at].root = without_hidden(
+                incarnations[at].root = without_losing_texts(
                     incarnations[at].root, texts(at), map(texts, alike)
                 )
         return sorted(
@@ -151,10 +157,10 @@ class Incarnations:
             if not root.exists:
                 continue
             last = max(
-                (incarnations[at] for at in holders), key=lambda incarnation: incarnation.end_ms
+                (incarnations[at] for at in holders), key=lambda incarnation: incarnation.expiry_ms
             )
-            expired = [at for at in chosen if incarnations[at].end_ms <= now_ms]
-            if expired and now_ms < last.end_ms:
+            expired = [at for at in chosen if incarnations[at].expiry_ms <= now_ms]
+            if expired and now_ms < last.expiry_ms:
                 root = self._trees.join(chosen, expired).root
             created_at_ms = max(incarnations[at].created_at_ms for at in chosen)
             return Content(kind, root, created_at_ms, last.expires_at_ms)
@@ -173,8 +179,8 @@ class Incarnations:
         for expiry_rank, _, at in sorted(ranked, reverse=True):
             incarnation, updated_ms = self._incarnations[at], self._updated_ms(at)
             near = [group for group in groups if self._may_join(at, expiry_rank, group)]
-            lapsed = [group for group in near if group.incarnation.end_ms <= updated_ms]
-            if homes := [group for group in near if updated_ms < group.incarnation.end_ms]:
+            lapsed = [group for group in near if group.incarnation.expiry_ms <= updated_ms]
+            if homes := [group for group in near if updated_ms < group.incarnation.expiry_ms]:
                 home = min(homes, key=lambda group: _group_preference(incarnation, group))
             else:
                 ends_ms = [group.incarnation.expires_at_ms or 0 for group in lapsed]
@@ -195,21 +201,21 @@ class Incarnations:
         if expiry_rank is _ExpiryRank.NAMED:
             return False
         # A visible value never adopts the expiry of a conditional write that may have lost.
-        if hides(incarnation.root, first.root) and _is_pending_expiry(first):
+        if does_text_win(incarnation.root, first.root) and _is_pending_expiry(first):
             return False
         if incarnation.created_at_ms == first.created_at_ms:
             return True
         # An update that sets an expiry merges all visible incarnations into one.
         return _overlap(incarnation, first) and (
-            first.end_ms <= incarnation.end_ms
-            or hides(incarnation.root, first.root)
+            first.expiry_ms <= incarnation.expiry_ms
+            or does_text_win(incarnation.root, first.root)
             or self._share_an_entry(at, group.members[0])
         )
 
     def _share_an_entry(self, one: int, other: int) -> bool:
         roots = self._incarnations[one].root, self._incarnations[other].root
         if any(map(is_chunked, roots)):
-            return large.share_an_entry(*roots)
+            return large.have_common_entry(*roots)
         return not self._dots(one).isdisjoint(self._dots(other))
 
     def _expiry_rank(self, at: int) -> _ExpiryRank:
@@ -219,13 +225,19 @@ class Incarnations:
         if (naming := incarnation.named_by) is None:
             return _ExpiryRank.NONE if incarnation.expires_at_ms is None else _ExpiryRank.INHERITED
         having = [at for at, other in enumerate(self._incarnations) if other.named_by == naming]
-        return _ExpiryRank.NAMED if self._trees.survives(naming, having) else _ExpiryRank.REPLACED
+        return (
+            _ExpiryRank.NAMED
+            if self._trees.does_entry_survive(naming, having)
+            else _ExpiryRank.REPLACED
+        )
 
     def _updated_ms(self, at: int) -> float:
         """When an incarnation was last written; its start, if it had already expired by then."""
         incarnation, at_ms = self._incarnations[at], self._versions[at].written_at_ms
         return (
-            max(at_ms, incarnation.began_ms) if at_ms < incarnation.end_ms else incarnation.began_ms
+            max(at_ms, incarnation.created_ms)
+            if at_ms < incarnation.expiry_ms
+            else incarnation.created_ms
         )
 
 
@@ -245,7 +257,7 @@ def _is_pending_expiry(incarnation: Content) -> bool:
     """Whether an incarnation's expiry was set by a conditional write that is not yet confirmed."""
     naming = incarnation.named_by
     text = _texts(incarnation).get((naming.actor, naming.counter)) if naming else None
-    return text is not None and is_pending(text)
+    return text is not None and is_unconfirmed_claim(text)
 
 
 def _texts(incarnation: Content) -> dict[tuple[Actor, int], Text]:
@@ -255,7 +267,7 @@ def _texts(incarnation: Content) -> dict[tuple[Actor, int], Text]:
 
 
 def _overlap(one: Content, other: Content) -> bool:
-    return one.began_ms < other.end_ms and other.began_ms < one.end_ms
+    return one.created_ms < other.expiry_ms and other.created_ms < one.expiry_ms
 
 
 def _group_preference(incarnation: Content, home: _Group) -> tuple[int, bool, bool, float]:
@@ -266,7 +278,7 @@ def _group_preference(incarnation: Content, home: _Group) -> tuple[int, bool, bo
     """
     first = home.incarnation
     is_another = incarnation.created_at_ms != first.created_at_ms
-    return -home.expiry_rank, not _is_copy(incarnation, first), is_another, first.end_ms
+    return -home.expiry_rank, not _is_copy(incarnation, first), is_another, first.expiry_ms
 
 
 def _hide(incarnation: Content, whole: Content, other: Content) -> None:
@@ -279,7 +291,7 @@ def _hide(incarnation: Content, whole: Content, other: Content) -> None:
         incarnation.root = (
             ContentNode() if is_known and _rank(whole) < _rank(other) else incarnation.root
         )
-    elif hides(other.root, whole.root) and other.end_ms < incarnation.end_ms:
+    elif does_text_win(other.root, whole.root) and other.expiry_ms < incarnation.expiry_ms:
         incarnation.expires_at_ms = other.expires_at_ms
 
 
@@ -290,7 +302,7 @@ def _order(
     naming = incarnation.named_by
     dot = (naming.actor, naming.counter) if naming else (Actor(b""), 0)
     return (
-        incarnation.end_ms,
+        incarnation.expiry_ms,
         incarnation.created_at_ms,
         dot,
         sorted(_texts(incarnation)),
@@ -306,7 +318,7 @@ def _rank(incarnation: Content) -> tuple[bool, int, Kind]:
     For a large collection, only the first members are examined.
     """
     below = itertools.islice(
-        incarnation.root.below(), BATCH_MEMBERS if is_chunked(incarnation.root) else None
+        incarnation.root.descendants(), BATCH_MEMBERS if is_chunked(incarnation.root) else None
     )
     entries = (entry for node in (incarnation.root, *below) for entry in node.entries)
-    return not all(map(is_pending, entries)), incarnation.created_at_ms, incarnation.kind
+    return not all(map(is_unconfirmed_claim, entries)), incarnation.created_at_ms, incarnation.kind

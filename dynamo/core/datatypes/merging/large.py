@@ -8,23 +8,23 @@ the true result may be. So a live key is never mistaken for a deleted one.
 from collections.abc import Callable, Hashable, Sequence
 from itertools import chain, islice
 
-from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, Ref
-from dynamo.core.chunks.heads import Tries
+from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, ChunkRef
+from dynamo.core.chunks.heads import TrieRoots
 from dynamo.core.datatypes.content import Children, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_outline
 from dynamo.core.datatypes.members.rewrite import (
     BATCH_MEMBERS,
     MemberRule,
     Rewrite,
-    as_inputs,
+    as_rewrite_inputs,
     keys_in_common,
     keys_of_all,
     keys_that_differ,
-    rewritten,
+    rewrite_collection,
 )
 
 
-def joined_children(
+def join_children(
     name: Hashable,
     roots: dict[int, ContentNode],
     chosen: Sequence[int],
@@ -40,7 +40,7 @@ def joined_children(
     """
     if any(map(is_outline, roots.values())):
         return _outline([roots[tree] for tree in chosen])
-    inputs = dict(zip(roots, as_inputs([*roots.values()]), strict=True))
+    inputs = dict(zip(roots, as_rewrite_inputs([*roots.values()]), strict=True))
     base, *own = sorted((inputs[tree] for tree in chosen), key=len, reverse=True)
     others = [members for tree, members in inputs.items() if tree not in chosen]
     changed = keys_of_all(base, own)
@@ -51,26 +51,26 @@ def joined_children(
         return join({tree: node for tree, node in zip(inputs, nodes, strict=True) if node})
 
     name, kept = (name, tuple(roots), tuple(chosen)), keys_of_all(base, own)
-    return rewritten(Rewrite(name, rule, [*inputs.values()], base, changed, kept))
+    return rewrite_collection(Rewrite(name, rule, [*inputs.values()], base, changed, kept))
 
 
-def overlaid_children(
+def overlay_children(
     one: ContentNode, other: ContentNode, overlay: Callable[[ContentNode, ContentNode], ContentNode]
 ) -> Children:
     """The union of the members of both roots. `overlay` combines a member that is in both."""
     if is_outline(one) or is_outline(other):
         return _outline([one, other])
-    small, base = sorted(inputs := as_inputs([one, other]), key=len)
+    small, base = sorted(inputs := as_rewrite_inputs([one, other]), key=len)
 
     def rule(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
         ours, theirs = nodes
         return overlay(ours, theirs) if ours and theirs else ours or theirs
 
     kept = keys_of_all(base, [small])
-    return rewritten(Rewrite(overlay, rule, inputs, base, small.trie_keys(), kept))
+    return rewrite_collection(Rewrite(overlay, rule, inputs, base, small.trie_keys(), kept))
 
 
-def reduced_children(
+def reduce_children(
     one: ContentNode,
     other: ContentNode,
     rest: Callable[[ContentNode, ContentNode], ContentNode],
@@ -83,7 +83,7 @@ def reduced_children(
     """
     if is_outline(one) or is_outline(other):
         return _outline([one])
-    base, others = inputs = as_inputs([one, other])
+    base, others = inputs = as_rewrite_inputs([one, other])
 
     def rule(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
         ours, theirs = nodes
@@ -91,10 +91,12 @@ def reduced_children(
 
     is_alike = drops_equal and 2 * len(base) > len(others)
     kept = keys_that_differ(base, [others]) if is_alike else base.trie_keys()
-    return rewritten(Rewrite(rest, rule, inputs, base, keys_in_common(base, [others]), kept))
+    return rewrite_collection(
+        Rewrite(rest, rule, inputs, base, keys_in_common(base, [others]), kept)
+    )
 
 
-def mapped_children(
+def map_children(
     name: Hashable, members: ChunkedMembers, change: Callable[[ContentNode], ContentNode | None]
 ) -> Children:
     """Apply `change` to each member. `name` identifies the change, so paused work can resume."""
@@ -103,10 +105,10 @@ def mapped_children(
     def rule(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
         return nodes[0] and change(nodes[0])
 
-    return rewritten(Rewrite(name, rule, [base], base, base.trie_keys(), base.trie_keys()))
+    return rewrite_collection(Rewrite(name, rule, [base], base, base.trie_keys(), base.trie_keys()))
 
 
-def share_an_entry(one: ContentNode, other: ContentNode) -> bool:
+def have_common_entry(one: ContentNode, other: ContentNode) -> bool:
     """Whether two collections have entries with the same dot, at the root or in the same member."""
     if _shared(b"", [ContentNode(one.entries), ContentNode(other.entries)]):
         return True
@@ -121,11 +123,13 @@ def may_keep_a_member(rule: MemberRule, one: ContentNode, other: ContentNode) ->
     """
     if is_outline(one) or is_outline(other):
         return True
-    ours, theirs = inputs = as_inputs([one, other])
+    ours, theirs = inputs = as_rewrite_inputs([one, other])
     first = islice(ours.members_from(0), BATCH_MEMBERS)
     if any(rule(name, [node, theirs.get(name)]) for name, node in first):
         return True
-    return bool(rewritten(Rewrite(rule, rule, inputs, ours, ours.trie_keys(), ours.trie_keys())))
+    return bool(
+        rewrite_collection(Rewrite(rule, rule, inputs, ours, ours.trie_keys(), ours.trie_keys()))
+    )
 
 
 def _shared(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
@@ -138,5 +142,7 @@ def _outline(roots: Sequence[ContentNode]) -> Children:
     """A placeholder with a length only. Reading a member raises, so no answer is ever partial."""
     count = max(len(root.children) for root in roots)
     return (
-        ChunkedMembers(Kind.SET, Tries(Ref(bytes(CHUNK_ID_BYTES), count, count))) if count else {}
+        ChunkedMembers(Kind.SET, TrieRoots(ChunkRef(bytes(CHUNK_ID_BYTES), count, count)))
+        if count
+        else {}
     )

@@ -13,8 +13,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.core.datatypes.content import Content, ContentNode, Dots
-from dynamo.core.datatypes.merging.trees import overlaid, without
-from dynamo.core.datatypes.versions import copy_of
+from dynamo.core.datatypes.merging.trees import overlay_trees, subtract_entries
+from dynamo.core.datatypes.versions import deep_copy_of
 
 SKEW_MS: Final = 1000
 """The tolerated clock skew.
@@ -25,25 +25,27 @@ incarnation stays alive.
 """
 
 
-def shown_of(incarnations: Sequence[Content], at_ms: int, now_ms: int) -> list[Content]:
+def visible_incarnations(incarnations: Sequence[Content], at_ms: int, now_ms: int) -> list[Content]:
     """The incarnations alive at `at_ms` that have the same kind as the longest-lived one."""
     if len(incarnations) == 1:
-        return [incarnations[0]] if at_ms < incarnations[0].end_ms else []
+        return [incarnations[0]] if at_ms < incarnations[0].expiry_ms else []
     begun_ms = [
-        incarnation.began_ms
+        incarnation.created_ms
         for incarnation in incarnations
-        if incarnation.began_ms <= now_ms + SKEW_MS
+        if incarnation.created_ms <= now_ms + SKEW_MS
     ]
     ended_by_ms = max([at_ms, *begun_ms])
-    alive = [incarnation for incarnation in incarnations if ended_by_ms < incarnation.end_ms]
+    alive = [incarnation for incarnation in incarnations if ended_by_ms < incarnation.expiry_ms]
     return [incarnation for incarnation in alive if incarnation.kind is alive[-1].kind]
 
 
-def as_one(shown: Sequence[Content]) -> Content | None:
+def combine_incarnations(shown: Sequence[Content]) -> Content | None:
     """Combine incarnations into one with the last one's expiry. Their nodes are not copied."""
     if len(shown) < 2:
         return shown[0] if shown else None
-    return replace(shown[-1], root=reduce(overlaid, (incarnation.root for incarnation in shown)))
+    return replace(
+        shown[-1], root=reduce(overlay_trees, (incarnation.root for incarnation in shown))
+    )
 
 
 class ContentOverlay:
@@ -55,20 +57,24 @@ class ContentOverlay:
 
     def __init__(self, shown: Sequence[Content]) -> None:
         self._shorter_lived = [
-            copy_of(replace(incarnation, root=without(incarnation.root, shown[-1].root)))
+            deep_copy_of(
+                replace(incarnation, root=subtract_entries(incarnation.root, shown[-1].root))
+            )
             for incarnation in shown[:-1]
         ]
-        self.content = as_one(shown)
+        self.content = combine_incarnations(shown)
         self._named_by = self.content and self.content.named_by
 
-    def ending(self, path: Sequence[bytes]) -> Dots:
+    def dots_expiring_before(self, path: Sequence[bytes]) -> Dots:
         """The dots of the entries at a path that expire before `content` does."""
         nodes = [incarnation.root for incarnation in self._shorter_lived]
         for name in path:
             nodes = [node.children[name] for node in nodes if name in node.children]
         return {(entry.actor, entry.counter) for node in nodes for entry in node.entries}
 
-    def apart(self, content: Content | None, incarnations_max: int) -> list[Content]:
+    def split_into_incarnations(
+        self, content: Content | None, incarnations_max: int
+    ) -> list[Content]:
         """Split the content that an update produced back into incarnations.
 
         Beyond `incarnations_max`, the longest-lived incarnations are combined.
@@ -85,7 +91,7 @@ class ContentOverlay:
             replace(incarnation, root=_common(incarnation.root, content.root))
             for incarnation in self._shorter_lived[: incarnations_max - 1]
         ]
-        rest = reduce(without, (incarnation.root for incarnation in shorter), content.root)
+        rest = reduce(subtract_entries, (incarnation.root for incarnation in shorter), content.root)
         return [
             incarnation
             for incarnation in (*shorter, replace(content, root=rest))
@@ -94,4 +100,4 @@ class ContentOverlay:
 
 
 def _common(one: ContentNode, other: ContentNode) -> ContentNode:
-    return without(one, without(one, other))
+    return subtract_entries(one, subtract_entries(one, other))

@@ -1,10 +1,10 @@
 """A reset of a counter subtracts the increments that it has seen, and no others.
 
     both   a's run has 3 changes and the total 30
-    eu     DEL: the run is gone, and a `Reset` has (3 changes, 30)
+    eu     DEL: the run is gone, and a `CounterReset` has (3 changes, 30)
     us     a adds 5: the run has 4 changes and the total 35
 
-    joined: the run has 4 changes and the total 5, beside the same `Reset`
+    joined: the run has 4 changes and the total 5, beside the same `CounterReset`
 
 A *run* holds one actor's increments. Any update that removes a run resets it: a delete, an
 assignment, the removal of a field. A version stores each run with its reset already subtracted. So
@@ -28,18 +28,18 @@ from msgspec.structs import replace
 
 from dynamo.core.datatypes.content import (
     NUMBERS,
+    ActorScoreTotal,
+    ActorTotal,
     Content,
     ContentNode,
-    FloatRun,
     Kind,
-    Run,
-    exact_parts,
+    exact_sum_parts,
 )
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_chunked, is_outline
 from dynamo.core.datatypes.members.rewrite import keys_that_differ
 from dynamo.core.datatypes.merging.trees import has_removed
-from dynamo.core.datatypes.update_context import Moment
-from dynamo.core.datatypes.versions import Reset, Version, copy_of
+from dynamo.core.datatypes.update_context import UpdateContext
+from dynamo.core.datatypes.versions import CounterReset, Version, deep_copy_of
 from dynamo.core.ids import Actor
 from dynamo.core.versioning.siblings import Context
 
@@ -51,15 +51,17 @@ A day allows for a link between regions that works only one way.
 
 LARGE_SPENT_MAX: Final = 500
 
-AnyRun: TypeAlias = Run | FloatRun
+AnyRun: TypeAlias = ActorTotal | ActorScoreTotal
 RunId: TypeAlias = tuple[tuple[bytes, ...], Actor, int, type[AnyRun]]
 """Identifies a run (one actor's increments): the path of its node, its dot, and its class."""
 
-_RUNS: Final = Run, FloatRun
+_RUNS: Final = ActorTotal, ActorScoreTotal
 _WITHOUT_RUNS: Final = Kind.SET, Kind.GSET
 
 
-def runs_in(incarnations: Iterable[Content], names: Sequence[bytes] = ()) -> dict[RunId, AnyRun]:
+def actor_totals_in(
+    incarnations: Iterable[Content], names: Sequence[bytes] = ()
+) -> dict[RunId, AnyRun]:
     """All runs (per-actor increment totals) in the incarnations.
 
     In a large collection, only the members in `names` are searched.
@@ -72,21 +74,21 @@ def runs_in(incarnations: Iterable[Content], names: Sequence[bytes] = ()) -> dic
     return {_id(path, run): run for root in roots for path, run in _runs(root, ())}
 
 
-def latest(versions: Iterable[Version]) -> dict[RunId, Reset]:
+def latest_resets(versions: Iterable[Version]) -> dict[RunId, CounterReset]:
     """For each counter run that was reset, the reset that covers the most increments."""
     resets = (reset for version in versions for reset in version.resets)
     ordered = sorted(resets, key=lambda reset: (reset.run.changes, reset.at_ms))
     return {_id(reset.path, reset.run): reset for reset in ordered}
 
 
-def rebased(versions: Sequence[Version]) -> Sequence[Version]:
+def rebase_on_resets(versions: Sequence[Version]) -> Sequence[Version]:
     """Rebase all versions on the same counter resets: subtract each run's latest known reset."""
-    if len(versions) < 2 or not (newest := latest(versions)):
+    if len(versions) < 2 or not (newest := latest_resets(versions)):
         return versions
     return [_rebased(version, newest) for version in versions]
 
 
-def tree_of(resets: Iterable[Reset]) -> ContentNode:
+def tree_of_reset(resets: Iterable[CounterReset]) -> ContentNode:
     """Build a content tree that holds the run recorded in each reset, at the reset's path."""
     root = ContentNode()
     for reset in resets:
@@ -102,26 +104,30 @@ class ResetFinder:
 
     def __init__(self, versions: Sequence[Version], joined: Sequence[Content]) -> None:
         """Note the runs and resets of a key, before the update changes its incarnations."""
-        self._resets = latest(versions)
+        self._resets = latest_resets(versions)
         names = _names_of(self._resets) if self._resets else []
-        self._runs = runs_in(joined, names)
+        self._runs = actor_totals_in(joined, names)
         self._large = [
-            copy_of(incarnation)
+            deep_copy_of(incarnation)
             for incarnation in joined
             if is_chunked(incarnation.root) and incarnation.kind not in _WITHOUT_RUNS
         ]
         self._complete = set(self._resets)
         for version in versions if self._resets else ():
-            runs, own = runs_in(version.incarnations, names), latest([version])
+            runs, own = actor_totals_in(version.incarnations, names), latest_resets([version])
             self._complete &= {
                 name
                 for name, reset in self._resets.items()
                 if _is_complete(reset, version.seen, runs, own)
             }
 
-    def after(
-        self, left: Sequence[Content], stored: Sequence[Content], actor: Actor, moment: Moment
-    ) -> tuple[list[Reset], list[Reset]]:
+    def resets_to_store(
+        self,
+        left: Sequence[Content],
+        stored: Sequence[Content],
+        actor: Actor,
+        update_context: UpdateContext,
+    ) -> tuple[list[CounterReset], list[CounterReset]]:
         """The counter resets to store, as two lists.
 
         The first is for runs that were incremented since their reset, the second for runs that were
@@ -131,7 +137,7 @@ class ResetFinder:
             left: the incarnations as the update has left them.
             stored: the incarnations that the update stores; a subset of `left`.
             actor: the actor that applies the update.
-            moment: the update's time and rules.
+            update_context: the update's time and rules.
         """
         for incarnation in self._large:
             for runs in _removed_runs(incarnation, left):
@@ -141,28 +147,28 @@ class ResetFinder:
         resets, complete = dict(self._resets), set(self._complete)
         is_large = any(is_chunked(incarnation.root) for incarnation in left)
         names = _names_of([*self._runs, *resets]) if is_large else []
-        unchanged, going_on = runs_in(left, names), runs_in(stored, names)
+        unchanged, going_on = actor_totals_in(left, names), actor_totals_in(stored, names)
         for name, run in self._runs.items():
             if name not in unchanged and (whole := _moved(run, resets.pop(name, None), None)):
-                resets[name] = Reset(name[0], whole, moment.now_ms)
+                resets[name] = CounterReset(name[0], whole, update_context.now_ms)
                 complete.add(name)
         spent = [
             reset
             for name, reset in resets.items()
             if name in complete and name not in going_on and reset.run.actor != actor
-            if not is_old(reset, moment.settled_ms)
+            if not is_old_reset(reset, update_context.settled_ms)
         ]
         if is_large:
             spent = sorted(spent, key=lambda reset: reset.at_ms)[-LARGE_SPENT_MAX:]
         # Renew the resets of runs that are still in use, so that only unused resets age.
-        now_ms = moment.now_ms
+        now_ms = update_context.now_ms
         needed = [
             replace(reset, at_ms=now_ms) for name, reset in resets.items() if name in going_on
         ]
-        return needed, [] if moment.is_space_short else spent
+        return needed, [] if update_context.is_space_short else spent
 
 
-def is_old(reset: Reset, settled_ms: int) -> bool:
+def is_old_reset(reset: CounterReset, settled_ms: int) -> bool:
     """Whether a counter reset is old enough to drop, provided no increment has followed it."""
     return reset.at_ms + KEPT_MS <= settled_ms
 
@@ -184,7 +190,7 @@ def _removed_runs(before: Content, left: Sequence[Content]) -> list[dict[RunId, 
 
     Only the first `LARGE_SPENT_MAX` changed members are examined.
 
-    Raises `Unfinished`.
+    Raises `WorkSliceExceeded`.
     """
     old = before.root.children
     assert type(old) is ChunkedMembers
@@ -196,16 +202,18 @@ def _removed_runs(before: Content, left: Sequence[Content]) -> list[dict[RunId, 
     after = [replace(before, root=ContentNode((), one.copy())) for one in new]
 
     def removed(key: bytes) -> dict[RunId, AnyRun]:
-        runs = runs_in([before], names := [old.name_in(key)])
-        kept = runs_in(after, names) if runs else {}
+        runs = actor_totals_in([before], names := [old.member_name_in(key)])
+        kept = actor_totals_in(after, names) if runs else {}
         return {name: run for name, run in runs.items() if name not in kept}
 
-    inputs = [one.tries for one in (old, *new)]
-    return old.forest.collected(_removed_runs, inputs, map(removed, islice(keys, LARGE_SPENT_MAX)))
+    inputs = [one.trie_roots for one in (old, *new)]
+    return old.workspace.collect_in_slices(
+        _removed_runs, inputs, map(removed, islice(keys, LARGE_SPENT_MAX))
+    )
 
 
 def _is_complete(
-    reset: Reset, seen: Context, runs: Mapping[RunId, AnyRun], resets: Container[RunId]
+    reset: CounterReset, seen: Context, runs: Mapping[RunId, AnyRun], resets: Container[RunId]
 ) -> bool:
     """Whether a counter reset covers every increment of its run that one version has seen.
 
@@ -229,8 +237,8 @@ def _runs(node: ContentNode, path: tuple[bytes, ...]) -> Iterator[tuple[tuple[by
             yield from _runs(child, (*path, name))
 
 
-def _rebased(version: Version, newest: Mapping[RunId, Reset]) -> Version:
-    own = latest([version])
+def _rebased(version: Version, newest: Mapping[RunId, CounterReset]) -> Version:
+    own = latest_resets([version])
 
     def rest(path: tuple[bytes, ...], run: AnyRun) -> AnyRun | None:
         if (reset := newest.get(name := _id(path, run))) is None:
@@ -265,19 +273,29 @@ def _map_runs(
     new: Callable[[tuple[bytes, ...], AnyRun], AnyRun | None],
 ) -> ContentNode:
     """A copy of a tree with `new` applied to each run, and with empty nodes dropped."""
-    entries = (new(path, one) if isinstance(one, Run | FloatRun) else one for one in node.entries)
+    entries = (
+        new(path, one) if isinstance(one, ActorTotal | ActorScoreTotal) else one
+        for one in node.entries
+    )
     children = {name: _map_runs(child, (*path, name), new) for name, child in node.children.items()}
     return ContentNode(
         tuple(filter(None, entries)), {name: one for name, one in children.items() if one.exists}
     )
 
 
-def _moved(run: AnyRun, old: Reset | None, new: Reset | None) -> AnyRun | None:
+def _moved(run: AnyRun, old: CounterReset | None, new: CounterReset | None) -> AnyRun | None:
     """The run with the `new` reset subtracted instead of the `old` one; None on overflow."""
     signed = [(sign, reset.run) for sign, reset in ((1, old), (-1, new)) if reset is not None]
-    if isinstance(run, Run):
-        total = run.total + sum(sign * one.total for sign, one in signed if isinstance(one, Run))
+    if isinstance(run, ActorTotal):
+        total = run.total + sum(
+            sign * one.total for sign, one in signed if isinstance(one, ActorTotal)
+        )
         return replace(run, total=total) if total in NUMBERS else None
-    terms = [sign * part for sign, one in signed if isinstance(one, FloatRun) for part in one.parts]
-    parts = exact_parts([*run.parts, *terms])
+    terms = [
+        sign * part
+        for sign, one in signed
+        if isinstance(one, ActorScoreTotal)
+        for part in one.parts
+    ]
+    parts = exact_sum_parts([*run.parts, *terms])
     return None if parts is None else replace(run, parts=parts)

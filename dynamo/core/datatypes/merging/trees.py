@@ -10,13 +10,13 @@ from typing import NamedTuple, TypeGuard
 
 from dynamo.core.datatypes import hyperloglog
 from dynamo.core.datatypes.content import (
+    ActorScoreTotal,
+    ActorTotal,
     Claim,
     ContentNode,
     Entry,
     ExpiryDot,
-    FloatRun,
     Kind,
-    Run,
     Sketch,
     Text,
 )
@@ -65,7 +65,7 @@ class SiblingTrees:
         self._roots = roots
         self._kinds = kinds
 
-    def survives(self, entry: Entry | ExpiryDot, holders: Collection[int]) -> bool:
+    def does_entry_survive(self, entry: Entry | ExpiryDot, holders: Collection[int]) -> bool:
         """Whether an entry of the trees in `holders` was removed by none of the other siblings."""
         having = {self._owners[tree] for tree in holders}
         return not any(
@@ -115,7 +115,7 @@ class SiblingTrees:
         roots = {tree: root for tree, root in roots.items() if self._kinds[tree] in kinds}
         if not any(map(is_chunked, roots.values())):
             return JoinResult(ContentNode(entries, joined(roots).children), holders)
-        children = large.joined_children(self._rule(), roots, chosen, joined, is_of_all=is_of_all)
+        children = large.join_children(self._rule(), roots, chosen, joined, is_of_all=is_of_all)
         return JoinResult(ContentNode(entries, children), holders)
 
     def _rule(self) -> Hashable:
@@ -152,27 +152,27 @@ class SiblingTrees:
         for _, held in sorted(copies.items()):
             if trees := [tree for tree in chosen if tree in held]:
                 entry = _latest([*held.values()])
-                if self.survives(entry, held):
+                if self.does_entry_survive(entry, held):
                     survivors.append((entry, trees))
         return survivors
 
 
-def overlaid(one: ContentNode, other: ContentNode) -> ContentNode:
+def overlay_trees(one: ContentNode, other: ContentNode) -> ContentNode:
     """The union of two joined trees. If a node gets several texts, the winning one comes first."""
     entries = dict.fromkeys((*one.entries, *other.entries))
     texts = sorted((entry for entry in entries if isinstance(entry, Text)), key=_rank, reverse=True)
     if is_chunked(one) or is_chunked(other):
-        children = large.overlaid_children(one, other, overlaid)
+        children = large.overlay_children(one, other, overlay_trees)
     else:
         children = {**one.children, **other.children}
         for name in one.children.keys() & other.children.keys():
-            children[name] = overlaid(one.children[name], other.children[name])
+            children[name] = overlay_trees(one.children[name], other.children[name])
     return ContentNode(
         (*texts, *(entry for entry in entries if not isinstance(entry, Text))), children
     )
 
 
-def without(node: ContentNode, other: ContentNode) -> ContentNode:
+def subtract_entries(node: ContentNode, other: ContentNode) -> ContentNode:
     """`node` without the entries that `other` has too, unless they are newer in `node`."""
     theirs = {_name(entry): entry for entry in other.entries}
     entries = (
@@ -182,39 +182,39 @@ def without(node: ContentNode, other: ContentNode) -> ContentNode:
     )
     if is_chunked(node) or is_chunked(other):
         return ContentNode(
-            tuple(entries), large.reduced_children(node, other, without, drops_equal=True)
+            tuple(entries), large.reduce_children(node, other, subtract_entries, drops_equal=True)
         )
     children = dict(node.children)
     for name in node.children.keys() & other.children.keys():
         child, same = children[name], other.children[name]
-        if child == same or not (rest := without(child, same)).exists:
+        if child == same or not (rest := subtract_entries(child, same)).exists:
             del children[name]
         else:
             children[name] = rest
     return ContentNode(tuple(entries), children)
 
 
-def hides(node: ContentNode, other: ContentNode) -> bool:
+def does_text_win(node: ContentNode, other: ContentNode) -> bool:
     """Whether `node`'s text wins over `other`'s, and is not an unconfirmed conditional write."""
     ours, theirs = _shown_text(node), _shown_text(other)
-    return bool(ours and theirs and not is_pending(ours) and _rank(ours) > _rank(theirs))
+    return bool(ours and theirs and not is_unconfirmed_claim(ours) and _rank(ours) > _rank(theirs))
 
 
-def shown_texts(node: ContentNode, path: _Path = ()) -> dict[_Path, Text]:
+def winning_texts(node: ContentNode, path: _Path = ()) -> dict[_Path, Text]:
     """The winning text of each node in a joined tree, by the node's path."""
     texts = {path: text} if (text := _shown_text(node)) else {}
     for name, child in node.children.items():
         if child.children or _shown_text(child):
-            texts |= shown_texts(child, (*path, name))
+            texts |= winning_texts(child, (*path, name))
     return texts
 
 
-def without_hidden(
+def without_losing_texts(
     root: ContentNode, own: dict[_Path, Text], others: Iterable[dict[_Path, Text]]
 ) -> ContentNode:
     """`root` without the texts that lose to a text at the same path in another tree.
 
-    `own` and `others` are the `shown_texts` of `root` and of the other trees.
+    `own` and `others` are the `winning_texts` of `root` and of the other trees.
     """
     best: dict[_Path, Text] = {}
     for texts in others:
@@ -234,11 +234,13 @@ def without_hidden(
     return rest(root, ()) if best else root
 
 
-def without_hidden_by(node: ContentNode, other: ContentNode) -> ContentNode:
+def without_texts_hidden_by(node: ContentNode, other: ContentNode) -> ContentNode:
     """`node` without the texts that lose to those in `other`. Either may be a large collection."""
     if is_chunked(node) or is_chunked(other):
-        return ContentNode(node.entries, large.reduced_children(node, other, without_hidden_by))
-    return without_hidden(node, shown_texts(node), [shown_texts(other)])
+        return ContentNode(
+            node.entries, large.reduce_children(node, other, without_texts_hidden_by)
+        )
+    return without_losing_texts(node, winning_texts(node), [winning_texts(other)])
 
 
 def has_removed(seen: Context, entry: Entry | ExpiryDot) -> bool:
@@ -246,7 +248,7 @@ def has_removed(seen: Context, entry: Entry | ExpiryDot) -> bool:
     return seen.get(entry.actor, 0) >= entry.counter
 
 
-def is_pending(entry: Entry) -> TypeGuard[Claim]:
+def is_unconfirmed_claim(entry: Entry) -> TypeGuard[Claim]:
     """Whether an entry is a conditional write (`Claim`) that is not yet confirmed."""
     return type(entry) is Claim and not entry.is_confirmed
 
@@ -267,7 +269,11 @@ def _latest(copies: list[Entry]) -> Entry:
 
 def _progress(copy: Entry) -> int:
     """Sort key of an entry's copies: more increments, or a confirmation, make one newer."""
-    return copy.changes if isinstance(copy, Run | FloatRun) else not is_pending(copy)
+    return (
+        copy.changes
+        if isinstance(copy, ActorTotal | ActorScoreTotal)
+        else not is_unconfirmed_claim(copy)
+    )
 
 
 def _without_outranked_texts(
@@ -287,7 +293,7 @@ def _is_outranked(entry: Entry, shown: Text) -> bool:
 
     A pending claim may still be confirmed, even if another region has confirmed a claim of its own.
     """
-    if not isinstance(entry, Text) or (is_pending(entry) and type(shown) is Claim):
+    if not isinstance(entry, Text) or (is_unconfirmed_claim(entry) and type(shown) is Claim):
         return False
     return _rank(entry) < _rank(shown)
 
@@ -304,4 +310,10 @@ def _rank(text: Text) -> tuple[bool, bool, int, bytes, int]:
 
     A `Claim` required a missing value, so any unconditional assignment outranks it.
     """
-    return type(text) is Text, not is_pending(text), text.time_ms, text.actor, text.counter
+    return (
+        type(text) is Text,
+        not is_unconfirmed_claim(text),
+        text.time_ms,
+        text.actor,
+        text.counter,
+    )

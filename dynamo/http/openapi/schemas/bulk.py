@@ -6,7 +6,7 @@ from typing import Final
 import msgspec
 
 from dynamo.core.bulk import bulk
-from dynamo.http.openapi.parts import BASE64, TEXT, Json, array, record, schema_of
+from dynamo.http.openapi.parts import BASE64, TEXT, Json, array_schema, object_schema, schema_of
 from dynamo.http.openapi.schemas.properties import TTL_S
 
 _MEANINGS: Final = {
@@ -49,11 +49,11 @@ def _struct_schema(struct: type, description: str, *required: str, **narrower: J
             item["items"] = TEXT
         field = narrower.get(name, field)
         fields[name] = schema_of(_MEANINGS[name], field) if name in _MEANINGS else field
-    return record(description, {name: fields.pop(name) for name in required}, **fields)
+    return object_schema(description, {name: fields.pop(name) for name in required}, **fields)
 
 
 def _request_schema(description: str, item: Json) -> Json:
-    return record(description, {"keys": {**array(item), "maxItems": bulk.KEYS_MAX}})
+    return object_schema(description, {"keys": {**array_schema(item), "maxItems": bulk.KEYS_MAX}})
 
 
 _SIBLING: Final = _struct_schema(
@@ -63,14 +63,14 @@ _RESULT: Final = _struct_schema(
     bulk.BulkResult,
     "What became of one key.",
     "status",
-    values=array(_SIBLING),
+    values=array_schema(_SIBLING),
     primaries={"const": 0},
 )
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "SiblingValues": record(
+    "SiblingValues": object_schema(
         "All siblings, for a read that accepts none of their other forms.",
-        {"values": array(_SIBLING), "context": schema_of(_MEANINGS["context"], BASE64)},
+        {"values": array_schema(_SIBLING), "context": schema_of(_MEANINGS["context"], BASE64)},
     ),
     "BulkGet": _request_schema(
         "Keys to read.", {"anyOf": [TEXT, _struct_schema(bulk.Item, "A key.")]}
@@ -86,6 +86,6 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         bulk.Results,
         "The results, in the order of the request.",
         *("failed", "results"),
-        results=array(_RESULT),
+        results=array_schema(_RESULT),
     ),
 }

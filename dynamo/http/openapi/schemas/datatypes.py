@@ -5,7 +5,16 @@ from typing import Final
 
 from dynamo.core.buckets.property_rules import DATATYPES
 from dynamo.core.datatypes.content import NUMBERS
-from dynamo.http.openapi.parts import BASE64, FLAG, TEXT, Json, array, record, schema_of, schema_ref
+from dynamo.http.openapi.parts import (
+    BASE64,
+    FLAG,
+    TEXT,
+    Json,
+    array_schema,
+    object_schema,
+    schema_of,
+    schema_ref,
+)
 
 _KIND: Final = schema_of("The `datatype` of the bucket type.", {"enum": sorted(DATATYPES)})
 _INTEGER: Final[Json] = {"type": "integer"}
@@ -13,9 +22,14 @@ _AMOUNT: Final[Json] = {**_INTEGER, "minimum": -NUMBERS[-1], "maximum": NUMBERS[
 _FIELD: Final[Json] = {"type": "string", "pattern": "^.+_(counter|set|register|flag|map)$"}
 _CONTEXT: Final = schema_of("From a read: removals spare what that read did not show.", BASE64)
 
-_ON_SET: Final = {"add": TEXT, "add_all": array(TEXT), "remove": TEXT, "remove_all": array(TEXT)}
+_ON_SET: Final = {
+    "add": TEXT,
+    "add_all": array_schema(TEXT),
+    "remove": TEXT,
+    "remove_all": array_schema(TEXT),
+}
 _ON_MAP: Final[Mapping[str, Json]] = {
-    "remove": {"anyOf": [_FIELD, array(_FIELD)]},
+    "remove": {"anyOf": [_FIELD, array_schema(_FIELD)]},
     "update": schema_ref("FieldOperations"),
 }
 
@@ -34,17 +48,17 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     "MapValue": _fields_schema(
         "The fields of a map; each name ends in the type of its field.",
         counter=_INTEGER,
-        set=array(TEXT),
+        set=array_schema(TEXT),
         register=TEXT,
         flag=FLAG,
         map=schema_ref("MapValue"),
     ),
-    "Datatype": record(
+    "Datatype": object_schema(
         "The value of a data type.",
         {"type": _KIND},
         value=schema_of(
             "Is left out only after an update of a key that is too large for an answer.",
-            {"anyOf": [_INTEGER, array(TEXT), schema_ref("MapValue")]},
+            {"anyOf": [_INTEGER, array_schema(TEXT), schema_ref("MapValue")]},
         ),
         count=schema_of(
             "All members or fields of the key, if `value` may have only some.", _INTEGER
@@ -52,7 +66,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         continuation=schema_of("Asks for the next page; the last has none.", TEXT),
         context=schema_of("Of a set or map: send it with removals.", BASE64),
     ),
-    "MissingDatatype": record(
+    "MissingDatatype": object_schema(
         "The key has no value.", {"type": _KIND, "error": {"const": "notfound"}}
     ),
     "CounterOperation": {
@@ -60,24 +74,28 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "anyOf": [
             _AMOUNT,
             {"enum": ["increment", "decrement"]},
-            record("Adds.", {"increment": _AMOUNT}),
-            record("Subtracts.", {"decrement": _AMOUNT}),
+            object_schema("Adds.", {"increment": _AMOUNT}),
+            object_schema("Subtracts.", {"decrement": _AMOUNT}),
         ],
     },
     "FieldOperations": _fields_schema(
         "An operation for each field, which is made if it is missing.",
         counter=schema_ref("CounterOperation"),
-        set=record("On a set.", {}, **_ON_SET),
-        register={"anyOf": [TEXT, record("Assigns.", {"assign": TEXT})]},
+        set=object_schema("On a set.", {}, **_ON_SET),
+        register={"anyOf": [TEXT, object_schema("Assigns.", {"assign": TEXT})]},
         flag={"enum": ["enable", "disable"]},
-        map=record("On a map.", {}, **_ON_MAP),
+        map=object_schema("On a map.", {}, **_ON_MAP),
     ),
     "DatatypeOperation": {
         "description": "An operation on the bucket type's `datatype`.",
         "anyOf": [
             schema_ref("CounterOperation"),
-            record("On a set; a gset or hll has no removals.", {}, **_ON_SET, context=_CONTEXT),
-            record("On a map; removals come before updates.", {}, **_ON_MAP, context=_CONTEXT),
+            object_schema(
+                "On a set; a gset or hll has no removals.", {}, **_ON_SET, context=_CONTEXT
+            ),
+            object_schema(
+                "On a map; removals come before updates.", {}, **_ON_MAP, context=_CONTEXT
+            ),
         ],
     },
 }

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from dynamo.http.openapi.parts import TEXT, Json, array, schema_of, schema_ref
+from dynamo.http.openapi.parts import TEXT, Json, array_schema, schema_of, schema_ref
 
 _PRIMARIES_FIELD_SCHEMA: Final = schema_of(
     "Only stand-ins answered for some keys, which may be missing. Sent only then.", {"const": 0}
@@ -12,7 +12,7 @@ _PRIMARIES_FIELD_SCHEMA: Final = schema_of(
 SCHEMAS: Final[Mapping[str, Json]] = {
     "Names": schema_of(
         "Names as text; bytes that are no UTF-8 are lone surrogates (U+DC80 to U+DCFF).",
-        array(TEXT),
+        array_schema(TEXT),
     ),
     "KeyTotal": {
         "type": "object",
@@ -51,7 +51,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "description": "Keys in the order of term and key; a full page has a continuation.",
         "properties": {
             "keys": schema_ref("Names"),
-            "results": array({"type": "object", "additionalProperties": TEXT}),
+            "results": array_schema({"type": "object", "additionalProperties": TEXT}),
             "continuation": TEXT,
         },
         "additionalProperties": False,

@@ -11,8 +11,8 @@ from dynamo.http.openapi.parts import (
     TEXT,
     WHOLE,
     Json,
-    array,
-    record,
+    array_schema,
+    object_schema,
     schema_of,
 )
 
@@ -21,7 +21,7 @@ _MS: Final = schema_of("Milliseconds since it began.", NUMBER)
 
 def _asked_nodes_schema(description: str) -> Json:
     """The schema of a receipt's list of the nodes that were asked."""
-    of_a_node = record(
+    of_a_node = object_schema(
         "One node that was asked.",
         {
             "node": NODE,
@@ -35,10 +35,10 @@ def _asked_nodes_schema(description: str) -> Json:
         asked_ms=schema_of("When it was asked.", NUMBER),
         ms=_MS,
     )
-    return schema_of(description, array(of_a_node))
+    return schema_of(description, array_schema(of_a_node))
 
 
-_ACCOUNT: Final = record(
+_ACCOUNT: Final = object_schema(
     "The course of one read or write.",
     {"coordinator": NODE, "replicas": _asked_nodes_schema("Who was asked, in that order.")},
     version=schema_of("What was answered or stored: equal tags are equal versions.", TEXT),
@@ -59,17 +59,17 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         {"type": "string", "pattern": "^Siblings:\n([0-9A-Za-z]+\n)*$"},
     ),
     "Siblings": schema_of("One part for each sibling, with headers of its own.", TEXT),
-    "Receipt": record(
+    "Receipt": object_schema(
         "What each replica answered; a delete without a context has a read and a write.",
         {},
         read=_ACCOUNT,
         write=_ACCOUNT,
     ),
-    "PreferenceList": record(
+    "PreferenceList": object_schema(
         "The nodes that are asked for a key now.",
         {
-            "preflist": array(
-                record(
+            "preflist": array_schema(
+                object_schema(
                     "One replica.",
                     {
                         "partition": WHOLE,

@@ -6,7 +6,7 @@ They are made from the rules that check properties, so a new property is describ
 from collections.abc import Mapping
 from typing import Final
 
-from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.buckets.property_rules import (
     BOOLEANS,
     COUNT_MAX,
@@ -20,7 +20,15 @@ from dynamo.core.buckets.property_rules import (
 )
 from dynamo.core.expiry.ttl import TTL_S_MAX, TTL_S_MIN
 from dynamo.core.quorums.quorum import N_MAX
-from dynamo.http.openapi.parts import FLAG, TEXT, Json, map_of, record, schema_of, schema_ref
+from dynamo.http.openapi.parts import (
+    FLAG,
+    TEXT,
+    Json,
+    map_schema,
+    object_schema,
+    schema_of,
+    schema_ref,
+)
 
 
 def _whole_number(lowest: int, highest: int) -> Json:
@@ -54,7 +62,7 @@ _SHOWN: Final[Mapping[str, Json]] = {
     "sync_on_write": {"type": "string", "enum": ["backend", "one", "all"]},
     "hll_precision": _whole_number(4, 16),
     "compression": {"type": "boolean"},
-    "eviction": {"type": "string", "enum": [one.value for one in Eviction]},
+    "eviction": {"type": "string", "enum": [one.value for one in EvictionPolicy]},
     "linearizable_reads": {"type": "boolean"},
     "ttl_s": TTL_S,
     "ttl_jitter": TTL_JITTER,
@@ -142,7 +150,9 @@ def _describe_property(name: str) -> str:
 
 SCHEMAS: Final[Mapping[str, Json]] = {
     "Properties": _properties_schema(),
-    "ShownProperties": record("What GET of properties shows.", {"props": schema_ref("Properties")}),
+    "ShownProperties": object_schema(
+        "What GET of properties shows.", {"props": schema_ref("Properties")}
+    ),
     "PropertyChanges": _changes_schema(),
     "ChangedProperties": {
         "type": "object",
@@ -152,6 +162,6 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     },
     "Reasons": schema_of(
         "Why properties are refused, by name; or one word about the type.",
-        {"anyOf": [map_of(TEXT, "Property to reason."), TEXT]},
+        {"anyOf": [map_schema(TEXT, "Property to reason."), TEXT]},
     ),
 }

@@ -3,15 +3,15 @@
 from collections.abc import Mapping
 from typing import Final
 
-from dynamo.http.openapi.parts import TEXT, Json, array, map_of, schema_of
+from dynamo.http.openapi.parts import TEXT, Json, array_schema, map_schema, schema_of
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "Resources": map_of(TEXT, "Resource to path."),
-    "Stats": map_of(
+    "Resources": map_schema(TEXT, "Resource to path."),
+    "Stats": map_schema(
         {
             "anyOf": [
                 {"type": ["number", "string", "boolean"]},
-                array({"type": ["string", "object"]}),
+                array_schema({"type": ["string", "object"]}),
             ]
         },
         "Metric to value: times in microseconds, `_total` since start, others of the last minute.",

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from dynamo.core.datatypes.join import content_now, values_of
 from dynamo.core.encoding.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId, check_encoded_key
-from dynamo.core.support.metrics import Count, Metric
+from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import DynamoError, NotReady, Overloaded
 from dynamo.node.calls import DONE, Send
 from dynamo.node.context import NodeContext
@@ -88,7 +88,7 @@ class _TicketLease:
 class WaitQueues(Part):
     """Queues blocked clients by key, and wakes them when the local copy of the key changes.
 
-    The object store reports the changes through the `Companion` interface.
+    The object store reports the changes through the `DerivedTable` interface.
     """
 
     def __init__(
@@ -106,7 +106,7 @@ class WaitQueues(Part):
         self._are_all_due = False
         self._is_check_under_way = False
         self._wake_ups = 0
-        objects.add_companion(self)
+        objects.add_derived_table(self)
 
     def handlers(self) -> Handlers:
         return {ChangeTickets: self._change_tickets}
@@ -115,11 +115,15 @@ class WaitQueues(Part):
         return {"expire tickets": self._expire_leases}
 
     def metrics(self) -> Sequence[Metric]:
-        return [Count("wake_ups_sent", "wake-ups sent to blocking pops", lambda: self._wake_ups)]
+        return [
+            CounterMetric("wake_ups_sent", "wake-ups sent to blocking pops", lambda: self._wake_ups)
+        ]
 
     # -- the own copies --------------------------------------------------------------------------
 
-    def along(self, changes: Sequence[ObjectChange], batch: list[Operation]) -> OnQueued:
+    def add_derived_operations(
+        self, changes: Sequence[ObjectChange], batch: list[Operation]
+    ) -> OnQueued:
         """Wake the clients that wait for the changed keys, without waiting for the commit.
 
         This is safe, because a pop builds on the queued state and then waits for its own commit.
@@ -129,7 +133,7 @@ class WaitQueues(Part):
                 self._schedule_check(change.key)
         return None
 
-    def remembers(self, key: bytes) -> bool:
+    def proves_object_exists(self, key: bytes) -> bool:
         """Always False: a waiting client is no evidence that its key was ever stored."""
         return False
 
@@ -211,7 +215,7 @@ class WaitQueues(Part):
         )
 
     def _check_keys(self, keys: list[bytes]) -> None:
-        self._objects.fetcher.require([*filter(self._queues.__contains__, keys)])
+        self._objects.fetcher.require_cached([*filter(self._queues.__contains__, keys)])
         self._objects.steps.may_restart = self._is_check_under_way = False
         numbers = defaultdict[NodeId, list[int]](list)
         for key in keys:
@@ -228,7 +232,7 @@ class WaitQueues(Part):
 
     def _tickets_to_wake(self, key: bytes, queue: _WaitQueue) -> list[_QueuedTicket]:
         try:
-            state = self._objects.newest(key) or b""
+            state = self._objects.newest_state(key) or b""
             if (clock := state and clock_of(state)) != queue.clock:
                 queue.clock, queue.woken = clock, set()
             content = content_now(values_of(decode_siblings(state)), self._time.now_ms)

@@ -27,7 +27,7 @@ from msgspec.structs import replace
 
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.ids import Bucket, Key, NodeId, encode_key
-from dynamo.core.quorums.requirements import choose, majorities
+from dynamo.core.quorums.requirements import choose_primaries, majority_requirements
 from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.calls import DONE, Send
@@ -38,8 +38,8 @@ from dynamo.node.extensions.blocking_pops.wait_queues import (
 )
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Job, Part, answered_by
-from dynamo.node.tasks import woken
+from dynamo.node.part import Handlers, Job, Part, immediate_handler
+from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.blocking_pops import ChangeTickets, Ticket, WakeTickets
 
@@ -102,7 +102,7 @@ class _TicketFeed:
         return message
 
 
-class Waiters(Part):
+class WaiterRegistry(Part):
     """Registers blocked clients at the primaries of their keys, and receives their wake-ups."""
 
     def __init__(self, view: ClusterView, time: ClusterTime, send: Send) -> None:
@@ -127,7 +127,7 @@ class Waiters(Part):
         return self._waiting_count
 
     def handlers(self) -> Handlers:
-        return {WakeTickets: answered_by(self._wake)}
+        return {WakeTickets: immediate_handler(self._wake)}
 
     def jobs(self) -> Mapping[str, Job]:
         return {"renew tickets": self._renew}
@@ -136,7 +136,7 @@ class Waiters(Part):
         return [Gauge("blocked_clients", "clients that wait in a blocking pop", self.__len__)]
 
     @contextmanager
-    def waiting(self, waiter: Waiter, keys: Sequence[Key], kind: Kind) -> Iterator[None]:
+    def register_waiter(self, waiter: Waiter, keys: Sequence[Key], kind: Kind) -> Iterator[None]:
         """Wake a waiter whenever one of the keys has an element for it.
 
         Raises:
@@ -174,7 +174,7 @@ class Waiters(Part):
 
         The key is encoded again, because a flush of its bucket changes the encoding.
         """
-        ticket = replace(issued.ticket, key=self._view.generations.encode(issued.key))
+        ticket = replace(issued.ticket, key=self._view.generations.encode_key(issued.key))
         holders, are_majority = self._ticket_holders(issued.key, ticket.key)
         if are_majority:
             self._tickets_without_majority.discard(ticket.number)
@@ -193,14 +193,14 @@ class Waiters(Part):
         These are the first reachable primaries that form a majority, or all reachable primaries
         while the partition is moving.
         """
-        properties = self._view.properties.of(Bucket(key.bucket_type, key.bucket))
+        properties = self._view.properties.properties_of(Bucket(key.bucket_type, key.bucket))
         if properties is None:
             return [], False
         route = self._view.route(encoded, properties.n_val, sloppy=False)
         nodes = [node for node, _ in route.slots]
-        needs = majorities(route.preference.replica_sets)
+        needs = majority_requirements(route.preference.replica_sets)
         are_majority = all(need.count_acks({*nodes}) >= need.count for need in needs)
-        return nodes if route.preference.sets else choose(needs, nodes), are_majority
+        return nodes if route.preference.sets else choose_primaries(needs, nodes), are_majority
 
     def _withdraw(self, issued: _IssuedTicket) -> None:
         for node in issued.holders:
@@ -211,7 +211,7 @@ class Waiters(Part):
 
     async def _renew(self) -> None:
         await self._has_tickets.wait()
-        await woken(self._view_changed, RENEWAL_S)
+        await wait_for_event(self._view_changed, RENEWAL_S)
         for node, feed in [*self._feeds.items()]:
             feed.has_failed = False
             if feed.tickets:

@@ -11,11 +11,17 @@ from dynamo.core.ids import check_encoded_key
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
-from dynamo.node.part import Handlers, IncomingCall, Part, answered_by
+from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
 from dynamo.node.replica.replica import Replica
-from dynamo.node.streaming.state_puller import charge_ms, state_units
+from dynamo.node.streaming.state_puller import charge_ms, state_cost_units
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.chunks import ChunksHeld, ChunksWanted, FillTries, OfferChunks, ReadChunks
+from dynamo.rpc.messages.chunks import (
+    ChunksReply,
+    FillTries,
+    MissingChunksReply,
+    OfferChunks,
+    ReadChunks,
+)
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.key_chunks import KeyChunks, Roots
 
@@ -35,7 +41,11 @@ class ChunkAnswers(Part):
         self._store = replica.chunks
 
     def handlers(self) -> Handlers:
-        return {OfferChunks: answered_by(self._take), FillTries: self._fill, ReadChunks: self._read}
+        return {
+            OfferChunks: immediate_handler(self._take),
+            FillTries: self._fill,
+            ReadChunks: self._read,
+        }
 
     def _take(self, request: OfferChunks) -> Done:
         self._store.cache.receive(request.chunks)
@@ -45,10 +55,10 @@ class ChunkAnswers(Part):
         check_encoded_key(key)
         if any(len(one) != CHUNK_ID_BYTES for one in ids):
             raise BadRequest(f"the id of a chunk has {CHUNK_ID_BYTES} bytes")
-        return self._store.of(key)
+        return self._store.chunks_of(key)
 
     def _fill(self, request: FillTries, asked: IncomingCall) -> None:
-        self._replica.check_takes_writes()
+        self._replica.check_accepts_writes()
         chunks = self._chunks_of(request.key, request.roots)
         # A restore of data that is already here stores no new head, so only the timeout would
         # release the pinned chunks. Keep that timeout short.
@@ -63,51 +73,53 @@ class ChunkAnswers(Part):
 
         def stored(error: StorageError | None) -> None:
             if error is not None:
-                asked.respond(self._replica.outcome(error))
+                asked.respond(self._replica.reply_after_commit(error))
                 return
             if pin.is_complete:
                 chunks.last_copy = pin
-            self._store.engine.steps.answer(wanted, asked.respond)
+            self._store.engine.steps.run_and_respond(wanted, asked.respond)
 
-        def wanted() -> ChunksWanted:
+        def wanted() -> MissingChunksReply:
             # Ask for no more chunks until those received are on disk; new ones would evict them
             # from the cache.
             most = 0 if pin.walk.waiting else key_chunks.SLICE_CHUNKS
             ids = [*islice(reversed(pin.walk.lacking), most)][::-1]
             has_nothing = len(chunks.pins) == 1 and not chunks.newest_roots()
-            return ChunksWanted(pin.is_complete, ids, has_nothing)
+            return MissingChunksReply(pin.is_complete, ids, has_nothing)
 
-        chunks.fill(request.roots, stored)
+        chunks.store_pinned_slice(request.roots, stored)
 
     def _read(self, request: ReadChunks, asked: IncomingCall) -> None:
         chunks = self._chunks_of(request.key, [*request.roots, *request.ids])
-        keep(chunks, request.roots, request.pin_s)
-        self._store.engine.steps.answer(partial(self._page, chunks, request), asked.respond)
+        pin_chunks(chunks, request.roots, request.pin_s)
+        self._store.engine.steps.run_and_respond(
+            partial(self._page, chunks, request), asked.respond
+        )
 
-    def _page(self, chunks: KeyChunks, request: ReadChunks) -> ChunksHeld:
+    def _page(self, chunks: KeyChunks, request: ReadChunks) -> ChunksReply:
         waiting, free_bytes = request.ids[:], min(request.bytes_max, PAGE_BYTES_MAX)
         found: dict[bytes, bytes] = {}
-        chunks.require(waiting[-key_chunks.SLICE_CHUNKS :])
+        chunks.require_cached(waiting[-key_chunks.SLICE_CHUNKS :])
         while waiting and len(found) < key_chunks.SLICE_CHUNKS:
             if (chunk_id := waiting.pop()) in found:
                 continue
-            if data := self._store.cache.get(chunk_id) or chunks.stored(chunk_id):
+            if data := self._store.cache.get(chunk_id) or chunks.stored_chunk(chunk_id):
                 if (free_bytes := free_bytes - len(data)) < 0 and found:
                     break
                 found[chunk_id] = data
                 if request.is_deep:
-                    chunks.require(children := children_of(data))
+                    chunks.require_cached(children := children_of(data))
                     waiting += children
             elif request.roots == chunks.newest_roots():
                 chunks.sweep_later()
         page = [*found.values()]
-        return ChunksHeld(page, charge_ms(self._ctx, request.pace, state_units(page)))
+        return ChunksReply(page, charge_ms(self._ctx, request.pace, state_cost_units(page)))
 
 
-def keep(chunks: KeyChunks, roots: Roots, pin_s: int) -> None:
+def pin_chunks(chunks: KeyChunks, roots: Roots, pin_s: int) -> None:
     """Protect the local chunks under `roots` from freeing for `pin_s`, if this node has the key."""
     if pin_s > 0 and (chunks.pins or chunks.newest_roots()):
         pin = chunks.pin(roots, min(pin_s, PIN_S_MAX), awaits_head=False)
         if pin.walk.waiting:
             with suppress(DynamoError):  # the reader notices if a chunk is gone
-                chunks.fill(roots, lambda _error: None)
+                chunks.store_pinned_slice(roots, lambda _error: None)

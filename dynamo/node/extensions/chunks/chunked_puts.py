@@ -16,17 +16,17 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.ids import NodeId
-from dynamo.errors import ChunksMissing, DynamoError, NoRoom, Overloaded
+from dynamo.errors import ChunksMissing, DynamoError, NoDiskSpace, Overloaded
 from dynamo.node.calls import DONE, Send, call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.peers.put_batches import each_reply
+from dynamo.node.peers.put_batches import split_batch_reply
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages.base import ANY_EPOCH, Done, Reply, Request
-from dynamo.rpc.messages.chunks import OfferChunks, Pace
+from dynamo.rpc.messages.chunks import OfferChunks, TransferKind
 from dynamo.rpc.messages.replicas import PutsFailed, ReplicaPut, ReplicaPuts
 from dynamo.storage.objects import ObjectStore
 
@@ -63,7 +63,7 @@ class ChunkedPuts:
             type(request) is ReplicaPut and not request.stands_in_for
         ):
             if self._cache.receivers and node != self._me:
-                roots = [root for _, state in _writes(request) for root in roots_of(state)]
+                roots = [root for _, state in _writes(request) for root in roots_of_encoded(state)]
                 if chunks := self._cache.take_unsent(roots, node, self._copier.page_bytes_max):
                     self._send(node, OfferChunks(chunks), timeout_s, _ignore)
             on_reply = partial(self._received, request, self._clock_s(), timeout_s, on_reply)
@@ -79,7 +79,7 @@ class ChunkedPuts:
         reply: Reply | DynamoError,
     ) -> None:
         if type(reply) in (ChunksMissing, PutsFailed) and self._waiting < WAITING_MAX:
-            outcomes = each_reply(reply, len([*_writes(request)]))
+            outcomes = split_batch_reply(reply, len([*_writes(request)]))
             if any(type(one) is ChunksMissing for one in outcomes):
                 with suppress(Overloaded):
                     again = self._put_again(node, request, outcomes, sent_s, timeout_s, on_reply)
@@ -97,7 +97,7 @@ class ChunkedPuts:
         timeout_s: float,
         on_reply: OnReply[Any],
     ) -> None:
-        pace = Pace.REPAIR if request.epoch == ANY_EPOCH else Pace.NONE
+        pace = TransferKind.REPAIR if request.epoch == ANY_EPOCH else TransferKind.NONE
         supply = partial(self._supply, node, pace, sent_s + timeout_s * 3 / 4, timeout_s)
         writes = [*_writes(request)]
         try:
@@ -112,39 +112,47 @@ class ChunkedPuts:
                 if all(supplied) or (left_s := sent_s + timeout_s - self._clock_s()) <= 0:
                     break
                 reply = (await call_all(self._send, {node: request}, left_s))[node]
-                outcomes = [*map(_combined_outcome, outcomes, each_reply(reply, len(writes)))]
+                outcomes = [
+                    *map(_combined_outcome, outcomes, split_batch_reply(reply, len(writes)))
+                ]
         finally:
             self._waiting -= 1
         on_reply(node, outcomes[0] if type(request) is ReplicaPut else _as_one_reply(outcomes))
 
     async def _supply(
-        self, node: NodeId, pace: Pace, until_s: float, timeout_s: float, key: bytes, state: bytes
+        self,
+        node: NodeId,
+        pace: TransferKind,
+        until_s: float,
+        timeout_s: float,
+        key: bytes,
+        state: bytes,
     ) -> DynamoError | None:
         """Send a node the chunks of a head. Returns an error if resending the head is pointless."""
         copier = self._copier
         if not pace:
             copier.lift_rate_limit(node, key)
         try:
-            if not (copying_s := copier.copying_s(node, key)):
-                await copier.supply(node, key, roots_of(state), until_s, pace=pace)
+            if not (copying_s := copier.copy_age_s(node, key)):
+                await copier.copy_tries_to(node, key, roots_of_encoded(state), until_s, pace=pace)
             # Chunks of this key are already being copied to the node. Wait for that copy: with the
             # chunks sent since, it is probably enough for this write.
             elif copying_s > timeout_s / 2 or (
-                not await copier.finished(node, key, until_s) and self._clock_s() >= until_s
+                not await copier.wait_for_copy(node, key, until_s) and self._clock_s() >= until_s
             ):
                 raise ChunksMissing
         except DynamoError as error:
-            if copier.copying_s(node, key) and (node, key) not in self._deferred_heads:
+            if copier.copy_age_s(node, key) and (node, key) not in self._deferred_heads:
                 with suppress(Overloaded):
                     self._tasks.spawn(self._follow(node, key, timeout_s), "a head after its chunks")
                     self._deferred_heads.add((node, key))
-            error.definite |= type(error) is NoRoom  # chunks have no effect without their head
+            error.definite |= type(error) is NoDiskSpace  # chunks have no effect without their head
             return error.with_traceback(None)
         return None
 
     async def _follow(self, node: NodeId, key: bytes, timeout_s: float) -> None:
         """Once a slow copy of chunks has ended, send the node the key's current state."""
-        has_chunks = await self._copier.finished(node, key)
+        has_chunks = await self._copier.wait_for_copy(node, key)
         self._deferred_heads.remove((node, key))
         if has_chunks and (state := await self._objects.steps.run(self._objects.get, key)):
             self.send(node, ReplicaPut(key, state, ""), timeout_s, _ignore)

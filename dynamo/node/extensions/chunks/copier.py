@@ -21,16 +21,22 @@ from typing import Final, TypeVar
 
 from dynamo.core.chunks.chunk import ChunkId, id_of
 from dynamo.core.ids import NodeId
-from dynamo.core.support.metrics import Count, Metric
+from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import ChunksMissing, DynamoError
-from dynamo.node.calls import Send, call, checked
+from dynamo.node.calls import Send, call, raise_if_error
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.chunks.answers import PAGE_BYTES_MAX, PIN_S_MAX, PIN_S_MIN, keep
+from dynamo.node.extensions.chunks.answers import PAGE_BYTES_MAX, PIN_S_MAX, PIN_S_MIN, pin_chunks
 from dynamo.node.extensions.chunks.paced_copy import PacedCopy
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
-from dynamo.node.tasks import woken
-from dynamo.rpc.messages.chunks import ChunksHeld, ChunksWanted, FillTries, Pace, ReadChunks
+from dynamo.node.tasks import wait_for_event
+from dynamo.rpc.messages.chunks import (
+    ChunksReply,
+    FillTries,
+    MissingChunksReply,
+    ReadChunks,
+    TransferKind,
+)
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.key_chunks import Roots
 from dynamo.storage.objects import ObjectStore
@@ -84,15 +90,15 @@ class ChunkCopier(Part):
         self.copied = 0
 
     def metrics(self) -> Sequence[Metric]:
-        return [Count("chunks_copied", "chunks that a replica lacked", lambda: self.copied)]
+        return [CounterMetric("chunks_copied", "chunks that a replica lacked", lambda: self.copied)]
 
     def sources(self, key: bytes, first: Sequence[NodeId] = ()) -> list[NodeId]:
         """The nodes to ask for chunks of a key, in order."""
         view = self._view
-        primaries = filter(view.reachable.__contains__, view.ranked(view.primaries(key)))
+        primaries = filter(view.reachable.__contains__, view.lagging_last(view.primaries(key)))
         return [*dict.fromkeys((*first, view.me, *primaries))]
 
-    async def read_page(self, sources: list[NodeId], request: ReadChunks) -> ChunksHeld:
+    async def read_page(self, sources: list[NodeId], request: ReadChunks) -> ChunksReply:
         """The answer of the first source that has any of the chunks.
 
         That source moves to the front of `sources`.
@@ -112,7 +118,7 @@ class ChunkCopier(Part):
 
     # -- whole tries -----------------------------------------------------------------------------
 
-    async def fill_at(self, node: NodeId, request: FillTries) -> ChunksWanted:
+    async def store_page_at(self, node: NodeId, request: FillTries) -> MissingChunksReply:
         """Send a node a page of chunks, wait until they are stored, and return what it lacks."""
         wanted = await call(self._send, node, request, self._call_timeout_s)
         while not (wanted.is_complete or wanted.ids):
@@ -121,7 +127,7 @@ class ChunkCopier(Part):
             wanted = await call(self._send, node, request, self._call_timeout_s)
         return wanted
 
-    async def give(
+    async def store_chunks_at(
         self, node: NodeId | None, key: bytes, roots: Roots, chunks: Iterable[bytes], pin_s: int
     ) -> None:
         """Store and pin encoded chunks, parents first, at a node; None is this node."""
@@ -131,17 +137,17 @@ class ChunkCopier(Part):
             if page and (
                 size_bytes > self.page_bytes_max or len(page) >= 2 * key_chunks.SLICE_CHUNKS
             ):
-                await self.fill_at(node, FillTries(key, [*roots], page, pin_s))
+                await self.store_page_at(node, FillTries(key, [*roots], page, pin_s))
                 page, size_bytes = [], len(data)
             page.append(data)
-        await self.fill_at(node, FillTries(key, [*roots], page, pin_s))
+        await self.store_page_at(node, FillTries(key, [*roots], page, pin_s))
 
     async def copy(
         self,
         key: bytes,
         roots: Roots,
         read: Callable[[ReadChunks], Awaitable[list[bytes]]],
-        fill: Callable[[FillTries], Awaitable[ChunksWanted]],
+        fill: Callable[[FillTries], Awaitable[MissingChunksReply]],
     ) -> None:
         """Pass chunks from `read` to `fill` until the receiver has all chunks under `roots`."""
         chunks: list[bytes] = []
@@ -165,7 +171,7 @@ class ChunkCopier(Part):
             )
             chunks = await read(asked) if wanted.ids else []
 
-    def copying_s(self, node: NodeId, key: bytes) -> float:
+    def copy_age_s(self, node: NodeId, key: bytes) -> float:
         """The age of the running copy of a key's chunks to `node`; 0 if there is none."""
         running = self._running.get((node, key))
         return 0.0 if running is None else self._clock_s() - running.began_s
@@ -175,14 +181,14 @@ class ChunkCopier(Part):
         if running := self._running.get((node, key)):
             running.paced.lift_rate_limit()
 
-    async def supply(
+    async def copy_tries_to(
         self,
         node: NodeId,
         key: bytes,
         roots: Roots,
         until_s: float = math.inf,
         first: Sequence[NodeId] = (),
-        pace: Pace = Pace.NONE,
+        pace: TransferKind = TransferKind.NONE,
     ) -> None:
         """Copy all chunks under `roots` to a node and pin them, so that it accepts their head.
 
@@ -200,18 +206,22 @@ class ChunkCopier(Part):
                 self._running[node, key] = running
             elif not pace:
                 running.paced.lift_rate_limit()
-            await self.finished(node, key, until_s)
+            await self.wait_for_copy(node, key, until_s)
             if not running.ended.is_set():
                 raise ChunksMissing(f"this large collection is being copied to {node}; try again")
             if running.roots == roots:
-                return checked(running.error)
+                return raise_if_error(running.error)
 
-    async def finished(self, node: NodeId, key: bytes, until_s: float = math.inf) -> bool:
+    async def wait_for_copy(self, node: NodeId, key: bytes, until_s: float = math.inf) -> bool:
         """Wait for the running copy of a key's chunks to `node`. Returns whether it succeeded."""
         if (running := self._running.get((node, key))) is None:
             return True
         ended = running.ended
-        await (ended.wait() if until_s == math.inf else woken(ended, until_s - self._clock_s()))
+        await (
+            ended.wait()
+            if until_s == math.inf
+            else wait_for_event(ended, until_s - self._clock_s())
+        )
         return running.error is None
 
     async def _run(
@@ -219,8 +229,8 @@ class ChunkCopier(Part):
     ) -> None:
         try:
             read = partial(self.read_page, sorted(self.sources(key, first), key=node.__eq__))
-            fill = partial(running.paced.fill, partial(self.fill_at, node))
-            await self.copy(key, running.roots, partial(running.paced.read, read), fill)
+            fill = partial(running.paced.store_page, partial(self.store_page_at, node))
+            await self.copy(key, running.roots, partial(running.paced.read_page, read), fill)
             running.error = None
         except DynamoError as error:
             running.error = error.with_traceback(None)
@@ -228,31 +238,33 @@ class ChunkCopier(Part):
             del self._running[node, key]
             running.ended.set()
 
-    async def fetch(
+    async def fetch_tries(
         self, key: bytes, roots: Roots, until_s: float = math.inf, first: Sequence[NodeId] = ()
     ) -> None:
-        """Copy all chunks under `roots` to this node, and pin them (see `supply`)."""
-        await self.supply(self._view.me, key, roots, until_s, first)
+        """Copy all chunks under `roots` to this node, and pin them (see `copy_tries_to`)."""
+        await self.copy_tries_to(self._view.me, key, roots, until_s, first)
 
     async def fetch_if_quick(self, key: bytes, roots: Roots, until_s: float) -> bool:
-        """As `fetch`, but returns False once a copy has run for `QUICK_S`, or has failed."""
+        """As `fetch_tries`, but returns False once a copy has run for `QUICK_S`, or has failed."""
         self.lift_rate_limit(self._view.me, key)
-        if (left_s := QUICK_S - self.copying_s(self._view.me, key)) > 0:
+        if (left_s := QUICK_S - self.copy_age_s(self._view.me, key)) > 0:
             with suppress(DynamoError):
-                await self.fetch(key, roots, min(until_s, self._clock_s() + left_s))
+                await self.fetch_tries(key, roots, min(until_s, self._clock_s() + left_s))
                 return True
         return False
 
     # -- single chunks ---------------------------------------------------------------------------
 
-    async def fetch_one(self, key: bytes, roots: Roots, chunk_id: ChunkId) -> None:
+    async def fetch_chunk(self, key: bytes, roots: Roots, chunk_id: ChunkId) -> None:
         """Fetch one chunk into the cache unless this node has it. Raises `ChunksMissing`."""
-        if await self.store.engine.steps.run(self.store.of(key).find, chunk_id) is None:
+        if await self.store.engine.steps.run(self.store.chunks_of(key).find, chunk_id) is None:
             await self._read_ahead(key, roots, [chunk_id], self.sources(key), 0)
         else:
             await asyncio.sleep(0)
 
-    async def read(self, key: bytes, roots: Roots, work: Callable[[], _T], until_s: float) -> _T:
+    async def read_with_fetching(
+        self, key: bytes, roots: Roots, work: Callable[[], _T], until_s: float
+    ) -> _T:
         """Call `work` until it succeeds, and fetch the missing chunks after each failure.
 
         `work` is a step, and must be able to continue after a chunk that it could not load.
@@ -263,7 +275,7 @@ class ChunkCopier(Part):
             ChunksMissing: no source has one, or the time is up.
         """
         run_step = self.store.engine.steps.run
-        await run_step(keep, self.store.of(key), roots, PIN_S_MIN)
+        await run_step(pin_chunks, self.store.chunks_of(key), roots, PIN_S_MIN)
         sources, misses = self.sources(key), 0
         held = deque[tuple[ChunkId, bytes]](maxlen=READ_CHUNKS_IN_MEMORY_MAX)
         while True:

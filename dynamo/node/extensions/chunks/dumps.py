@@ -11,9 +11,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.core.chunks.heads import roots_of
-from dynamo.core.dumps.contents import DumpCursor, DumpPage, OpenKey, PageWanted, TriePiece
-from dynamo.core.dumps.tries import awaited_after
+from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.dumps.contents import (
+    DumpCursor,
+    DumpPage,
+    DumpPageRequest,
+    PartlyDumpedKey,
+    TriePiece,
+)
+from dynamo.core.dumps.tries import expected_chunk_ids
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import BadRequest, ChunksMissing, CodecError, DynamoError, NotReady
 from dynamo.node.extensions.chunks.answers import PIN_S_MAX
@@ -28,7 +34,7 @@ RESTARTS_MAX: Final = 3
 KEYS_AT_ONCE: Final = 8
 
 
-class DumpedChunks:
+class ChunkDumper:
     """Dumps and restores chunks. It keeps no state between requests."""
 
     def __init__(self, view: ClusterView, copier: ChunkCopier) -> None:
@@ -37,7 +43,9 @@ class DumpedChunks:
 
     # -- dumping ---------------------------------------------------------------------------------
 
-    async def with_chunks(self, page: DumpPage, start: DumpCursor, wanted: PageWanted) -> DumpPage:
+    async def with_chunks(
+        self, page: DumpPage, start: DumpCursor, wanted: DumpPageRequest
+    ) -> DumpPage:
         """Add the chunks of its large collections to a dump page that begins at `start`.
 
         The page is cut short if the chunks fill it.
@@ -48,7 +56,7 @@ class DumpedChunks:
         """
         pieces: list[TriePiece] = []
         for at, (key, state) in enumerate(zip(page.keys, page.states, strict=True)):
-            if not (roots := roots_of(state)):
+            if not (roots := roots_of_encoded(state)):
                 continue
             if wanted.format < 2:
                 raise BadRequest(
@@ -56,13 +64,13 @@ class DumpedChunks:
                     " again, with the same release as the nodes"
                 )
             before = DumpCursor(start.partition, page.keys[at - 1]) if at else start
-            if fill_a_page(pieces):
+            if have_enough_chunks_for_page(pieces):
                 return DumpPage(page.keys[:at], page.states[:at], before, page.may_lack, pieces)
             may_lack = page.may_lack
             try:
                 if not (awaited := await self._read(key, roots, before.open, pieces)):
                     continue
-                cursor = replace(before, open=OpenKey(key, state, awaited))
+                cursor = replace(before, open=PartlyDumpedKey(key, state, awaited))
             except CodecError as error:
                 raise BadRequest(f"a large collection cannot be dumped: {error}") from error
             except ChunksMissing as error:
@@ -79,7 +87,7 @@ class DumpedChunks:
         return replace(page, pieces=pieces)
 
     async def _read(
-        self, key: bytes, roots: list[bytes], begun: OpenKey | None, pieces: list[TriePiece]
+        self, key: bytes, roots: list[bytes], begun: PartlyDumpedKey | None, pieces: list[TriePiece]
     ) -> list[bytes]:
         """Append a key's chunks to `pieces` until the page is full.
 
@@ -88,13 +96,13 @@ class DumpedChunks:
         copier, is_first = self._copier, begun is None
         awaited = begun.awaited if begun else roots
         sources = [*dict.fromkeys([*copier.sources(key), *sorted(self._view.reachable)])]
-        while awaited and not fill_a_page(pieces):
+        while awaited and not have_enough_chunks_for_page(pieces):
             # Most collections fit into the first piece, so their chunks need not be pinned.
             pin_s = 0 if is_first else PIN_S_MAX
             request = ReadChunks(key, roots, awaited, True, copier.page_bytes_max, pin_s)
             held = await copier.read_page(sources, request)
             pieces.append(TriePiece(key, roots, held.chunks, is_first))
-            awaited, is_first = awaited_after(awaited, pieces[-1].chunks), False
+            awaited, is_first = expected_chunk_ids(awaited, pieces[-1].chunks), False
             await asyncio.sleep(0)
         return awaited
 
@@ -130,12 +138,14 @@ class DumpedChunks:
     async def _give(self, node: NodeId, pieces: Sequence[TriePiece]) -> DynamoError | None:
         try:
             for piece in pieces:
-                await self._copier.give(node, piece.key, piece.roots, piece.chunks, PIN_S_MAX)
+                await self._copier.store_chunks_at(
+                    node, piece.key, piece.roots, piece.chunks, PIN_S_MAX
+                )
         except DynamoError as error:
             return error.with_traceback(None)
         return None
 
 
-def fill_a_page(pieces: Sequence[TriePiece]) -> bool:
+def have_enough_chunks_for_page(pieces: Sequence[TriePiece]) -> bool:
     """Whether these pieces of large collections fill a page of a dump."""
     return len(pieces) >= PIECES_MAX or sum(piece.size_bytes for piece in pieces) >= PAGE_BYTES

@@ -9,21 +9,21 @@ Such a hint is not a copy of the write: it never counts towards W, and reads ign
 
 from functools import reduce
 
-from dynamo.core.chunks.heads import roots_in
+from dynamo.core.chunks.heads import roots_of_siblings
 from dynamo.core.cluster.features import Feature
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import BadRequest, ChunksMissing, Corrupted, DynamoError, NotReady
-from dynamo.node.calls import Send, call_all, give
+from dynamo.node.calls import Send, call_all, send_state
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
-from dynamo.rpc.messages.chunks import Pace, StoreCollectionHint
-from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
+from dynamo.rpc.messages.chunks import StoreCollectionHint, TransferKind
+from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaGet
 
 
 class CollectionHints(Part):
@@ -51,16 +51,16 @@ class CollectionHints(Part):
 
     def _keep(self, request: StoreCollectionHint, asked: IncomingCall) -> None:
         if asked.node == self._view.me:
-            self._view.require(Feature.LARGE_COLLECTION_HINTS)
+            self._view.require_feature(Feature.LARGE_COLLECTION_HINTS)
         if not is_node_id(request.target):
             raise BadRequest(f"{request.target!r:.80} is not a valid node id")
-        self._replica.check_takes_writes()
+        self._replica.check_accepts_writes()
         self._hints.merge(
             NodeId(request.target),
             request.key,
             request.state,
             self._ctx.wall_ms(),
-            lambda error: asked.respond(self._replica.outcome(error)),
+            lambda error: asked.respond(self._replica.reply_after_commit(error)),
         )
 
     async def deliver(self, node: NodeId, target: NodeId, key: bytes) -> None:
@@ -77,10 +77,14 @@ class CollectionHints(Part):
             state, held = await self._current(node, target, key)
             if state.is_empty:
                 return
-            if is_first and not {*roots_in(state)} <= {*roots_in(held)}:
-                await self._copier.supply(node, key, roots_in(state), pace=Pace.REPAIR)
+            if is_first and not {*roots_of_siblings(state)} <= {*roots_of_siblings(held)}:
+                await self._copier.copy_tries_to(
+                    node, key, roots_of_siblings(state), pace=TransferKind.REPAIR
+                )
             if clock_s() <= until_s:
-                return await give(self._send, node, key, encode_siblings(state), self._timeout_s)
+                return await send_state(
+                    self._send, node, key, encode_siblings(state), self._timeout_s
+                )
         raise ChunksMissing("the primaries of a large collection answer too slowly")
 
     async def _current(self, node: NodeId, target: NodeId, key: bytes) -> tuple[Siblings, Siblings]:
@@ -96,7 +100,7 @@ class CollectionHints(Part):
         copies = {
             primary: decode_siblings(reply.data)
             for primary, reply in replies.items()
-            if isinstance(reply, CopyHeld) and reply.data != MISSING
+            if isinstance(reply, CopyReply) and reply.data != MISSING
         }
         state, held = reduce(Siblings.merge, copies.values(), EMPTY), copies.get(node, EMPTY)
         kept = await self._hints.steps.run(self._hints.get, target, key)
@@ -104,7 +108,7 @@ class CollectionHints(Part):
         if held.clock().covers(hint.clock()):
             return held, held
         joined = state.merge(hint)
-        if {*roots_in(joined)} <= {*roots_in(state)}:
+        if {*roots_of_siblings(joined)} <= {*roots_of_siblings(state)}:
             return joined, held
         for primary in primaries:
             if not (view.is_removed(primary) or _has_answered(replies.get(primary))):
@@ -114,11 +118,13 @@ class CollectionHints(Part):
         return state.merge(_without_large_collections(hint)), held
 
 
-def _has_answered(reply: CopyHeld | DynamoError | None) -> bool:
-    return isinstance(reply, CopyHeld | Corrupted)
+def _has_answered(reply: CopyReply | DynamoError | None) -> bool:
+    return isinstance(reply, CopyReply | Corrupted)
 
 
 def _without_large_collections(state: Siblings) -> Siblings:
     """The entries of a state that have live values and do not refer to chunks."""
     entries = state.entries.items()
-    return Siblings({a: one for a, one in entries if one[1] and not roots_in(Siblings({a: one}))})
+    return Siblings(
+        {a: one for a, one in entries if one[1] and not roots_of_siblings(Siblings({a: one}))}
+    )

@@ -12,19 +12,28 @@ from msgspec.structs import replace
 
 from dynamo.node.context import NodeContext
 from dynamo.node.streaming.copy_budget import PAGE_BYTES_MIN
-from dynamo.node.streaming.state_puller import PAUSE_S_MAX, UNIT_BYTES, charge_ms, state_units
-from dynamo.node.tasks import woken
-from dynamo.rpc.messages.chunks import ChunksHeld, ChunksWanted, FillTries, Pace, ReadChunks
+from dynamo.node.streaming.state_puller import PAUSE_S_MAX, UNIT_BYTES, charge_ms, state_cost_units
+from dynamo.node.tasks import wait_for_event
+from dynamo.rpc.messages.chunks import (
+    ChunksReply,
+    FillTries,
+    MissingChunksReply,
+    ReadChunks,
+    TransferKind,
+)
 
 PACED_PIN_S_MIN: Final = int(1.5 * PAUSE_S_MAX)
 """The minimum time for which a rate-limited copy pins its chunks: longer than any pause."""
 
 
 class PacedCopy:
-    """Adds rate limiting to the reads and stores of one chunk copy. `Pace.NONE` disables it."""
+    """Adds rate limiting to the reads and stores of one chunk copy.
+
+    `TransferKind.NONE` disables it.
+    """
 
     def __init__(
-        self, ctx: NodeContext, pace: Pace, on_pulled: Callable[[int], None] | None
+        self, ctx: NodeContext, pace: TransferKind, on_pulled: Callable[[int], None] | None
     ) -> None:
         """`on_pulled` gets the size of each page. It is None unless this node is the receiver."""
         self._ctx = ctx
@@ -36,15 +45,15 @@ class PacedCopy:
 
     def lift_rate_limit(self) -> None:
         """Lift the rate limit, because a client is waiting for this copy."""
-        self._pace = Pace.NONE
+        self._pace = TransferKind.NONE
         self._rate_limit_lifted.set()
 
-    async def read(
-        self, source: Callable[[ReadChunks], Awaitable[ChunksHeld]], request: ReadChunks
+    async def read_page(
+        self, source: Callable[[ReadChunks], Awaitable[ChunksReply]], request: ReadChunks
     ) -> list[bytes]:
         """Read a page of chunks from the source, and record the pause that the pacers ask for."""
         if self._pace:
-            burst_bytes = max(int(self._ctx.pacer.burst() * UNIT_BYTES), PAGE_BYTES_MIN)
+            burst_bytes = max(int(self._ctx.pacer.burst_units() * UNIT_BYTES), PAGE_BYTES_MIN)
             request = replace(
                 request,
                 bytes_max=min(request.bytes_max, burst_bytes),
@@ -55,13 +64,13 @@ class PacedCopy:
         self._pause_ms, self._is_source_pinned = held.pause_ms, request.pin_s > 0
         if self._on_pulled:
             self._on_pulled(sum(map(len, held.chunks)))
-            own_ms = charge_ms(self._ctx, self._pace, state_units(held.chunks))
+            own_ms = charge_ms(self._ctx, self._pace, state_cost_units(held.chunks))
             self._pause_ms = max(self._pause_ms, own_ms)
         return held.chunks
 
-    async def fill(
-        self, receiver: Callable[[FillTries], Awaitable[ChunksWanted]], page: FillTries
-    ) -> ChunksWanted:
+    async def store_page(
+        self, receiver: Callable[[FillTries], Awaitable[MissingChunksReply]], page: FillTries
+    ) -> MissingChunksReply:
         """Store a page at the receiver, then pause. A skipped pause makes the next pause longer."""
         pause_s, self._pause_ms = min(self._pause_ms / 1000, PAUSE_S_MAX), 0
         wanted = await receiver(
@@ -70,5 +79,5 @@ class PacedCopy:
         # After the last page, this node pauses only if it is the receiver. As the sender it must
         # send the key's root record without delay, so it pauses before its next key instead.
         if pause_s and (self._on_pulled if wanted.is_complete else self._is_source_pinned):
-            await woken(self._rate_limit_lifted, pause_s)
+            await wait_for_event(self._rate_limit_lifted, pause_s)
         return wanted

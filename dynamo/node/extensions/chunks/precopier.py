@@ -18,16 +18,16 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_of, whole_bytes
+from dynamo.core.chunks.heads import bytes_with_chunks, roots_of_encoded
 from dynamo.core.cluster.placement import Replicas
-from dynamo.core.rebalancing.move_progress import ChunkProgress, sources_of
+from dynamo.core.rebalancing.move_progress import ChunkProgress, copy_sources_of
 from dynamo.errors import DynamoError, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.streaming.copy_budget import PARTITIONS_AT_ONCE
-from dynamo.rpc.messages.chunks import Pace
+from dynamo.rpc.messages.chunks import TransferKind
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.rows import row_prefix, storage_key_in
 from dynamo.storage.objects import ObjectStore
@@ -102,7 +102,7 @@ class ChunkPrecopier(Part):
         start: bytes | None = b"" if self._objects.chunks.exist else None
         if start is not None and self._engine.steps.may_restart:
             starts = map(partition_prefix, range(self._view.ring.partitions))
-            self._engine.steps.require_ranges(
+            self._engine.steps.require_ranges_cached(
                 *[KeyRange(Table.CHUNKS, one, None, 1, values=False) for one in starts]
             )
         try:
@@ -119,7 +119,7 @@ class ChunkPrecopier(Part):
         return (
             partition in placement.queued
             and placement.targets[partition] == targets
-            and sources_of(placement, partition)[:1] == [view.me]
+            and copy_sources_of(placement, partition)[:1] == [view.me]
             and view.reachable.issuperset(targets)
         )
 
@@ -184,16 +184,16 @@ class ChunkPrecopier(Part):
         n = len(self._view.primaries(key))
         old = self._view.placement.replicas[partition][:n]
         # Only the first round is rate-limited. Later rounds must keep up with clients' writes.
-        pace = Pace.MOVE if rounds.last_s == math.inf else Pace.NONE
+        pace = TransferKind.MOVE if rounds.last_s == math.inf else TransferKind.NONE
         for node in rounds.targets[:n]:
             state = None if node in old else await run_step(self._objects.get, key)
-            if not (state and (roots := roots_of(state))):
+            if not (state and (roots := roots_of_encoded(state))):
                 continue
             if await run_step(self._exceeds_one_message, storage_key, state):
-                await self._copier.supply(node, key, roots, pace=pace)
+                await self._copier.copy_tries_to(node, key, roots, pace=pace)
 
     def _exceeds_one_message(self, storage_key: bytes, state: bytes) -> bool:
-        if whole_bytes(state) > self._copier.page_bytes_max:
+        if bytes_with_chunks(state) > self._copier.page_bytes_max:
             return True
         prefix, most = row_prefix(storage_key), key_chunks.SLICE_CHUNKS
         return len(self._engine.keys(Table.CHUNKS, prefix, after_prefix(prefix), most + 1)) > most

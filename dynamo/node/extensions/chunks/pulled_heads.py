@@ -9,13 +9,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, Corrupted, DynamoError
-from dynamo.node.calls import Send, call, checked, committed_step
+from dynamo.node.calls import Send, await_commit_in_step, call, raise_if_error
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.rpc.messages.chunks import Pace
+from dynamo.rpc.messages.chunks import TransferKind
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.objects import ObjectStore
@@ -25,7 +25,7 @@ FETCHES_MAX: Final = 8
 """Attempts for a key that changes faster than it is fetched. A later call continues the copy."""
 
 
-class PulledHeads:
+class PulledHeadMerger:
     """Merges fetched states for `StatePuller` when their chunks have to be fetched first."""
 
     def __init__(
@@ -38,7 +38,11 @@ class PulledHeads:
         self._timeout_s = ctx.config.replica_timeout_s
 
     async def merge(
-        self, peer: NodeId, states: Sequence[tuple[bytes, bytes]], arrived_s: float, pace: Pace
+        self,
+        peer: NodeId,
+        states: Sequence[tuple[bytes, bytes]],
+        arrived_s: float,
+        pace: TransferKind,
     ) -> None:
         """Merge encoded keys' states durably. One that fails does not hold up the others.
 
@@ -56,10 +60,10 @@ class PulledHeads:
                     if not isinstance(error, ChunksMissing):
                         return
 
-        if await self._merge([one for one in states if not roots_of(one[1])], arrived_s):
-            states = [one for one in states if roots_of(one[1])]
+        if await self._merge([one for one in states if not roots_of_encoded(one[1])], arrived_s):
+            states = [one for one in states if roots_of_encoded(one[1])]
         await asyncio.gather(*map(work, [iter(states)] * KEYS_AT_ONCE))
-        checked(errors[0] if errors else None)
+        raise_if_error(errors[0] if errors else None)
 
     def _is_fresh(self, arrived_s: float) -> bool:
         return asyncio.get_running_loop().time() <= arrived_s + self._timeout_s
@@ -72,10 +76,10 @@ class PulledHeads:
             self._objects.merge_batch(states if is_fresh else (), on_done)
             return is_fresh
 
-        return await committed_step(self._objects.steps, merge)
+        return await await_commit_in_step(self._objects.steps, merge)
 
     async def _merge_one(
-        self, peer: NodeId, key: bytes, state: bytes, read_s: float, pace: Pace
+        self, peer: NodeId, key: bytes, state: bytes, read_s: float, pace: TransferKind
     ) -> None:
         for _ in range(FETCHES_MAX):
             if not self._is_fresh(read_s):
@@ -85,7 +89,9 @@ class PulledHeads:
             with suppress(ChunksMissing):
                 if await self._merge([(key, state)], read_s):
                     return
-            await self._copier.supply(self._me, key, roots_of(state), first=[peer], pace=pace)
+            await self._copier.copy_tries_to(
+                self._me, key, roots_of_encoded(state), first=[peer], pace=pace
+            )
         raise ChunksMissing(f"a large collection changes faster than it is copied from {peer}")
 
     async def _read(self, peer: NodeId, key: bytes) -> bytes:

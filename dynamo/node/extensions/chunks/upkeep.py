@@ -13,18 +13,18 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.chunks.chunk import ChunkId, id_of
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.ids import decode_key
-from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DynamoError
-from dynamo.node.calls import Send, call_all, committed
+from dynamo.node.calls import Send, await_commit, call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
-from dynamo.node.tasks import woken
-from dynamo.rpc.messages.chunks import ChunksHeld, ReadChunks
-from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet
+from dynamo.node.tasks import wait_for_event
+from dynamo.rpc.messages.chunks import ChunksReply, ReadChunks
+from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet
 from dynamo.storage.chunks.key_chunks import ChunkBatch, KeyChunks, Pin
 from dynamo.storage.chunks.sweep import MissingChunk, missing_roots, sweep_rows
 from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_storage_key
@@ -75,15 +75,15 @@ class ChunkUpkeep(Part):
     def metrics(self) -> Sequence[Metric]:
         return [
             Gauge("chunks_damaged", "chunks that wait for a repair", lambda: len(self._missing)),
-            Count(
+            CounterMetric(
                 "chunks_repaired", "damaged chunks that were replaced", lambda: self._repaired_count
             ),
         ]
 
     async def check(self, key: bytes, state: bytes | None) -> None:
         """Check the root chunks of a key that the scrubber has reached, and schedule its sweep."""
-        if state and roots_of(state):
-            chunks = self._store.of(key)
+        if state and roots_of_encoded(state):
+            chunks = self._store.chunks_of(key)
             await self._run_step(lambda: self._note(missing_roots(chunks)))
             chunks.sweep_later()
 
@@ -92,7 +92,7 @@ class ChunkUpkeep(Part):
     async def _free(self) -> None:
         store = self._store
         if not store.with_garbage:
-            await (woken(store.has_work, CHECK_S) if store.busy else store.has_work.wait())
+            await (wait_for_event(store.has_work, CHECK_S) if store.busy else store.has_work.wait())
         store.has_work.clear()
         if store.sweeps:
             self._has_sweeps.set()
@@ -106,7 +106,7 @@ class ChunkUpkeep(Part):
         while store.with_garbage and len(slices) < SLICES_AT_ONCE:
             chunks = store.with_garbage.pop(next(iter(store.with_garbage)))
             slices.append(ended := asyncio.Event())
-            await self._run_step(chunks.free, partial(_set, ended))
+            await self._run_step(chunks.free_garbage_slice, partial(_set, ended))
             await asyncio.sleep(0)
         for ended in slices:
             await ended.wait()
@@ -155,7 +155,7 @@ class ChunkUpkeep(Part):
         engine, fetched = self._store.engine, asyncio.Event()
         page = Table.CHUNKS, self._cursors[prefix], after_prefix(prefix), SWEPT_ROWS, SWEPT_BYTES
         engine.prefetch_ranges([KeyRange(*page)], fetched.set)
-        await woken(fetched, RETRY_S)
+        await wait_for_event(fetched, RETRY_S)
         rows, freed, missing = await self._run_step(
             lambda: (rows := engine.scan(*page), *sweep_rows(self._store, rows))
         )
@@ -207,20 +207,20 @@ class ChunkUpkeep(Part):
         others = [node for node in self._view.primaries(key) if node != me]
         request = ReadChunks(key, [], [missing.id], False, 0, 0)
         replies = (await self._ask(dict.fromkeys([me, *others], request))).values()
-        answers = [one.chunks for one in replies if isinstance(one, ChunksHeld)]
+        answers = [one.chunks for one in replies if isinstance(one, ChunksReply)]
         if found := [data for some in answers for data in some if id_of(data) == missing.id]:
-            await committed(partial(chunks.commit, ChunkBatch(None, {missing.id: found[0]})))
+            await await_commit(partial(chunks.commit, ChunkBatch(None, {missing.id: found[0]})))
             self._repaired_count += 1
         elif len(answers) == len(replies):
             own = await self._run_step(self._objects.clock, key)
             clocks = await self._ask(dict.fromkeys(others, ReplicaGet(key, "", True)))
             # A replica with the same clock has the same damage, and is no replacement.
             is_elsewhere = any(
-                isinstance(one, CopyHeld) and one.data not in (b"", own) for one in clocks.values()
+                isinstance(one, CopyReply) and one.data not in (b"", own) for one in clocks.values()
             )
             if is_elsewhere and await self._is_needed(missing):
                 log.error("a damaged copy is given up", extra={"key": f"{decode_key(key)}"[:200]})
-                await committed(partial(self._objects.give_up, key))
+                await await_commit(partial(self._objects.mark_lost, key))
 
 
 def _set(event: asyncio.Event, _error: object) -> None:

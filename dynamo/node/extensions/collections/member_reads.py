@@ -11,15 +11,15 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_in
-from dynamo.core.chunks.workspace import Forest, Unfinished
+from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.workspace import ChunkWorkspace, WorkSliceExceeded
 from dynamo.core.datatypes.content import Content
-from dynamo.core.datatypes.join import content_now, time_for, values_of
+from dynamo.core.datatypes.join import content_now, expiry_check_time_ms, values_of
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.queries import SELECTED_BYTES_MAX, MemberQuery, MemberQueryResult
-from dynamo.core.datatypes.members.selector import Selector
+from dynamo.core.datatypes.members.selector import MemberSelector
 from dynamo.core.datatypes.operations import ReadResult
-from dynamo.core.datatypes.versions import pack, pack_content, unpack_content, unpacker
+from dynamo.core.datatypes.versions import make_unpacker, pack, pack_content, unpack_content
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import check_encoded_key
 from dynamo.core.versioning.siblings import Siblings
@@ -28,7 +28,10 @@ from dynamo.node.calls import Send, call
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.answers import PIN_S_MIN
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.extensions.collections.workspaces import IN_MEMORY_CHUNK_BYTES_MAX, KeyForests
+from dynamo.node.extensions.collections.workspaces import (
+    IN_MEMORY_CHUNK_BYTES_MAX,
+    WorkspaceProvider,
+)
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
@@ -45,29 +48,29 @@ _MEMBER_BYTES: Final = 256  # memory per decoded member, besides its name and te
 _HELD_BYTES_MAX: Final = 2 * SELECTED_BYTES_MAX
 _BUSY_S: Final = 0.05
 
-_unpack_queries = unpacker(list[MemberQuery], "queries")
-_unpack_answers = unpacker(list[MemberQueryResult | None], "answers to queries")
+_unpack_queries = make_unpacker(list[MemberQuery], "queries")
+_unpack_answers = make_unpacker(list[MemberQueryResult | None], "answers to queries")
 
 
 class _QueryRun:
     """Runs the member queries of one read of a large collection, a slice at a time.
 
-    `advance` may be called again after any error but `Unfinished`.
+    `advance` may be called again after any error but `WorkSliceExceeded`.
     """
 
     def __init__(
         self,
-        forest: Forest,
+        workspace: ChunkWorkspace,
         state: Siblings,
         queries: Sequence[MemberQuery],
         now_ms: Callable[[], int],
     ) -> None:
-        self.forest = forest
+        self.workspace = workspace
         self._join: Callable[[], Content | None] | None
-        self._join = partial(content_now, values_of(state), now_ms, forest)
+        self._join = partial(content_now, values_of(state), now_ms, workspace)
         self._content: Content | None = None
         self._waiting = list(dict.fromkeys(queries))
-        self._selector: Selector | None = None
+        self._selector: MemberSelector | None = None
         self._answers: dict[MemberQuery, MemberQueryResult] = {}
         self._size_bytes = self._count = 0
 
@@ -79,16 +82,18 @@ class _QueryRun:
     def advance(self) -> ReadResult | None:
         """Run the queries until this slice's steps are used up. Returns None if work is left."""
         if self._join is not None:
-            self.forest.begin_attempt()
+            self.workspace.begin_attempt()
             self._content, self._join = self._join(), None
         content = self._content
         while content is not None and is_chunked(content.root) and self._waiting:
             if (query := self._waiting[-1]).kind in (None, content.kind):
                 # A query that was waiting for a missing chunk resumes even if the time slice is
                 # over. Otherwise the fetched chunk could be evicted again before it is used.
-                if self._selector is None and self.forest.is_slice_over:
+                if self._selector is None and self.workspace.is_slice_over:
                     return None
-                one = self._selector = self._selector or Selector(content.root, content.kind, query)
+                one = self._selector = self._selector or MemberSelector(
+                    content.root, content.kind, query
+                )
                 if not one.advance(pauses=True):
                     return None
                 self._answers[query], self._selector = one.selected, None
@@ -110,7 +115,7 @@ class MemberReads(Part):
         time: ClusterTime,
         send: Send,
         chunks: ChunkCopier,
-        forests: KeyForests,
+        workspaces: WorkspaceProvider,
     ) -> None:
         self._ctx = ctx
         self._view = view
@@ -118,7 +123,7 @@ class MemberReads(Part):
         self._send = send
         self._chunks = chunks
         self._steps = chunks.store.engine.steps
-        self._forests = forests
+        self._workspaces = workspaces
         self._large = asyncio.Semaphore(LARGE_AT_ONCE_MAX)
         self._turn_steps = 0
 
@@ -127,11 +132,11 @@ class MemberReads(Part):
 
     def answer_now(self, key_request: AnyKeyRequest) -> FallbackReason | None:
         """Answer the request's queries without waiting, or return why `answer` is needed."""
-        if key_request.queries is not None and roots_in(key_request.state):
+        if key_request.queries is not None and roots_of_siblings(key_request.state):
             key, state, queries = key_request.encoded, key_request.state, key_request.queries
             with suppress(DynamoError, PageMiss):  # `answer` meets it again
-                key_request.query_results = self._steps.attempt(
-                    partial(self._at_once, key, state, queries, self._time.sure_ms)
+                key_request.query_results = self._steps.run_once(
+                    partial(self._at_once, key, state, queries, self._time.synchronised_now_ms)
                 )
             if key_request.query_results is None:
                 return FallbackReason.CHUNKS
@@ -140,9 +145,9 @@ class MemberReads(Part):
     async def answer(self, key_request: AnyKeyRequest) -> None:
         """Answer the queries. Raises a `DynamoError` if the chunks cannot be read in time."""
         ctx = self._ctx
-        if key_request.queries is None or not roots_in(key_request.state):
+        if key_request.queries is None or not roots_of_siblings(key_request.state):
             return
-        now_ms = time_for(values_of(key_request.state), self._time.sure_ms)
+        now_ms = expiry_check_time_ms(values_of(key_request.state), self._time.synchronised_now_ms)
         if ctx.me not in self._view.primaries(key_request.encoded) or await self._steps.run(
             self._is_stuck, key_request
         ):
@@ -158,24 +163,27 @@ class MemberReads(Part):
     def _is_stuck(self, key_request: AnyKeyRequest) -> bool:
         """Whether the local copy is outdated, and the disk may lack the space to update it."""
         store = self._chunks.store
-        is_behind = roots_in(key_request.state) != store.of(key_request.encoded).newest_roots()
+        is_behind = (
+            roots_of_siblings(key_request.state)
+            != store.chunks_of(key_request.encoded).newest_roots()
+        )
         return is_behind and store.engine.size.room_bytes < IN_MEMORY_CHUNK_BYTES_MAX
 
     def _at_once(
         self, key: bytes, state: Siblings, queries: Sequence[MemberQuery], now_ms: Callable[[], int]
     ) -> ReadResult | None:
         """Answer member queries without waiting; None if this loop turn's steps are used up."""
-        forest = self._forests.for_read(key)
-        forest.steps = self._turn_steps
-        if forest.is_slice_over:
+        workspace = self._workspaces.for_read(key)
+        workspace.steps = self._turn_steps
+        if workspace.is_slice_over:
             return None
         if not self._turn_steps:
             self._ctx.loop.call_soon(self._begin_turn)
         try:
-            seen = _QueryRun(forest, state, queries, now_ms).advance()
+            seen = _QueryRun(workspace, state, queries, now_ms).advance()
         finally:
-            self._turn_steps = forest.steps + 1
-        self._forests.succeeded(key, forest)
+            self._turn_steps = workspace.steps + 1
+        self._workspaces.record_success(key, workspace)
         return seen
 
     def _begin_turn(self) -> None:
@@ -188,11 +196,16 @@ class MemberReads(Part):
         now_ms: int,
         held: AsyncExitStack,
     ) -> ReadResult:
-        ctx, key, roots, work = self._ctx, key_request.encoded, roots_in(key_request.state), None
+        ctx, key, roots, work = (
+            self._ctx,
+            key_request.encoded,
+            roots_of_siblings(key_request.state),
+            None,
+        )
         is_large = False
         while ctx.loop.time() < key_request.deadline_s:
             work = work or _QueryRun(
-                self._forests.for_read(key), key_request.state, queries, lambda: now_ms
+                self._workspaces.for_read(key), key_request.state, queries, lambda: now_ms
             )
             if not is_large and (is_large := work.size_bytes > LARGE_BYTES):
                 try:
@@ -202,16 +215,18 @@ class MemberReads(Part):
                         await held.enter_async_context(self._large)
                 except TimeoutError:
                     raise Overloaded("too many large collections are being read") from None
-            await self._forests.next_slice()
-            work.forest.steps = 0
+            await self._workspaces.wait_for_next_slice()
+            work.workspace.steps = 0
             try:
-                if seen := await self._chunks.read(
+                if seen := await self._chunks.read_with_fetching(
                     key, roots, work.advance, key_request.deadline_s
                 ):
-                    await self._steps.run(self._forests.succeeded, key, work.forest)
+                    await self._steps.run(self._workspaces.record_success, key, work.workspace)
                     return seen
-            except Unfinished as unfinished:
-                await self._forests.finish(key, unfinished, key_request.deadline_s)
+            except WorkSliceExceeded as unfinished:
+                await self._workspaces.await_background_work(
+                    key, unfinished, key_request.deadline_s
+                )
                 work = None
         raise DeadlineExceeded(definite=True)
 
@@ -238,7 +253,7 @@ class MemberReads(Part):
             if not reply.is_merging:
                 return _seen_in(reply, queries)
             if left_s < 2 * _BUSY_S:
-                raise NotReady(Unfinished.REASON)
+                raise NotReady(WorkSliceExceeded.REASON)
             await asyncio.sleep(_BUSY_S)
         return None
 
@@ -247,11 +262,11 @@ class MemberReads(Part):
         state, queries = decode_siblings(request.state), _unpack_queries(request.queries)
         try:
             seen = self._at_once(key, state, queries, lambda: request.now_ms)
-        except Unfinished as unfinished:
-            self._forests.begin(key, unfinished)
+        except WorkSliceExceeded as unfinished:
+            self._workspaces.start_background_work(key, unfinished)
             asked.respond(MembersSelected(b"", b"", is_merging=True))
             return
-        answers = pack([seen.answer_to(query) for query in queries]) if seen else b""
+        answers = pack([seen.selected_members(query) for query in queries]) if seen else b""
         if seen is None or len(answers) > self._chunks.page_bytes_max:
             asked.respond(MembersSelected(b"", b""))
         else:

@@ -17,14 +17,14 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.chunks.chunk import ChunkId, TrieChunk
-from dynamo.core.chunks.workspace import ChunksInMemory, Forest, Unfinished
-from dynamo.core.support.metrics import Count, Metric
+from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace, WorkSliceExceeded
+from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import ChunksMissing, DynamoError, NotReady
-from dynamo.node.calls import checked
+from dynamo.node.calls import raise_if_error
 from dynamo.node.extensions.chunks.answers import PIN_S_MAX, PIN_S_MIN
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.part import Part
-from dynamo.node.tasks import Tasks, woken
+from dynamo.node.tasks import Tasks, wait_for_event
 from dynamo.storage.chunks.key_chunks import RECEIVED_MAX, SLICE_CHUNKS, KeyChunks
 from dynamo.storage.chunks.walks import TrieSet, TrieWalk
 from dynamo.storage.records import after_prefix
@@ -72,7 +72,7 @@ class _LongWork:
     the local copy had when the operation began.
     """
 
-    forest: Forest
+    workspace: ChunkWorkspace
     head: Sequence[ChunkId]
     is_in_memory: bool
     fetched_bytes: int = 0
@@ -85,8 +85,8 @@ class _LongWork:
     timer: asyncio.TimerHandle | None = None
 
 
-class KeyForests(Part):
-    """Makes a `Forest`, the view of a key's chunks, for each attempt of a request.
+class WorkspaceProvider(Part):
+    """Makes a `ChunkWorkspace`, the view of a key's chunks, for each attempt of a request.
 
     Keys are encoded.
     """
@@ -102,30 +102,35 @@ class KeyForests(Part):
 
     def metrics(self) -> Sequence[Metric]:
         meaning = "slices of long reads, merges and removals in large collections"
-        return [Count("collection_slices", meaning, lambda: self._slices)]
+        return [CounterMetric("collection_slices", meaning, lambda: self._slices)]
 
-    def for_read(self, key: bytes, refusal: str = "") -> Forest:
+    def for_read(self, key: bytes, refusal: str = "") -> ChunkWorkspace:
         """A view of a key's chunks for a read, with the saved results of background work."""
-        chunks = self._store.of(key)
-        forest = Forest(chunks, refusal=refusal)
+        chunks = self._store.chunks_of(key)
+        workspace = ChunkWorkspace(chunks, refusal=refusal)
         if (
             (work := self._work.get(key))
             and work.ended.is_set()
             and (work.is_in_memory or tuple(work.roots) in chunks.pins)
         ):
-            forest.progress, forest.has_paused = dict(work.forest.progress), True
-            forest.searched, forest.minted = work.forest.searched, work.forest.minted
-            forest.made = dict(work.forest.made)
-        return forest
+            workspace.progress, workspace.has_paused = dict(work.workspace.progress), True
+            workspace.searched, workspace.minted = work.workspace.searched, work.workspace.minted
+            workspace.made = dict(work.workspace.made)
+        return workspace
 
-    def for_update(self, key: bytes, refusal: str) -> Forest:
-        """Like `for_read`, for an update. Raises `Unfinished` during background work on the key."""
+    def for_update(self, key: bytes, refusal: str) -> ChunkWorkspace:
+        """Like `for_read`, for an update.
+
+        Raises `WorkSliceExceeded` during background work on the key.
+        """
         if (work := self._work.get(key)) and (work.is_reserved or not work.ended.is_set()):
-            raise Unfinished(Forest(self._store.of(key)), iter(()))
+            raise WorkSliceExceeded(ChunkWorkspace(self._store.chunks_of(key)), iter(()))
         return self.for_read(key, refusal)
 
-    def succeeded(self, key: bytes, forest: Forest, roots: Sequence[ChunkId] = ()) -> None:
-        """Record that a read or update of a large collection has succeeded with `forest`.
+    def record_success(
+        self, key: bytes, workspace: ChunkWorkspace, roots: Sequence[ChunkId] = ()
+    ) -> None:
+        """Record that a read or update of a large collection has succeeded with `workspace`.
 
         An update passes the `roots` of the new version, whose new chunks then go to the chunk
         store. If the request used the saved result of a background operation, that result is kept
@@ -133,22 +138,22 @@ class KeyForests(Part):
         removed members on the disk.
         """
         if roots:
-            self._hand_over(key, forest, roots)
-        if forest.has_resumed and (work := self._work.get(key)) and work.ended.is_set():
-            for progress in work.forest.progress.values():
+            self._hand_over(key, workspace, roots)
+        if workspace.has_resumed and (work := self._work.get(key)) and work.ended.is_set():
+            for progress in work.workspace.progress.values():
                 progress.pauses = 0
-            if work.head and work.head == self._store.of(key).newest_roots():
+            if work.head and work.head == self._store.chunks_of(key).newest_roots():
                 self._keep(key, work)
 
-    def begin(self, key: bytes, unfinished: Unfinished) -> None:
+    def start_background_work(self, key: bytes, unfinished: WorkSliceExceeded) -> None:
         """Continue a request's paused work in a background task, unless the key has one.
 
         Raises `Overloaded` if there are too many tasks.
         """
-        earlier, head = self._work.get(key), self._store.of(key).newest_roots()
+        earlier, head = self._work.get(key), self._store.chunks_of(key).newest_roots()
         is_in_memory = self._store.engine.size.room_bytes < IN_MEMORY_CHUNK_BYTES_MAX
-        work = _LongWork(unfinished.forest, head, is_in_memory)
-        if not work.forest.progress or (earlier is not None and not earlier.ended.is_set()):
+        work = _LongWork(unfinished.workspace, head, is_in_memory)
+        if not work.workspace.progress or (earlier is not None and not earlier.ended.is_set()):
             return
         self._tasks.spawn(self._run(key, work, unfinished), "work on a large collection")
         self._work[key] = work
@@ -156,29 +161,31 @@ class KeyForests(Part):
             earlier.timer.cancel()
             work.kept_s, work.roots = earlier.kept_s, earlier.roots
 
-    async def finish(self, key: bytes, unfinished: Unfinished, until_s: float) -> None:
+    async def await_background_work(
+        self, key: bytes, unfinished: WorkSliceExceeded, until_s: float
+    ) -> None:
         """Run a request's paused work in the background and wait for it, before a retry.
 
         Raises:
             NotReady: the time is up; the work goes on.
             DynamoError: the work has failed.
         """
-        await self._store.engine.steps.run(self.begin, key, unfinished)
+        await self._store.engine.steps.run(self.start_background_work, key, unfinished)
         if (work := self._work.get(key)) is None:
             return
-        is_own = work.forest is unfinished.forest
+        is_own = work.workspace is unfinished.workspace
         work.is_reserved |= is_own
         try:
-            await woken(work.ended, until_s - self._loop.time())
+            await wait_for_event(work.ended, until_s - self._loop.time())
         finally:
             work.is_reserved &= not is_own
         if not is_own:  # resume the waiting requests one per turn of the loop
-            await self.next_slice()
+            await self.wait_for_next_slice()
         if not work.ended.is_set() or self._loop.time() >= until_s:
-            raise NotReady(Unfinished.REASON)
-        checked(work.error)
+            raise NotReady(WorkSliceExceeded.REASON)
+        raise_if_error(work.error)
 
-    async def catch_up(
+    async def fetch_missing_chunks(
         self,
         key: bytes,
         roots: Sequence[ChunkId],
@@ -190,43 +197,45 @@ class KeyForests(Part):
         """Fetch the chunks under the `roots` that an update has read, and the one that it missed.
 
         Returns:
-            False if that takes long and the update can do without this node's copy (`can_spare`).
-            The chunks are then fetched in the background.
+            False if that takes long and the update can do without this node's copy
+            (`can_spare`). The chunks are then fetched in the background.
 
         Raises:
             ChunksMissing: no node has them, or the time is up.
         """
-        copier, chunks, has_tries = self._copier, self._store.of(key), True
+        copier, chunks, has_tries = self._copier, self._store.chunks_of(key), True
         if (pin := chunks.pins.get(tuple(roots))) is not None and pin.is_complete:
             await asyncio.sleep(_RETRY_S)  # the chunk is damaged, or another update fetched it
         elif can_spare:
             has_tries = await copier.fetch_if_quick(key, roots, until_s)
         else:
-            await copier.fetch(key, roots, until_s)
+            await copier.fetch_tries(key, roots, until_s)
         for chunk_id in missing.ids[:1]:
-            await copier.fetch_one(key, roots, chunk_id)
+            await copier.fetch_chunk(key, roots, chunk_id)
         return has_tries
 
-    async def next_slice(self) -> None:
+    async def wait_for_next_slice(self) -> None:
         """Yield, so that each turn of the loop runs only one slice of work on large collections."""
         self._slices += 1
         async with self._turn:
             await asyncio.sleep(0)
 
-    async def _run(self, key: bytes, work: _LongWork, unfinished: Unfinished) -> None:
-        forest, began_s = unfinished.forest, self._loop.time()
+    async def _run(self, key: bytes, work: _LongWork, unfinished: WorkSliceExceeded) -> None:
+        workspace, began_s = unfinished.workspace, self._loop.time()
         try:
-            await (self._fetch_into_memory if work.is_in_memory else self._spill)(key, work, forest)
+            await (self._fetch_into_memory if work.is_in_memory else self._spill)(
+                key, work, workspace
+            )
             fetched_s = await self._fetch_chunks(key, -math.inf)
             for _ in unfinished.slices:
                 took_s = self._loop.time() - began_s
                 work.kept_s = min(max(work.kept_s, _KEPT_FACTOR * took_s), PIN_S_MAX)
-                self._store.of(key).pin(work.roots, work.kept_s, awaits_head=False)
-                await self.next_slice()
-                if forest.made and not forest.is_editing:
-                    await self._spill(key, work, forest)
+                self._store.chunks_of(key).pin(work.roots, work.kept_s, awaits_head=False)
+                await self.wait_for_next_slice()
+                if workspace.made and not workspace.is_editing:
+                    await self._spill(key, work, workspace)
                 fetched_s = await self._fetch_chunks(key, fetched_s)
-            await self._spill(key, work, forest)
+            await self._spill(key, work, workspace)
             self._keep(key, work)
         except DynamoError as error:
             work.error = NotReady(f"the work on this large collection has failed: {error}")
@@ -240,41 +249,51 @@ class KeyForests(Part):
 
         A slice cannot start again, so it is no step, and must find its chunks there.
         """
-        engine, prefix = self._store.engine, self._store.of(key).prefix
+        engine, prefix = self._store.engine, self._store.chunks_of(key).prefix
         if not engine.is_cold or self._loop.time() < fetched_s + _FETCHED_S:
             return fetched_s
         fetched, rows = asyncio.Event(), (Table.CHUNKS, prefix, after_prefix(prefix), sys.maxsize)
         engine.prefetch_ranges([KeyRange(*rows, _FETCHED_BYTES_MAX)], fetched.set)
-        await woken(fetched, PIN_S_MIN / 2)
+        await wait_for_event(fetched, PIN_S_MIN / 2)
         return self._loop.time()
 
-    async def _spill(self, key: bytes, work: _LongWork, forest: Forest) -> None:
+    async def _spill(self, key: bytes, work: _LongWork, workspace: ChunkWorkspace) -> None:
         """Store and pin on this node's disk the chunks that background work needs or has made."""
         if work.is_in_memory:
-            work.made_bytes = sum(len(data) for data, _ in forest.made.values())
+            work.made_bytes = sum(len(data) for data, _ in workspace.made.values())
             self._check_memory()
             return
-        chunks, before, roots = self._store.of(key), work.roots, forest.roots_in_progress()
+        chunks, before, roots = (
+            self._store.chunks_of(key),
+            work.roots,
+            workspace.roots_in_progress(),
+        )
         chunks.pin(roots, work.kept_s, awaits_head=False)
-        await self.next_slice()
-        if len(forest.made) <= RECEIVED_MAX:  # few enough to send to the replicas with the write
-            self._hand_over(key, forest, roots)
-        await self._copier.give(None, key, roots, forest.take_made(roots), PIN_S_MIN)
-        await self._copier.fetch(key, roots)
+        await self.wait_for_next_slice()
+        if len(workspace.made) <= RECEIVED_MAX:  # few enough to send to the replicas with the write
+            self._hand_over(key, workspace, roots)
+        await self._copier.store_chunks_at(
+            None, key, roots, workspace.take_new_chunks(roots), PIN_S_MIN
+        )
+        await self._copier.fetch_tries(key, roots)
         work.roots = roots
         if before != roots and tuple(before) in chunks.pins:
             chunks.unpin(tuple(before))
 
-    async def _fetch_into_memory(self, key: bytes, work: _LongWork, forest: Forest) -> None:
+    async def _fetch_into_memory(
+        self, key: bytes, work: _LongWork, workspace: ChunkWorkspace
+    ) -> None:
         """Fetch into memory the chunks that background work needs and this node has not stored."""
-        forest.source = held = _MemoryChunkOverlay(self._store.of(key))
-        work.roots = [root for root in forest.roots_in_progress() if root not in forest.made]
+        workspace.source = held = _MemoryChunkOverlay(self._store.chunks_of(key))
+        work.roots = [root for root in workspace.roots_in_progress() if root not in workspace.made]
         walk, until_s = TrieWalk(work.roots), self._loop.time() + PIN_S_MAX
         while not walk.is_over:
             take = partial(held.load_next_chunks, walk)
-            work.fetched_bytes += await self._copier.read(key, work.roots, take, until_s)
+            work.fetched_bytes += await self._copier.read_with_fetching(
+                key, work.roots, take, until_s
+            )
             self._check_memory()
-            await self.next_slice()
+            await self.wait_for_next_slice()
 
     def _check_memory(self) -> None:
         if (
@@ -283,15 +302,15 @@ class KeyForests(Part):
         ):
             raise NotReady("it is too large for a node without free space; add space")
 
-    def _hand_over(self, key: bytes, forest: Forest, roots: Sequence[ChunkId]) -> None:
+    def _hand_over(self, key: bytes, workspace: ChunkWorkspace, roots: Sequence[ChunkId]) -> None:
         """Pass the new chunks under `roots` to the key's chunk store."""
-        chunks = self._store.of(key)
-        for chunk_id in forest.made_under(roots):
-            chunks.add(chunk_id, *forest.made[chunk_id])
+        chunks = self._store.chunks_of(key)
+        for chunk_id in workspace.new_chunks_under(roots):
+            chunks.add(chunk_id, *workspace.made[chunk_id])
 
     def _keep(self, key: bytes, work: _LongWork) -> None:
         """Keep the result of finished work, and its chunks, for another `kept_s`."""
-        self._store.of(key).pin(work.roots, work.kept_s, awaits_head=False)
+        self._store.chunks_of(key).pin(work.roots, work.kept_s, awaits_head=False)
         if work.timer is not None:
             work.timer.cancel()
         work.timer = self._loop.call_later(work.kept_s - 1, self._work.pop, key)

@@ -14,10 +14,10 @@ from typing import Final
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.versioning.siblings import Siblings
-from dynamo.errors import DynamoError, NotReady, PlacementPassed
+from dynamo.errors import DynamoError, NotReady, StaleEpoch
 from dynamo.node.calls import Send, fan_out
 from dynamo.rpc.messages.base import R, Request
-from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesHeld, ReplicaGet, ReplicaGets
+from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesReply, ReplicaGet, ReplicaGets
 
 PAGE_BYTES: Final = 4 * 2**20
 """A page ends with the key that brings its states to this size."""
@@ -59,7 +59,7 @@ class BulkReplicaClient:
         pending = fan_out(self._send, requests, self._timeout_s)
         await asyncio.sleep(0)  # local calls return at once, so yield to client requests
         for reply in (replies := await pending):
-            if isinstance(reply, PlacementPassed):
+            if isinstance(reply, StaleEpoch):
                 raise reply
         return replies
 
@@ -122,7 +122,7 @@ class BulkReplicaClient:
         ]
         answers: dict[NodeId, dict[bytes, bytes]] = {node: {} for node in by_node}
         for (node, request), reply in zip(requests, await self.ask_all(requests), strict=True):
-            if isinstance(reply, CopiesHeld) and len(reply.data) == len(request.keys):
+            if isinstance(reply, CopiesReply) and len(reply.data) == len(request.keys):
                 rows = enumerate(zip(request.keys, reply.data, strict=True))
                 answers[node].update([row for at, row in rows if at not in reply.skipped])
         return answers

@@ -25,17 +25,23 @@ from msgspec.structs import replace
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.dumps.buckets import selected_buckets
-from dynamo.core.dumps.contents import DumpCursor, DumpPage, PageWanted
-from dynamo.core.ids import TAG_START, NodeId, generation_prefix, prefixes_of, untagged
+from dynamo.core.dumps.contents import DumpCursor, DumpPage, DumpPageRequest
+from dynamo.core.ids import (
+    TAG_START,
+    NodeId,
+    generation_prefix,
+    prefixes_of,
+    without_generation_tag,
+)
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.wording import pluralize, subject_and_verb
 from dynamo.errors import NotReady, QuorumTooLarge, RequestError
-from dynamo.node.extensions.chunks.dumps import DumpedChunks, fill_a_page
+from dynamo.node.extensions.chunks.dumps import ChunkDumper, have_enough_chunks_for_page
 from dynamo.node.extensions.coverage import scans
 from dynamo.node.extensions.coverage.bulk_replica_client import PAGE_BYTES, BulkReplicaClient
-from dynamo.node.extensions.coverage.replica_scans import ReplicaScan, merge_order
+from dynamo.node.extensions.coverage.replica_scans import ReplicaScan, merge_sort_key
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
@@ -56,7 +62,7 @@ class DumpReader:
         view: ClusterView,
         time: ClusterTime,
         replica_client: BulkReplicaClient,
-        chunks: DumpedChunks,
+        chunks: ChunkDumper,
         hints: Callable[[], Awaitable[Mapping[NodeId, Hints | None]]],
     ) -> None:
         """`hints` asks all members which hints they hold."""
@@ -64,10 +70,10 @@ class DumpReader:
         self._view = view
         self._replica_client = replica_client
         self._hints = hints
-        self._cluster_ms = time.passed_ms
+        self._cluster_ms = time.majority_passed_ms
         self._clock_s = asyncio.get_running_loop().time
 
-    async def behind(self) -> list[NodeId]:
+    async def wait_for_hints(self) -> list[NodeId]:
         """Wait for the delivery of existing hints. Returns the nodes that are behind."""
         until_s, reports = self._clock_s() + HINTS_S_MAX, await self._hints()
         silent = {node for node in self._keepers() if reports.get(node) is None}
@@ -79,7 +85,7 @@ class DumpReader:
             awaited = {pair for pair in awaited if pair in held or reports.get(pair[0]) is None}
         return sorted(silent.union(target for _, target in awaited))
 
-    async def page(self, wanted: PageWanted) -> DumpPage:
+    async def read_page(self, wanted: DumpPageRequest) -> DumpPage:
         """The live keys after a cursor, from one partition or several.
 
         Raises:
@@ -91,22 +97,27 @@ class DumpReader:
         page, size_bytes = DumpPage([], [], wanted.cursor), 0
         while page.cursor.partition < self._view.ring.partitions:
             try:
-                more = page.cursor.reopened() or await self._part(wanted, page.cursor, needed)
+                more = page.cursor.page_of_open_key() or await self._part(
+                    wanted, page.cursor, needed
+                )
                 more = await self.chunks.with_chunks(more, page.cursor, wanted)
             except RequestError:
                 if page.cursor == wanted.cursor:
                     raise
                 break
-            page = page.followed_by(more)
+            page = page.concatenate(more)
             size_bytes += sum(map(len, more.states))
             is_full = len(page.keys) >= scans.PAGE_KEYS or size_bytes >= PAGE_BYTES
-            if is_full or fill_a_page(page.pieces) or self._clock_s() >= until_s:
+            if is_full or have_enough_chunks_for_page(page.pieces) or self._clock_s() >= until_s:
                 break
         # Strip the flush generation from the keys, so that a dump can be restored into any
         # generation.
         current = [*map(self._view.generations.is_current, page.keys)]
-        keys, states = map(untagged, compress(page.keys, current)), compress(page.states, current)
-        pieces = [replace(piece, key=untagged(piece.key)) for piece in page.pieces]
+        keys, states = (
+            map(without_generation_tag, compress(page.keys, current)),
+            compress(page.states, current),
+        )
+        pieces = [replace(piece, key=without_generation_tag(piece.key)) for piece in page.pieces]
         return DumpPage([*keys], [*states], page.cursor, page.may_lack, pieces)
 
     def _keepers(self) -> frozenset[NodeId]:
@@ -116,22 +127,26 @@ class DumpReader:
         """
         view = self._view
         members = view.placement.members
-        return view.placement.nodes.union(node for node in members if not view.is_removed(node))
+        return view.placement.replica_nodes.union(
+            node for node in members if not view.is_removed(node)
+        )
 
-    def _copies_min(self, wanted: PageWanted) -> int:
+    def _copies_min(self, wanted: DumpPageRequest) -> int:
         """The lowest W among the wanted buckets."""
-        if self._view.overrides.is_changing:  # earlier writes met their quorums under another n_val
+        if (
+            self._view.replica_count_overrides.is_changing
+        ):  # earlier writes met their quorums under another n_val
             return 1
         buckets = selected_buckets(self._view.properties, wanted.selection)
         return min(map(_w_of, buckets.values()), default=1)
 
-    async def _part(self, wanted: PageWanted, cursor: DumpCursor, needed: int) -> DumpPage:
+    async def _part(self, wanted: DumpPageRequest, cursor: DumpCursor, needed: int) -> DumpPage:
         """The next keys of one partition, up to the end of the nodes' shortest page."""
         ring, generations = self._view.ring, self._view.generations
-        prefix = generations.tagged(wanted.selection.encoded())
+        prefix = generations.add_generation_tag(wanted.selection.encoded_prefixes())
         listings = await self._listings(cursor, prefix)
         # A flush became known meanwhile.
-        if prefix != generations.tagged(wanted.selection.encoded()):
+        if prefix != generations.add_generation_tag(wanted.selection.encoded_prefixes()):
             return DumpPage([], [], cursor)
         if cursor.after and cursor.after < self._generation_start(cursor.after):
             # The cursor's bucket was flushed during the dump. Skip its new keys in this partition:
@@ -139,7 +154,7 @@ class DumpReader:
             tagged_keys = prefixes_of(cursor.after)[0] + TAG_START
             return DumpPage([], [], DumpCursor(cursor.partition, after_prefix(tagged_keys) or b""))
         ends = [listing.last for listing in listings.values() if listing.last]
-        until = min(ends, key=merge_order, default=None)
+        until = min(ends, key=merge_sort_key, default=None)
         taken = {node: listing.pop_until(until) for node, listing in listings.items()}
         # Move past the keys of earlier flushes, so that only a later flush passes the check above.
         until = until and max(until, self._generation_start(until))
@@ -148,7 +163,7 @@ class DumpReader:
         listed = {key for live, _ in taken.values() for key in live if generations.is_current(key)}
         keys = sorted(
             (key for key in listed if key.startswith(prefix) and prefixes_of(key)[1][1:] in types),
-            key=merge_order,
+            key=merge_sort_key,
         )
         found = await self._replica_client.read(
             keys[: scans.PAGE_KEYS], lambda _: holders, ring.epoch
@@ -173,7 +188,7 @@ class DumpReader:
 
     def _generation_start(self, key: bytes) -> bytes:
         """The prefix of the keys in the current generation of an encoded key's bucket."""
-        return self._view.generations.tagged(prefixes_of(key)[0])
+        return self._view.generations.add_generation_tag(prefixes_of(key)[0])
 
     async def _listings(self, cursor: DumpCursor, prefix: bytes) -> dict[NodeId, ReplicaScan]:
         """The next keys of each node that answers; some may not have the prefix."""
@@ -212,7 +227,7 @@ def _held(reports: Mapping[NodeId, Hints | None]) -> set[tuple[NodeId, NodeId]]:
 
 def _w_of(properties: Properties) -> int:
     try:
-        return properties.write_quorum().needed
+        return properties.write_quorum().required_acks
     except QuorumTooLarge:  # the bucket refuses writes now; earlier ones may have had any W
         return 1
 

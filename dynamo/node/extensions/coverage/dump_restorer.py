@@ -16,7 +16,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.datatypes.operations import MergeDumped, RestoreObject, Update
@@ -33,7 +33,7 @@ from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClien
 from dynamo.node.extensions.paxos.modes import UpdateModes
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, each_reply
+from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, split_batch_reply
 from dynamo.node.requests.key_request import KeyRequest
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
@@ -73,12 +73,12 @@ class DumpRestorer:
         self._update_bytes_max = ctx.config.siblings_bytes_max - _UPDATE_HEADER_BYTES
         self._view = view
         self._replica_client = replica_client
-        self._cluster_ms = time.passed_ms
+        self._cluster_ms = time.majority_passed_ms
         self._stragglers_s_max = ctx.cluster.stragglers_s_max
         self._batch_bytes_max = min(ctx.config.siblings_bytes_max, BATCH_BYTES_MAX)
         self._clock_s = asyncio.get_running_loop().time
 
-    async def page(
+    async def restore_page(
         self, states: Mapping[bytes, DumpedState], *, is_own: bool, undelete: bool, replace: bool
     ) -> list[Outcome]:
         """Restore these encoded keys in order: as many as time allows, and at least one.
@@ -107,7 +107,7 @@ class DumpRestorer:
                 _require_quorum(group, copies.clocks, {})
                 # In a shared bucket, the actors in the dump may still be writing in another region.
                 may_run = is_own or self._view.regions.region_config.share_of(key) is not None
-                outcome, state = states[key].restored(
+                outcome, state = states[key].restore_encoded(
                     copies.state,
                     group.conflicts,
                     now_ms,
@@ -141,7 +141,7 @@ class DumpRestorer:
         may_race = group.is_ordered and (outcome == "restored" or len({*held.clocks.values()}) > 1)
         may_compare = bool(held.state) and outcome != "kept"
         return (
-            (may_race or (may_compare and any(map(roots_of, (dumped.encoded, held.state)))))
+            (may_race or (may_compare and any(map(roots_of_encoded, (dumped.encoded, held.state)))))
             and self._view.level >= Feature.LINEARIZABLE_RESTORES.level
             and len(dumped.encoded) <= self._update_bytes_max
             and dumped.is_datatype
@@ -181,11 +181,11 @@ class DumpRestorer:
 
     def _group(self, key: bytes) -> _RestoreGroup:
         bucket_type, bucket, _ = decode_key(key)
-        properties = self._view.properties.of((bucket_type, bucket))
+        properties = self._view.properties.properties_of((bucket_type, bucket))
         if properties is None:
             raise UnknownBucketType(bucket_type)
         if properties.consistent:
-            self._view.require(Feature.CONSISTENT_BUCKETS)
+            self._view.require_feature(Feature.CONSISTENT_BUCKETS)
         quorum = dataclasses.replace(properties.write_quorum(), sloppy=False)
         route = self._view.route(key, quorum.n, sloppy=False)
         quick = [slot for slot in route.slots if slot.node not in self._view.lagging]
@@ -216,7 +216,7 @@ class DumpRestorer:
         failures: dict[bytes, dict[NodeId, DynamoError]] = defaultdict(dict)
         replies = await self._replica_client.ask_all(requests)
         for (node, keys), reply in zip(batches, replies, strict=True):
-            for key, own in zip(keys, each_reply(reply, len(keys)), strict=True):
+            for key, own in zip(keys, split_batch_reply(reply, len(keys)), strict=True):
                 if isinstance(own, DynamoError):
                     failures[key][node] = own
         for key, failed in failures.items():
@@ -260,7 +260,7 @@ def _require_quorum(
     preference = group.preference
     tally = Tally(group.quorum, preference.slots, preference.sets, preference.machines)
     for node in primaries:
-        (tally.succeeded if node in confirmed else tally.failed)(node)
+        (tally.record_success if node in confirmed else tally.record_failure)(node)
     if tally.verdict is not QuorumVerdict.MET:
         what, needed, got = tally.shortfall()
         error = QuorumError(what, needed=needed, got=got, definite=False)

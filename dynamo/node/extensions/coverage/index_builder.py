@@ -12,9 +12,9 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.encoding.codec import index_entries
-from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import Corrupted, DynamoError, NotReady
-from dynamo.node.calls import committed, committed_step
+from dynamo.node.calls import await_commit, await_commit_in_step
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
@@ -60,7 +60,7 @@ class IndexBuilder(Part):
                 "1 while values from before the upgrade are being indexed",
                 lambda: int(self._due.is_set()),
             ),
-            Count(
+            CounterMetric(
                 "index_entries_mended",
                 "keys whose wrong index entries were repaired",
                 lambda: self._repaired_count,
@@ -78,12 +78,12 @@ class IndexBuilder(Part):
                 raise NotReady("older programs are not locked out of the data yet")
             self._terms.is_kept = True
             # wait until all earlier changes are on disk
-            await committed(partial(self._terms.repair, ()))
+            await await_commit(partial(self._terms.repair, ()))
             await self._index_all()
-            while self._objects.has_lost:  # the index terms of damaged records are unknown
+            while self._objects.has_lost_records:  # the index terms of damaged records are unknown
                 log.warning("the index waits for damaged records to be replaced")
                 await asyncio.sleep(12 * RETRY_S)
-            await committed(self._terms.mark_complete)
+            await await_commit(self._terms.mark_complete)
         except DynamoError as error:
             log.warning("the index is not complete yet", extra={"reason": str(error)})
             await asyncio.sleep(RETRY_S)
@@ -117,7 +117,7 @@ class IndexBuilder(Part):
         if (
             terms.is_complete
             and state
-            and not await run(terms.is_right, self._objects.storage_key(key), key, state)
+            and not await run(terms.is_up_to_date, self._objects.storage_key(key), key, state)
             and not await run(self._is_right, key)  # it may have changed meanwhile
         ):
             self._repaired_count += 1
@@ -125,7 +125,7 @@ class IndexBuilder(Part):
 
     def _is_right(self, key: bytes) -> bool:
         state = self._objects.get(key)
-        return not state or self._terms.is_right(self._objects.storage_key(key), key, state)
+        return not state or self._terms.is_up_to_date(self._objects.storage_key(key), key, state)
 
     async def _index(self, keys: Sequence[bytes]) -> None:
         """Store the index entries of the durable states of some keys.
@@ -135,9 +135,9 @@ class IndexBuilder(Part):
         objects = self._objects
 
         def repair(on_done: OnCommit) -> set[bytes]:
-            objects.fetcher.require(keys)
+            objects.fetcher.require_cached(keys)
             durable = {key: state for key in keys if (state := objects.get(key))}
-            changing = {key for key in durable if objects.newest(key) != durable[key]}
+            changing = {key for key in durable if objects.newest_state(key) != durable[key]}
             self._terms.repair(
                 [
                     (objects.storage_key(key), key, held)
@@ -148,7 +148,7 @@ class IndexBuilder(Part):
             )
             return changing
 
-        for key in sorted(await committed_step(objects.steps, repair) if keys else ()):
-            await committed(partial(objects.after_newest, key))
+        for key in sorted(await await_commit_in_step(objects.steps, repair) if keys else ()):
+            await await_commit(partial(objects.call_when_durable, key))
             if not await objects.steps.run(self._is_right, key):
                 raise Corrupted("a write failed while its key was being indexed")

@@ -15,9 +15,13 @@ from msgspec.structs import replace
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.ids import TAG_START, Bucket, NodeId, encode_bucket, has_bucket
-from dynamo.core.objects.conflicts import Liveness, liveness
+from dynamo.core.objects.conflicts import Liveness, liveness_of
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.quorums.requirements import choose, first_unmet, requirements_of
+from dynamo.core.quorums.requirements import (
+    choose_primaries,
+    first_unmet_requirement,
+    requirements_of,
+)
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.node.calls import Send, call
 from dynamo.node.context import NodeContext
@@ -78,7 +82,7 @@ class KeyCounter(Part):
 
         async def listed(partition: int) -> int:
             one, quorum = range(partition, partition + 1), properties.read_quorum()
-            pages = self._key_lister.keys(
+            pages = self._key_lister.list_keys(
                 bucket,
                 quorum,
                 properties.conflicts,
@@ -105,17 +109,20 @@ class KeyCounter(Part):
     ) -> int | None:
         """A partition's key count if its replicas agree; None if it has to be listed."""
         view, quorum = self._view, properties.read_quorum()
-        prefix, needs = view.generations.tagged(bucket), requirements_of(quorum, (), (), {})
+        prefix, needs = (
+            view.generations.add_generation_tag(bucket),
+            requirements_of(quorum, (), (), {}),
+        )
         replicas = view.ring.preference_list(
-            partition, quorum.n, view.overrides.of(bucket, quorum.n)
+            partition, quorum.n, view.replica_count_overrides.override_for(bucket, quorum.n)
         )
         request = CountKeys(partition, prefix, b"", properties.conflicts, view.ring.epoch)
         while view.level >= CountKeys.level and not replicas.sets:
             askable = view.reachable - failed
-            nodes = choose(
-                needs, [one for one in view.ranked(replicas.primaries) if one in askable]
+            nodes = choose_primaries(
+                needs, [one for one in view.lagging_last(replicas.primaries) if one in askable]
             )
-            if first_unmet(needs, {*nodes}):
+            if first_unmet_requirement(needs, {*nodes}):
                 break
             counts = await asyncio.gather(*(self._ask(one, request, failed) for one in nodes))
             if failed.isdisjoint(nodes):
@@ -161,8 +168,8 @@ class KeyCounter(Part):
         def count() -> KeysCounted:
             return self._count_page(request, *objects.read_range(*bounds))
 
-        answer = partial(objects.steps.answer, count, asked.respond)
-        if objects.fetcher.is_needed:
+        answer = partial(objects.steps.run_and_respond, count, asked.respond)
+        if objects.fetcher.is_fetch_needed:
             objects.prefetch_range(*bounds, answer)
         else:
             answer()
@@ -171,14 +178,14 @@ class KeyCounter(Part):
         self, request: CountKeys, keys: list[bytes], states: list[bytes], rest: bytes
     ) -> KeysCounted:
         policy, now_ms = Conflicts(request.policy), self._time.now_ms()
-        may_lack = self._objects.has_lost or self._objects.unverified.keys
+        may_lack = self._objects.has_lost_records or self._objects.unverified.keys
         page = KeysCounted(0, 0, not may_lack, rest)
         later = request.bucket + TAG_START
         for key, state in zip(keys, states, strict=True):
-            said = liveness(state, policy, now_ms)
-            if said is Liveness.LIVE and not key.startswith(later):
+            liveness = liveness_of(state, policy, now_ms)
+            if liveness is Liveness.LIVE and not key.startswith(later):
                 page.keys += 1
                 page.checksum ^= hash_halves(key)[1] >> 1
-            elif said is Liveness.UNSETTLED:
+            elif liveness is Liveness.UNSETTLED:
                 page.is_sure = False
         return page

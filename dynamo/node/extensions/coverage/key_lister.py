@@ -20,7 +20,7 @@ from functools import partial
 from itertools import filterfalse
 from typing import Any, Protocol
 
-from dynamo.core.chunks.heads import roots_in
+from dynamo.core.chunks.heads import roots_of_siblings
 from dynamo.core.datatypes.members.queries import MemberQuery
 from dynamo.core.datatypes.operations import ReadResult
 from dynamo.core.ids import (
@@ -41,7 +41,7 @@ from dynamo.errors import BadRequest, DeadlineExceeded, Overloaded, QuorumError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.coverage.queries import IndexSearch
-from dynamo.node.extensions.coverage.scans import Coverage, Scan
+from dynamo.node.extensions.coverage.scans import Coverage, PartitionScan
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
@@ -95,14 +95,14 @@ class KeyLister(Part):
         self._send = send
         self._get = get
         self._clock_s = ctx.clock_s
-        self._cluster_ms = time.sure_ms
+        self._cluster_ms = time.synchronised_now_ms
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._running_count = 0
 
     def metrics(self) -> Sequence[Metric]:
         return [Gauge("list_fsm_active", "key listings in progress", lambda: self._running_count)]
 
-    async def keys(
+    async def list_keys(
         self,
         bucket: Bucket,
         quorum: ReadQuorum,
@@ -143,7 +143,7 @@ class KeyLister(Part):
                     return
             async with aclosing(self._scanned_keys(coverage, partitions)) as pages:
                 async for page in pages:
-                    yield [*filter(query.has, page)] if prefix is not None else page
+                    yield [*filter(query.contains_row, page)] if prefix is not None else page
 
         coverage = self._coverage(whole.bucket, quorum, conflicts, timeout_s)
         coverage.step_timeout_s, coverage.unsure = step_timeout_s, unsure
@@ -152,7 +152,7 @@ class KeyLister(Part):
                 async for page in pages:
                     yield page
 
-    async def rows(
+    async def find_rows(
         self,
         query: RangeQuery,
         quorum: ReadQuorum,
@@ -186,7 +186,7 @@ class KeyLister(Part):
         """
         generations, has_begun = self._view.generations, False
         while not has_begun:
-            prefix = generations.tagged(query.bucket)
+            prefix = generations.add_generation_tag(query.bucket)
             pages = find(query._replace(bucket=prefix), coverage.with_prefix(prefix))
             async with aclosing(pages):
                 async for page in pages:
@@ -233,7 +233,7 @@ class KeyLister(Part):
         if batch:
             yield batch
 
-    async def buckets(
+    async def list_buckets(
         self,
         bucket_type: bytes,
         quorum: ReadQuorum,
@@ -270,8 +270,8 @@ class KeyLister(Part):
                         yield sorted(names)
                 for name in sorted(in_doubt - listed):
                     bucket = encode_bucket(Bucket(bucket_type, name))
-                    whole = coverage.with_prefix(generations.tagged(bucket))
-                    if await self._holds_keys(Scan(scan.partition, whole)):
+                    whole = coverage.with_prefix(generations.add_generation_tag(bucket))
+                    if await self._holds_keys(PartitionScan(scan.partition, whole)):
                         listed.add(name)
                         yield [name]
 
@@ -314,11 +314,13 @@ class KeyLister(Part):
             replica_timeout_s=self._replica_timeout_s,
         )
 
-    def _scans(self, coverage: Coverage, partitions: range | None = None) -> Iterator[Scan]:
+    def _scans(
+        self, coverage: Coverage, partitions: range | None = None
+    ) -> Iterator[PartitionScan]:
         """Yield a scan for each partition, with the next `LOOK_AHEAD` scans already started."""
-        begun: deque[Scan] = deque()
+        begun: deque[PartitionScan] = deque()
         for partition in range(self._view.ring.partitions) if partitions is None else partitions:
-            scan = Scan(partition, coverage)
+            scan = PartitionScan(partition, coverage)
             scan.begin()
             begun.append(scan)
             if len(begun) > LOOK_AHEAD:
@@ -326,7 +328,7 @@ class KeyLister(Part):
         while begun:
             yield begun.popleft()
 
-    async def _holds_keys(self, scan: Scan) -> bool:
+    async def _holds_keys(self, scan: PartitionScan) -> bool:
         """Whether a scan finds a live key."""
         while not scan.ended:
             found = await scan.advance()
@@ -351,7 +353,7 @@ class KeyLister(Part):
             raise DeadlineExceeded(definite=True)
         read = partial(self._get, decode_key(key), coverage.read_quorum(), timeout_s=timeout_s)
         try:
-            if roots_in(state := await read()) and len(state) > 1:
+            if roots_of_siblings(state := await read()) and len(state) > 1:
                 # Only the chunks show whether any member survives the join of the siblings.
                 (request := read()).queries = ()
                 state = await request

@@ -23,8 +23,13 @@ from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import name_in
-from dynamo.core.quorums.requirements import QuorumRequirement, choose, first_unmet, in_each_set
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, PlacementPassed
+from dynamo.core.quorums.requirements import (
+    QuorumRequirement,
+    choose_primaries,
+    first_unmet_requirement,
+    require_in_each_replica_set,
+)
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, StaleEpoch
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.extensions.coverage.scans import CATCH_UP_S, Coverage
 from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
@@ -35,7 +40,7 @@ ReadStarts = Callable[[bytes], Awaitable[set[bytes]]]
 """Reads the named key through a quorum, and returns its index terms (`visible_row_starts`)."""
 
 
-def is_agreed(digests: Sequence[int], replicas: int) -> bool:
+def do_replicas_agree(digests: Sequence[int], replicas: int) -> bool:
     """Whether all replicas that were asked about a row show it, in the same state."""
     return digests[0] != UNSURE and digests.count(digests[0]) == replicas
 
@@ -85,7 +90,7 @@ class IndexSearch:
             )
             try:
                 replies = await replica_client.ask_all(requests)
-            except PlacementPassed:
+            except StaleEpoch:
                 await asyncio.sleep(CATCH_UP_S)
                 continue
             pages = []
@@ -119,15 +124,18 @@ class IndexSearch:
         asked.
         """
         coverage, view = self._coverage, self._coverage.view
-        need, primaries = QuorumRequirement("R", coverage.needed), preference.primaries
+        need, primaries = (
+            QuorumRequirement("R", coverage.required_replica_count),
+            preference.primaries,
+        )
         usable = sorted(
             (node for node in primaries if node in view.reachable and node not in coverage.failed),
             key=lambda node: (node in preference.newcomers, node < view.me, node),
         )
-        needs = [*in_each_set([need], coverage.quorum.n, preference.sets), need]
-        if shortfall := first_unmet(needs, {*usable}):
+        needs = [*require_in_each_replica_set([need], coverage.quorum.n, preference.sets), need]
+        if shortfall := first_unmet_requirement(needs, {*usable}):
             raise coverage.quorum_error(*shortfall)
-        return choose(needs, view.ranked(usable))
+        return choose_primaries(needs, view.lagging_last(usable))
 
     def _requests(
         self, chosen: Mapping[int, list[NodeId]], limit: int
@@ -147,7 +155,7 @@ class IndexSearch:
         return (
             len(page.digests) == len(page.rows) == len(set(page.rows))
             and (not page.until or page.until > query.start)
-            and all(query.has(row) for row in page.rows)
+            and all(query.contains_row(row) for row in page.rows)
             and all(0 < len(name_in(query.field, row)) <= KEY_BYTES_MAX for row in page.rows)
         )
 
@@ -158,17 +166,17 @@ class IndexSearch:
 
         A quorum read decides where replicas disagree.
         """
-        said: dict[bytes, list[int]] = defaultdict(list)
+        digests_by_row: dict[bytes, list[int]] = defaultdict(list)
         for page in pages:
             for row, digest in zip(page.rows, page.digests, strict=True):
                 if not until or row < until:
-                    said[row].append(digest)
+                    digests_by_row[row].append(digest)
         query, partition_of = self._query, self._coverage.view.ring.partition_of
         found: list[bytes] = []
         contested: dict[bytes, set[bytes]] = defaultdict(set)
-        for row, digests in said.items():
+        for row, digests in digests_by_row.items():
             name = name_in(query.field, row)
-            if is_agreed(digests, replicas.get(partition_of(query.bucket + name), 0)):
+            if do_replicas_agree(digests, replicas.get(partition_of(query.bucket + name), 0)):
                 found.append(row)
             else:
                 contested[name].add(row.removesuffix(name))

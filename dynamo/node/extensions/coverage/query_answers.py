@@ -8,7 +8,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from dynamo.core.queries.query import RangeQuery
-from dynamo.core.queries.rows import KEYS, start_in
+from dynamo.core.queries.rows import KEYS, row_start_in
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import (
     BadRequest,
@@ -19,10 +19,10 @@ from dynamo.errors import (
 from dynamo.node.extensions.coverage.value_rows import NO_ROWS, RowsCache, ValueRows
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
-from dynamo.storage.candidates import Candidate, candidates
+from dynamo.storage.candidates import Candidate, find_candidates
 from dynamo.storage.engine import KEY_BYTES_MAX
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.pages import PAGE_BYTES_MAX
@@ -54,16 +54,16 @@ class QueryAnswers(Part):
         self._objects = stores.objects
         self._terms = stores.terms
         self._refill = stores.refill
-        self._cache = RowsCache(time.sure_ms, lambda: asyncio.get_running_loop().time())
+        self._cache = RowsCache(time.synchronised_now_ms, lambda: asyncio.get_running_loop().time())
 
     def handlers(self) -> Handlers:
-        return {FindRows: answered_by(self._find)}
+        return {FindRows: immediate_handler(self._find)}
 
     def _find(self, request: FindRows) -> RowsPage:
         self._check(request)
         if self._engine.is_cold:
             first = islice(self._candidates(request), request.limit + 1)
-            self._objects.fetcher.require([one.key for one in first if one.key])
+            self._objects.fetcher.require_cached([one.key for one in first if one.key])
         return self._page(request)
 
     def _check(self, request: FindRows) -> None:
@@ -80,7 +80,7 @@ class QueryAnswers(Part):
             raise NotReady("it is still indexing the values from before the upgrade")
 
     def _candidates(self, request: FindRows) -> Iterator[Candidate]:
-        return candidates(self._engine, _query_of(request), request.partitions, request.limit)
+        return find_candidates(self._engine, _query_of(request), request.partitions, request.limit)
 
     def _page(self, request: FindRows) -> RowsPage:
         self._cache.drop_unused()
@@ -93,7 +93,7 @@ class QueryAnswers(Part):
             page.add(alike)
         if page.surplus:
             with suppress(Overloaded):  # the next query finds these stale entries again
-                self._terms.strike(page.surplus)
+                self._terms.remove_surplus(page.surplus)
         return page.reply(until)
 
 
@@ -169,29 +169,29 @@ class _QueryPage:
     def _take(self, candidate: Candidate, key: bytes) -> None:
         if key not in self._rows_by_key:
             self._rows_by_key[key] = self._read(key)
-        query, said = self._query, self._rows_by_key[key]
+        query, local_rows = self._query, self._rows_by_key[key]
         name = key[len(query.bucket) :]
         start: bytes | None = b""
         if query.field != KEYS and candidate.key:
             start = candidate.storage_key[len(self._prefix) :].removesuffix(name)
         elif query.field != KEYS:
             start = self._recover_truncated_term(candidate, key)
-        if start is not None and (said is None or start in said.rows.held):
-            digest = UNSURE if said is None else said.digest_of(start)
-            if digest is not None and query.has(row := start + name):
+        if start is not None and (local_rows is None or start in local_rows.rows.held):
+            digest = UNSURE if local_rows is None else local_rows.digest_of(start)
+            if digest is not None and query.contains_row(row := start + name):
                 self._digests[row] = digest
-        elif query.field != KEYS and self._objects.newest(key) == self._objects.get(key):
+        elif query.field != KEYS and self._objects.newest_state(key) == self._objects.get(key):
             self.surplus.append(candidate.storage_key)
 
     def _recover_truncated_term(self, candidate: Candidate, key: bytes) -> bytes | None:
         """Recover the full term of a truncated index entry; None if its object has no such term."""
-        if (said := self._rows_by_key[key]) is None:
+        if (local_rows := self._rows_by_key[key]) is None:
             raise Corrupted("a record is damaged, and its long term is lost with it")
-        head, name = start_in(candidate.stem), key[len(self._query.bucket) :]
+        head, name = row_start_in(candidate.stem), key[len(self._query.bucket) :]
         if (key, head) not in self._starts:
             self._starts[key, head] = starts = {
                 storage_key_of(self._prefix, start + name): start
-                for start in said.rows.held.beginning_with(head)
+                for start in local_rows.rows.held.beginning_with(head)
             }
             self._read_bytes += len(starts) * KEY_BYTES_MAX
         return self._starts[key, head].get(candidate.storage_key)

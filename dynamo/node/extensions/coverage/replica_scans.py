@@ -83,7 +83,7 @@ class ReplicaScan:
     def _storage_key(self, key: bytes) -> bytes:
         """The sort key of `key` in this replica's listing, which differs for hints."""
         target = self.slot.stands_in_for
-        return merge_order(key) if target is None else hint_storage_key(target, 0, key)
+        return merge_sort_key(key) if target is None else hint_storage_key(target, 0, key)
 
     def _gather_hints(self, page: KeysPage) -> None:
         """Buffer a page of keys from a stand-in's hints. They are sorted after the last page."""
@@ -103,7 +103,7 @@ class ReplicaScan:
 
     def _wanted_keys(self, keys: Iterable[bytes]) -> list[bytes]:
         """The keys after `begin`, sorted."""
-        keys = sorted(keys, key=merge_order)
+        keys = sorted(keys, key=merge_sort_key)
         return keys[_count_up_to(self._begin, keys) :] if self._begin else keys
 
     def pop_until(self, until: bytes | None) -> tuple[list[bytes], list[bytes]]:
@@ -114,17 +114,17 @@ class ReplicaScan:
             return live, dead
         live_end, dead_end = _count_up_to(until, live), _count_up_to(until, dead)
         self._live_keys, self._dead_keys = live[live_end:], dead[dead_end:]
-        if self.last and merge_order(self.last) <= merge_order(until):
+        if self.last and merge_sort_key(self.last) <= merge_sort_key(until):
             self.after = self.last
             self.has_page = False
         return live[:live_end], dead[:dead_end]
 
 
-def merge_order(key: bytes) -> bytes:
+def merge_sort_key(key: bytes) -> bytes:
     """The sort key for merging: the storage key that the key has in the table of objects."""
     return storage_key_of(_ANY_PARTITION, key)
 
 
 def _count_up_to(key: bytes, keys: list[bytes]) -> int:
     """How many of these sorted keys come before `key` or equal it."""
-    return bisect_right(keys, merge_order(key), key=merge_order)
+    return bisect_right(keys, merge_sort_key(key), key=merge_sort_key)

@@ -18,21 +18,26 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, entry_of
+from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, bucket_entry_of
 from dynamo.core.cluster.ring import PreferenceList, Slot
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
-from dynamo.core.quorums.requirements import QuorumRequirement, Shortfall, first_unmet, in_each_set
+from dynamo.core.quorums.requirements import (
+    QuorumRequirement,
+    Shortfall,
+    first_unmet_requirement,
+    require_in_each_replica_set,
+)
 from dynamo.errors import (
     CodecError,
     DeadlineExceeded,
     DynamoError,
-    PlacementPassed,
     QuorumError,
+    StaleEpoch,
     StorageError,
 )
 from dynamo.node.calls import Send
-from dynamo.node.extensions.coverage.replica_scans import ReplicaScan, merge_order
+from dynamo.node.extensions.coverage.replica_scans import ReplicaScan, merge_sort_key
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
@@ -99,8 +104,8 @@ class Coverage:
 
         A listing may outlast several changes of n_val, and the overrides know only the last.
         """
-        count = entry_of(self._counts(), self.prefix)
-        return None if count == entry_of(self._first_counts, self.prefix) else count
+        count = bucket_entry_of(self._counts(), self.prefix)
+        return None if count == bucket_entry_of(self._first_counts, self.prefix) else count
 
     def with_prefix(self, prefix: bytes) -> "Coverage":
         """A copy of this coverage that lists all keys with another prefix."""
@@ -113,7 +118,7 @@ class Coverage:
         count = self._changed_count()
         return self.quorum if count is None else replace(self.quorum, n=count.n)
 
-    def ask(
+    def request_next_page(
         self,
         partition: int,
         replica: ReplicaScan,
@@ -141,7 +146,7 @@ class Coverage:
     def preference_list(self, partition: int) -> PreferenceList:
         """The nodes of a partition now."""
         view, n = self.view, self.quorum.n
-        count = self._changed_count() or view.overrides.of(self.prefix, n)
+        count = self._changed_count() or view.replica_count_overrides.override_for(self.prefix, n)
         return view.ring.preference_list(partition, n, count)
 
     @property
@@ -155,9 +160,9 @@ class Coverage:
             self.deadline_s = self.clock_s() + self.step_timeout_s
 
     @property
-    def needed(self) -> int:
+    def required_replica_count(self) -> int:
         """How many replicas have to scan a partition."""
-        return max(self.quorum.needed, self.quorum.pr)
+        return max(self.quorum.required_acks, self.quorum.pr)
 
     def quorum_error(self, what: str, needed: int, got: int) -> QuorumError:
         """The error for too few replicas, with what is known of their failures."""
@@ -165,10 +170,10 @@ class Coverage:
         error.reason = "; ".join(f"{node}: {why}" for node, why in self.reasons.items())
         return error
 
-    def slots(self, preference: PreferenceList) -> list[Slot]:
+    def available_slots(self, preference: PreferenceList) -> list[Slot]:
         """Who can be asked for a partition now: primaries before stand-ins, this node first."""
         view = self.view
-        slots = preference.slots_among(view.reachable)
+        slots = preference.sloppy_slots_among(view.reachable)
         return sorted(
             (slot for slot in slots if slot.stands_in_for is None or self.quorum.sloppy),
             key=lambda slot: (
@@ -197,7 +202,7 @@ class Coverage:
         return key.startswith(prefix)
 
 
-class Scan:
+class PartitionScan:
     """The scan of one partition.
 
     Attributes:
@@ -235,7 +240,9 @@ class Scan:
             if not replica.has_page and not replica.is_asked:
                 replica.is_asked = True
                 on_reply = partial(self._on_reply, replica)
-                coverage.ask(self.partition, replica, self._epoch, timeout_s, on_reply)
+                coverage.request_next_page(
+                    self.partition, replica, self._epoch, timeout_s, on_reply
+                )
 
     @property
     def _is_ready(self) -> bool:
@@ -272,10 +279,12 @@ class Scan:
         if not self._replicas:
             self._epoch = coverage.view.ring.epoch
             self._preference = coverage.preference_list(self.partition)
-        slots, quorum = coverage.slots(self._preference), coverage.quorum
+        slots, quorum = coverage.available_slots(self._preference), coverage.quorum
         sloppy_slots = slots if quorum.sloppy and not quorum.pr else ()
         untried = [slot for slot in slots if slot.node not in self._tried_nodes]
-        while shortfall := self._shortfall(QuorumRequirement("R", coverage.needed), sloppy_slots):
+        while shortfall := self._shortfall(
+            QuorumRequirement("R", coverage.required_replica_count), sloppy_slots
+        ):
             if not untried:
                 raise coverage.quorum_error(*shortfall)
             self._add(untried.pop(0))
@@ -287,8 +296,10 @@ class Scan:
     ) -> Shortfall | None:
         """By how much the scanning replicas miss the quorum `need`; None if they meet it."""
         scanning = dict(replica.slot for replica in self._replicas)
-        in_sets = in_each_set([need], self.coverage.quorum.n, self._preference.sets, sloppy_slots)
-        return first_unmet([need, *in_sets], scanning.keys(), scanning)
+        in_sets = require_in_each_replica_set(
+            [need], self.coverage.quorum.n, self._preference.sets, sloppy_slots
+        )
+        return first_unmet_requirement([need, *in_sets], scanning.keys(), scanning)
 
     def _add(self, slot: Slot) -> None:
         self._tried_nodes.add(slot.node)
@@ -298,7 +309,7 @@ class Scan:
         coverage, node = self.coverage, replica.slot.node
         if replica not in self._replicas:
             return  # it was asked with an older placement
-        if isinstance(reply, PlacementPassed):
+        if isinstance(reply, StaleEpoch):
             self._restart()
             return
         if isinstance(reply, StorageError):
@@ -321,7 +332,7 @@ class Scan:
         if self.coverage.unsure is not None and primaries.issubset(self._preference.newcomers):
             self.coverage.unsure.add(self.partition)
         ends = [replica.last for replica in self._replicas if replica.last]
-        until = min(ends, key=merge_order) if ends else None
+        until = min(ends, key=merge_sort_key) if ends else None
         live: dict[bytes, None] = {}
         dead: set[bytes] = set()
         for replica in self._replicas:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from dynamo.core.chunks.heads import roots_in
+from dynamo.core.chunks.heads import roots_of_siblings
 from dynamo.core.datatypes.join import values_of
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.objects.dead_keys import death_ms
@@ -119,7 +119,7 @@ class RowsCache:
                 expired += self._expired(expiries_ms[len(expired) :])
                 shown = RowStarts(visible_row_starts(field, siblings, conflicts, self._now_ms))
                 # only a large collection's chunks show whether it is empty
-                if field == KEYS and roots_in(siblings):
+                if field == KEYS and roots_of_siblings(siblings):
                     shown = NO_ROWS.held
         except (NotReady, CodecError):  # the coordinator reads the key, and tells the client why
             return ValueRows(held, NO_ROWS.held)

@@ -19,18 +19,18 @@ from dynamo.core.objects.generations import (
     decode_generation,
 )
 from dynamo.core.regions.region_config import RegionId, Share
-from dynamo.core.support.metrics import Count, Metric
+from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
 from dynamo.node.extensions.flush.quorum import ROUND_S_MAX, FlushQuorum
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import IncomingCall, Part
-from dynamo.rpc.messages.generations import GenerationHeld, RegionGeneration
+from dynamo.rpc.messages.generations import GenerationReply, RegionGeneration
 
 log = logging.getLogger(__name__)
 
 GENERATIONS_SENT_AT_ONCE: Final = 64
 
-AskRegion = Callable[[RegionId, RegionGeneration, float], Awaitable[GenerationHeld]]
+AskRegion = Callable[[RegionId, RegionGeneration, float], Awaitable[GenerationReply]]
 
 
 class Flusher(Part):
@@ -46,7 +46,7 @@ class Flusher(Part):
 
     def metrics(self) -> Sequence[Metric]:
         meaning = "buckets and databases that were flushed through this node"
-        return [Count("buckets_flushed", meaning, lambda: self._flushed_count)]
+        return [CounterMetric("buckets_flushed", meaning, lambda: self._flushed_count)]
 
     async def flush(self, buckets: Sequence[Bucket]) -> None:
         """Remove all keys of some buckets.
@@ -60,14 +60,14 @@ class Flusher(Part):
         """
         self._check(buckets)
         generations, encoded = self._generations, [*map(encode_bucket, buckets)]
-        shared, known = self._shared(encoded), [*map(generations.of, encoded)]
+        shared, known = self._shared(encoded), [*map(generations.current_generation, encoded)]
         await self._store(known)
-        if (latest := [*map(generations.of, encoded)]) != known:
+        if (latest := [*map(generations.current_generation, encoded)]) != known:
             await self._store(latest)
         self._check(buckets)
         self._check_shared(encoded, shared)
         try:
-            await self._store([*map(generations.after, latest)])
+            await self._store([*map(generations.next_generation, latest)])
             self._check_shared(encoded, shared)
         except DynamoError as error:
             raise OutcomeUnknown(
@@ -79,9 +79,9 @@ class Flusher(Part):
 
     def _check(self, buckets: Sequence[Bucket]) -> None:
         view, known = self._view, self._generations.known
-        view.require(Feature.FLUSH)
+        view.require_feature(Feature.FLUSH)
         for bucket in buckets:
-            view.regions.check_serves(encoded := encode_bucket(bucket))
+            view.regions.check_bucket_is_served(encoded := encode_bucket(bucket))
             if len(known) >= FLUSHED_BUCKETS_MAX and not (encoded in known or bucket in DATABASES):
                 raise BadRequest(
                     f"{len(known)} different buckets were flushed, which is the most in the life"
@@ -102,7 +102,7 @@ class Flusher(Part):
             self._store_in_region(region, shared, generation, sorted(shared.among))
             for generation in generations
             if (shared := region_config.share_of(generation.bucket))
-            for region in region_config.others(shared)
+            for region in region_config.other_regions_of(shared)
         ]
         await _all([self._quorum.store(generations), *abroad])
 
@@ -113,12 +113,12 @@ class Flusher(Part):
     ) -> None:
         region_config, (bucket, _, number) = self._view.regions.region_config, generation
         try:
-            if not region_config.may_cross(shared.origin, region, [bucket]):
+            if not region_config.may_replicate_keys(shared.origin, region, [bucket]):
                 raise NotReady("the link is paused")
             request = RegionGeneration(shared.origin, bucket, number, [*among])
             held = await self._ask_region(region, request, ROUND_S_MAX + 1)
             if held.number > number:
-                self._view.learn(_numbered(generation, held.number).to_fact())
+                self._view.merge_fact(_numbered(generation, held.number).to_fact())
         except DynamoError as error:
             raise NotReady(
                 f"a flush of {shared} needs the region {region_config.name_of(region)} (see `dynamo"
@@ -127,7 +127,7 @@ class Flusher(Part):
         if number:
             self._confirmed_numbers[shared.origin, region, bucket] = number
 
-    async def deliver(self, origin: bytes, region: RegionId, *, is_pass: bool) -> None:
+    async def send_generations(self, origin: bytes, region: RegionId, *, is_pass: bool) -> None:
         """Send a region the generations of shared buckets. It may be new, or have missed a flush.
 
         With `is_pass`, confirmed generations are sent too, since a region that joins again forgets
@@ -140,7 +140,7 @@ class Flusher(Part):
         for bucket in self._generations.known:
             shared, known = (
                 self._view.regions.region_config.share_of(bucket),
-                self._generations.of(bucket),
+                self._generations.current_generation(bucket),
             )
             confirmed = 0 if is_pass else self._confirmed_numbers.get((origin, region, bucket), 0)
             if known.number > confirmed and shared and shared.origin == origin:
@@ -149,7 +149,9 @@ class Flusher(Part):
             some = due[at : at + GENERATIONS_SENT_AT_ONCE]
             await _all([self._store_in_region(region, *one) for one in some])
 
-    async def answer(self, request: RegionGeneration, asked: IncomingCall) -> GenerationHeld:
+    async def answer_region_generation(
+        self, request: RegionGeneration, asked: IncomingCall
+    ) -> GenerationReply:
         """Store a bucket's generation number from another region, and reply with the highest.
 
         A higher number empties the bucket (a *flush*, as in FLUSHDB). The number is stored on a
@@ -158,26 +160,30 @@ class Flusher(Part):
         reached its quorum here already, or has failed and guarantees nothing.
         """
         self._check_asker(request, asked)
-        generation = _numbered(self._generations.of(request.key), request.number)
-        if request.among or request.key.startswith(self._view.regions.region_config.closed):
+        generation = _numbered(self._generations.current_generation(request.key), request.number)
+        if request.among or request.key.startswith(
+            self._view.regions.region_config.closed_prefixes
+        ):
             await self._quorum.store([generation])
         else:
-            self._view.learn(generation.to_fact())
+            self._view.merge_fact(generation.to_fact())
             if not self._generations.is_stored(request.key):
                 raise NotReady(f"{self._view.me} is still storing it")
         self._check_asker(request, asked)
-        return GenerationHeld(self._generations.of(request.key).number)
+        return GenerationReply(self._generations.current_generation(request.key).number)
 
     def _check_asker(self, request: RegionGeneration, asked: IncomingCall) -> None:
         region_config = self._view.regions.region_config
-        if not region_config.may_cross(request.origin, RegionId(asked.node), [request.key]):
+        if not region_config.may_replicate_keys(
+            request.origin, RegionId(asked.node), [request.key]
+        ):
             raise NotReady(
                 f"{region_config.name} does not share that with this region now;"
                 " run `dynamo region share` there, or see `dynamo region status`"
             )
-        if request.among and not {*region_config.others(region_config.shares[request.origin])} <= {
-            *request.among
-        }:
+        if request.among and not {
+            *region_config.other_regions_of(region_config.shares[request.origin])
+        } <= {*request.among}:
             raise NotReady(f"{region_config.name} shares it with further regions")
 
 

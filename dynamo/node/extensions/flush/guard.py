@@ -18,7 +18,7 @@ from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.refill import Refill
 from dynamo.node.part import Handlers, IncomingCall, Part
-from dynamo.rpc.messages.base import ANY_EPOCH, Awaits, EpochCheck, Reply, Request
+from dynamo.rpc.messages.base import ANY_EPOCH, EpochCheck, Precondition, Reply, Request
 from dynamo.rpc.messages.generations import GenerationsStored, StoreGenerations
 from dynamo.rpc.server import Respond
 
@@ -43,7 +43,7 @@ class GenerationGuard(Part):
         self._refill = refill
         self._tasks = ctx.tasks
         self._held: dict[NodeId, list[tuple[Respond, _Outcome]]] = {}
-        facts.on_stored.append(view.generations.stored)
+        facts.on_stored.append(view.generations.note_stored)
 
     def handlers(self) -> Handlers:
         return {StoreGenerations: self._store}
@@ -59,7 +59,7 @@ class GenerationGuard(Part):
 
         heard = [decode_generation(decode_fact(encoded)) for encoded in request.facts]
         for generation in heard:
-            self._view.learn(generation.to_fact())
+            self._view.merge_fact(generation.to_fact())
         self._tasks.spawn(answer(), "storing generations")
 
     async def _save(self, buckets: Iterable[bytes]) -> None:
@@ -67,14 +67,14 @@ class GenerationGuard(Part):
             if not self._generations.is_stored(bucket):
                 await self._fact_store.save_durably(GENERATION + bucket)
 
-    def guarded(self, request: Request[Any], asked: IncomingCall) -> IncomingCall:
+    def guard_reply(self, request: Request[Any], asked: IncomingCall) -> IncomingCall:
         """Wrap `asked` so that its reply waits if either node may have missed a bucket flush."""
         # without an epoch, its reply counts towards no quorum
         if getattr(request, "epoch", ANY_EPOCH) == ANY_EPOCH:
             return asked
         # Only replica requests can be cleared this early. A flush may become known while a
         # forwarded write is being coordinated here.
-        if request.awaits is not Awaits.NOTHING and not self._may_differ(request):
+        if request.awaits is not Precondition.NOTHING and not self._may_differ(request):
             return asked
         return IncomingCall(asked.node, asked.deadline_s, partial(self._respond, request, asked))
 

@@ -7,9 +7,13 @@ from typing import Final
 from dynamo.core.cluster.facts import encode_fact
 from dynamo.core.ids import NodeId, decode_bucket
 from dynamo.core.objects.generations import Generation
-from dynamo.core.quorums.requirements import QuorumRequirement, first_unmet, scaled_quorum
+from dynamo.core.quorums.requirements import (
+    QuorumRequirement,
+    first_unmet_requirement,
+    scaled_quorum,
+)
 from dynamo.core.reports.wording import list_nodes
-from dynamo.errors import DynamoError, NotReady, PlacementPassed, UnknownBucketType
+from dynamo.errors import DynamoError, NotReady, StaleEpoch, UnknownBucketType
 from dynamo.node.calls import Send, call
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gossip import Gossip
@@ -22,7 +26,7 @@ GRACE_S: Final = 0.25
 """How long a flush also waits for nodes beyond its quorum, for requests with a lower R or W."""
 
 
-def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
+def can_flush_without(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
     """Whether a flush of an encoded bucket has its quorum without the `missing` nodes.
 
     Raises:
@@ -30,10 +34,13 @@ def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
     """
     if not missing:
         return True
-    if (properties := view.properties.of(names := decode_bucket(bucket))) is None:
+    if (properties := view.properties.properties_of(names := decode_bucket(bucket))) is None:
         raise UnknownBucketType(names.bucket_type)
     read, write = properties.read_quorum(), properties.write_quorum()
-    needed, count = min(read.needed, write.needed), view.overrides.of(bucket, write.n)
+    needed, count = (
+        min(read.required_acks, write.required_acks),
+        view.replica_count_overrides.override_for(bucket, write.n),
+    )
     for partition in range(view.ring.partitions):
         preference = view.ring.preference_list(partition, write.n, count)
         for replicas in preference.replica_sets:
@@ -42,7 +49,7 @@ def can_spare(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
             # replica.
             too_many = min(scaled_quorum(needed, len(replicas), write.n), (len(replicas) + 1) // 2)
             need = QuorumRequirement("R or W", too_many, among=None if write.sloppy else replicas)
-            if first_unmet([need], missing) is None:
+            if first_unmet_requirement([need], missing) is None:
                 return False
     return True
 
@@ -61,7 +68,7 @@ class FlushQuorum:
 
         Raises:
             NotReady: too few nodes have confirmed them. Some may have stored them.
-            BadRequest: as for `can_spare`.
+            BadRequest: as for `can_flush_without`.
         """
         view, until_s = self._view, self._clock_s() + ROUND_S_MAX
         buckets = [one.bucket for one in generations]
@@ -69,7 +76,7 @@ class FlushQuorum:
         while not (missing := self._missing(buckets, dict.fromkeys(view.reachable, False))):
             try:
                 missing = await self._ask_all(buckets, facts, until_s)
-            except PlacementPassed:
+            except StaleEpoch:
                 missing = view.peers() or {view.me}
             if not missing:
                 return
@@ -88,7 +95,7 @@ class FlushQuorum:
         if nodes <= may_lack.keys():
             return set()
         missing = {node for node in nodes if may_lack.get(node, True)}
-        return set() if all(can_spare(view, one, missing) for one in buckets) else missing
+        return set() if all(can_flush_without(view, one, missing) for one in buckets) else missing
 
     async def _ask_all(
         self, buckets: Sequence[bytes], facts: list[bytes], until_s: float
@@ -116,5 +123,5 @@ class FlushQuorum:
             for task in pending:
                 task.cancel()
         if view.ring.epoch != request.epoch:
-            raise PlacementPassed("the placement has changed")
+            raise StaleEpoch("the placement has changed")
         return self._missing(buckets, may_lack)

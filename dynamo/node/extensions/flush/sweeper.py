@@ -16,9 +16,9 @@ from typing import Final
 
 from dynamo.core.cluster.facts import GENERATION, Fact
 from dynamo.core.ids import TAG_START, generation_tag
-from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DynamoError
-from dynamo.node.calls import committed, committed_step
+from dynamo.node.calls import await_commit, await_commit_in_step
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
@@ -64,7 +64,9 @@ class GenerationSweeper(Part):
     def metrics(self) -> Sequence[Metric]:
         waiting = "flushed buckets whose old keys are still being removed from the disk"
         return [
-            Count("flushed_keys_dropped", "flushed keys removed from disk", lambda: self._dropped),
+            CounterMetric(
+                "flushed_keys_dropped", "flushed keys removed from disk", lambda: self._dropped
+            ),
             Gauge("flushed_buckets_waiting", waiting, lambda: len(self._due())),
         ]
 
@@ -83,7 +85,7 @@ class GenerationSweeper(Part):
         self._buckets_to_recheck = self._buckets_to_recheck or deque(self._generations.known)
         try:
             for bucket in dict.fromkeys([*self._due(), self._buckets_to_recheck.popleft()]):
-                below = self._generations.flushed_below(bucket)
+                below = self._generations.first_unflushed_number(bucket)
                 if not below or await self._sweep(bucket, below):
                     self._swept_below[bucket] = below
                 await asyncio.sleep(0)
@@ -98,8 +100,11 @@ class GenerationSweeper(Part):
         prefixes = map(partition_prefix, range(self._partitions))
         ranges = [(one + start, one + stop) for one in prefixes for start, stop in (before, behind)]
         for bounds in ranges:
-            if self._objects.has_lost and self._generations.flushed_below(bucket) >= below:
-                await committed(partial(self._objects.drop_lost, *bounds))
+            if (
+                self._objects.has_lost_records
+                and self._generations.first_unflushed_number(bucket) >= below
+            ):
+                await await_commit(partial(self._objects.drop_lost, *bounds))
         is_whole = True
         steps = self._engine.steps
         for bounds in compress(
@@ -121,12 +126,12 @@ class GenerationSweeper(Part):
     async def _drop(self, storage_keys: Range, bucket: bytes, below: int) -> DroppedPage:
         def drop(on_done: OnCommit) -> DroppedPage:
             # The generation number drops when the bucket becomes shared.
-            if self._generations.flushed_below(bucket) >= below:
+            if self._generations.first_unflushed_number(bucket) >= below:
                 return drop_page(self._objects, self._trees, storage_keys, on_done)
             on_done(None)
             return DroppedPage(0, 0, None)
 
-        page = await committed_step(self._engine.steps, drop)
+        page = await await_commit_in_step(self._engine.steps, drop)
         self._dropped += page.keys
         if page.keys and not self._objects.space.is_short:
             units, rate_min = page.keys / KEYS_PER_UNIT, KEYS_PER_S_MIN / KEYS_PER_UNIT

@@ -7,13 +7,20 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.ids import NodeId
-from dynamo.core.versioning.stamps import INSTANT_US_MAX, instant_of, term_of
-from dynamo.errors import BadRequest, DynamoError, NotReady, Outranked, ProtocolError, StorageError
-from dynamo.node.calls import Send, call, committed
+from dynamo.core.versioning.stamps import INSTANT_US_MAX, term_of, timestamp_us_of
+from dynamo.errors import (
+    BadRequest,
+    BallotTooLow,
+    DynamoError,
+    NotReady,
+    ProtocolError,
+    StorageError,
+)
+from dynamo.node.calls import Send, await_commit, call
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handler, Handlers, IncomingCall, Job, Part, answered_by
+from dynamo.node.part import Handler, Handlers, IncomingCall, Job, Part, immediate_handler
 from dynamo.node.stores.stores import Stores
-from dynamo.rpc.messages.paxos import Promised, ReadPromises
+from dynamo.rpc.messages.paxos import PromisesReply, ReadPromises
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.storage.level_lock import LevelLock
 
@@ -42,25 +49,29 @@ class Acceptor(Part):
         self._fetched_promises: set[tuple[int, NodeId]] = set()
 
     def handlers(self) -> Handlers:
-        return {ReadPromises: answered_by(lambda request: self.promised(request.partitions))}
+        return {
+            ReadPromises: immediate_handler(lambda request: self.promised_terms(request.partitions))
+        }
 
     def jobs(self) -> Mapping[str, Job]:
         return {"lost promises": self._fetch_lost}
 
     # -- reads and writes ------------------------------------------------------------------------
 
-    def admits(self, key: bytes, ballot: bytes) -> bool:
+    def admits_read(self, key: bytes, ballot: bytes) -> bool:
         """Whether a read with this ballot may be answered now."""
         if term := term_of(ballot):
-            return self.promises.has_promised(self._partition_of(key), term, instant_of(ballot))
-        return instant_of(ballot) > self.promises.floor_us
+            return self.promises.has_promised(
+                self._partition_of(key), term, timestamp_us_of(ballot)
+            )
+        return timestamp_us_of(ballot) > self.promises.floor_us
 
-    def holds_back(self, request: ReplicaGet, asked: IncomingCall, handle: Handler) -> bool:
+    def must_delay_read(self, request: ReplicaGet, asked: IncomingCall, handle: Handler) -> bool:
         """Whether a read waits until its ballot is promised. If so, `handle` is called later."""
         if not (term := term_of(request.ballot)):
             return False
         promises, partition = self.promises, self._partition_of(request.key)
-        floor_us = min(instant_of(request.ballot), INSTANT_US_MAX)
+        floor_us = min(timestamp_us_of(request.ballot), INSTANT_US_MAX)
         if term < promises.terms[partition] or floor_us < promises.floor_us:
             return False
         self.coordinators[partition] = asked.node
@@ -78,15 +89,15 @@ class Acceptor(Part):
         """
         if term := term_of(stamp):
             if term < self.promises.terms[self._partition_of(key)]:
-                raise Outranked
-        elif instant_of(stamp) <= self.promises.floor_us:
-            raise Outranked
+                raise BallotTooLow
+        elif timestamp_us_of(stamp) <= self.promises.floor_us:
+            raise BallotTooLow
         if not (self._refill.is_over or self.knows_promises(key)):
             raise NotReady(f"{self._view.me} has lost its disk, and is being refilled")
 
     def knows_promises(self, key: bytes) -> bool:
         """Whether this node has all its Paxos promises for a key, even if it has lost its disk."""
-        if not self._refill.may_lack(key):
+        if not self._refill.may_have_lost(key):
             return True
         view, partition = self._view, self._partition_of(key)
         others = view.peers().intersection(view.primaries(key))
@@ -94,7 +105,7 @@ class Acceptor(Part):
 
     # -- the promises of others ------------------------------------------------------------------
 
-    def promised(self, partitions: Sequence[int]) -> Promised:
+    def promised_terms(self, partitions: Sequence[int]) -> PromisesReply:
         """The terms that this node has promised for these partitions, and its floor for SETs.
 
         Raises:
@@ -103,9 +114,9 @@ class Acceptor(Part):
         terms = self.promises.terms
         if not all(0 <= partition < len(terms) for partition in partitions):
             raise BadRequest(f"partitions are 0 to {len(terms) - 1}")
-        return Promised([terms[partition] for partition in partitions], self.promises.floor_us)
+        return PromisesReply([terms[partition] for partition in partitions], self.promises.floor_us)
 
-    async def fetch(self, source: NodeId, partitions: Sequence[int]) -> None:
+    async def fetch_promises(self, source: NodeId, partitions: Sequence[int]) -> None:
         """Adopt another node's promises. A replica must do so when it copies that node's keys.
 
         Raises:
@@ -119,7 +130,7 @@ class Acceptor(Part):
             raise ProtocolError("not a term for each partition")
         if theirs.floor_us or any(theirs.terms):
             terms = dict(zip(partitions, theirs.terms, strict=True))
-            await committed(partial(self.promises.promise, terms, theirs.floor_us))
+            await await_commit(partial(self.promises.promise, terms, theirs.floor_us))
         if not self._refill.is_over:
             self._fetched_promises.update((partition, source) for partition in partitions)
 
@@ -128,11 +139,11 @@ class Acceptor(Part):
 
         This node can then acknowledge stamped writes during its refill, which can take an hour.
         """
-        for source in await self._refill.sources():
+        for source in await self._refill.wait_for_sources():
             shared = self._refill.partitions_of(source)
             if left := [one for one in shared if (one, source) not in self._fetched_promises]:
                 with suppress(DynamoError):
-                    await self.fetch(source, left)
+                    await self.fetch_promises(source, left)
         if self._refill.is_over:
             self._fetched_promises.clear()
         await asyncio.sleep(RETRY_S)

@@ -12,7 +12,7 @@ from dynamo.core.datatypes.operations import (
     Update,
     has_one_winner,
     is_consistent,
-    only_overwrites,
+    is_plain_set,
 )
 from dynamo.core.ids import Key, encode_bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, are_majorities
@@ -60,12 +60,12 @@ class UpdateModes:
     def __init__(self, view: ClusterView, objects: ObjectStore, level_lock: LevelLock) -> None:
         self._view = view
         self._lock = level_lock
-        self._renew_actor = objects.minter.renew
+        self._renew_actor = objects.dot_generator.renew_actor
         self.ordered: dict[tuple[bytes, bytes], Properties] = {}
         self.linearizable: set[tuple[bytes, bytes]] = set()
         view.on_change.append(self._on_fact)
 
-    def of(self, key: Key, update: Update, read: ReadQuorum, write: WriteQuorum) -> UpdateMode:
+    def mode_of(self, key: Key, update: Update, read: ReadQuorum, write: WriteQuorum) -> UpdateMode:
         """The mode of an update with these quorums.
 
         Raises:
@@ -79,7 +79,7 @@ class UpdateModes:
                 return UpdateMode.ORDERED
         bucket = key[:2]
         if bucket in self.ordered and are_majorities(read, write):
-            overwrites = all(map(only_overwrites, update.operations))
+            overwrites = all(map(is_plain_set, update.operations))
             return UpdateMode.OVERWRITE if overwrites else UpdateMode.ORDERED
         if self.claims_need_terms(key) and any(map(has_one_winner, update.operations)):
             return UpdateMode.CLAIM
@@ -97,7 +97,9 @@ class UpdateModes:
         if fact.name[:1] not in (LEVEL, PROPERTIES, TYPE, REGIONS):
             return
         view, before = self._view, self.ordered
-        known = {one: its for one in DATABASES if (its := view.properties.of(one)) is not None}
+        known = {
+            one: its for one in DATABASES if (its := view.properties.properties_of(one)) is not None
+        }
         self.linearizable = {one for one, its in known.items() if its.linearizable_reads}
         self.ordered = {
             database: properties

@@ -19,13 +19,13 @@ class _Hold(NamedTuple):
     timer: asyncio.TimerHandle
 
 
-class Holds:
+class RenameLocks:
     """The encoded keys that RENAMEs have locked in one Paxos term. `holder` identifies a RENAME."""
 
     def __init__(self) -> None:
         self.by_key: dict[bytes, _Hold] = {}
 
-    def take(self, key: bytes, holder: int, stamp: bytes) -> None:
+    def acquire(self, key: bytes, holder: int, stamp: bytes) -> None:
         """Lock a key that no other RENAME has locked. `stamp` is the locking update's stamp."""
         self.release(key, holder)
         timer = asyncio.get_running_loop().call_later(HOLD_S_MAX, self.release, key, holder)

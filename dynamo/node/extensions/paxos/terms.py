@@ -13,17 +13,17 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.ids import NodeId
-from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.core.versioning import stamps
 from dynamo.errors import NotReady, StorageError
-from dynamo.node.calls import Send, call_all, committed
+from dynamo.node.calls import Send, await_commit, call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.acceptor import Acceptor
-from dynamo.node.extensions.paxos.rename_locks import Holds
+from dynamo.node.extensions.paxos.rename_locks import RenameLocks
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
-from dynamo.rpc.messages.paxos import EndTerm, Promised
+from dynamo.rpc.messages.paxos import EndTerm, PromisesReply
 from dynamo.storage.objects import ObjectStore
 
 FLOOR_LAG_US: Final = 10_000_000
@@ -59,17 +59,17 @@ class Term:
         self.partition = partition
         self.name = name
         self.last_stamps: dict[bytes, bytes] = {}
-        self.holds = Holds()
+        self.holds = RenameLocks()
         self.is_over = False
         self.failed_keys: set[bytes] = set()
         self._running_updates: dict[bytes, int] = {}
         self._on_idle: dict[NodeId, Callable[[], None]] = {}
 
-    def enter(self, key: bytes) -> None:
+    def enter_update(self, key: bytes) -> None:
         """Count an update of `key` as running in this term, from the start of its read."""
         self._running_updates[key] = self._running_updates.get(key, 0) + 1
 
-    def leave(self, key: bytes) -> None:
+    def leave_update(self, key: bytes) -> None:
         """Count an update of `key` as ended. After the last one, call the callbacks of `end`."""
         if others := self._running_updates.pop(key) - 1:
             self._running_updates[key] = others
@@ -92,7 +92,7 @@ class Term:
             on_idle()
 
 
-class Terms(Part):
+class TermRegistry(Part):
     """The terms in which this process coordinates ordered updates. Keys are encoded."""
 
     def __init__(
@@ -109,11 +109,11 @@ class Terms(Part):
         self._promises = acceptor.promises
         self._partition_of = view.ring.partition_of
         self._send = send
-        self._passed_ms = time.passed_ms
+        self._passed_ms = time.majority_passed_ms
         self._clock_s = asyncio.get_running_loop().time
         self._cluster_name = ctx.cluster.name
         self._cluster = b""
-        self._process = self._serial = stamps.first_serial(objects.minter.actor)
+        self._process = self._serial = stamps.first_serial(objects.dot_generator.actor)
         self._offset_us = 0
         self._terms: dict[int, Term] = {}
         self._locks: dict[int, asyncio.Lock] = {}
@@ -131,7 +131,7 @@ class Terms(Part):
                 "partitions whose ordered requests this node coordinates",
                 lambda: sum(map(self.is_current, self._terms.values())),
             ),
-            Count(
+            CounterMetric(
                 "coordinator_changes",
                 "times that this node became the coordinator of a partition",
                 lambda: self._terms_begun,
@@ -158,7 +158,7 @@ class Terms(Part):
         """Whether this node has neither ended a term nor heard of a higher one."""
         return not term.is_over and self._promises.terms[term.partition] == term.name
 
-    def ballot_in(self, term: Term, *, may_delete: bool = True) -> bytes:
+    def ballot_for_update(self, term: Term, *, may_delete: bool = True) -> bytes:
         """The ballot for an ordered update; b"" if `prepare` must be called first.
 
         Only an update that may delete its key raises the floor, the time up to which replicas
@@ -169,7 +169,7 @@ class Terms(Part):
             return b""
         return stamps.term_ballot(self._cluster, floor_us, term.name)
 
-    def set_ballot(self) -> bytes:
+    def ballot_of_plain_set(self) -> bytes:
         """The ballot of a plain SET.
 
         If the floor is ahead of the time, as after clocks were set back, ballots continue above the
@@ -180,9 +180,9 @@ class Terms(Part):
         if instant_us <= self._promises.floor_us:
             instant_us = self._promises.floor_us + FLOOR_LAG_US
             self._offset_us = instant_us - clock_us
-        return stamps.set_ballot(self._cluster, instant_us)
+        return stamps.ballot_of_plain_set(self._cluster, instant_us)
 
-    def stamp(self, base: bytes, ballot: bytes) -> bytes:
+    def new_stamp(self, base: bytes, ballot: bytes) -> bytes:
         """A new stamp above `base`, for an update that has read with `ballot`."""
         self._serial += 1
         return stamps.stamp_after(base, ballot, self._serial)
@@ -210,13 +210,13 @@ class Terms(Part):
                 term = Term(partition, stamps.term_after(highest, self._process))
                 self._terms[partition] = term
                 self._terms_begun += 1
-            if not self.ballot_in(term):
+            if not self.ballot_for_update(term):
                 floor_us = max(floor_us, self._floor_us())
                 await self._promise({partition: term.name}, floor_us)
 
     async def _promise(self, terms: dict[int, bytes], floor_us: int) -> None:
         try:
-            await committed(partial(self._promises.promise, terms, floor_us))
+            await await_commit(partial(self._promises.promise, terms, floor_us))
         except StorageError as error:
             self._has_disk_failed = True
             raise CannotCoordinate(f"{self._view.me} cannot coordinate: {error}") from error
@@ -233,13 +233,13 @@ class Terms(Part):
         nodes -= view.lagging - {view.me}
         requests = dict.fromkeys(sorted(nodes & view.reachable), EndTerm(partition))
         replies = await call_all(self._send, requests, HANDOVER_S_MAX)
-        told = [one for one in replies.values() if isinstance(one, Promised)]
-        told.append(self.acceptor.promised([partition]))
+        told = [one for one in replies.values() if isinstance(one, PromisesReply)]
+        told.append(self.acceptor.promised_terms([partition]))
         return max(term for one in told for term in one.terms), max(one.floor_us for one in told)
 
     def _end(self, request: EndTerm, asked: IncomingCall) -> None:
         def answer() -> None:
-            asked.respond(self.acceptor.promised([request.partition]))
+            asked.respond(self.acceptor.promised_terms([request.partition]))
 
         if (term := self._terms.get(request.partition)) is None:
             answer()

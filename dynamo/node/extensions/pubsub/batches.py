@@ -9,7 +9,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.pubsub import Deliver
+from dynamo.rpc.messages.pubsub import DeliverMessages
 
 AGE_S_MAX: Final = 3.0
 """A node drops a batch that has been on its way for longer, as it does with every request."""
@@ -54,7 +54,9 @@ class BatchSender:
         self.unconfirmed_bytes += batch.size_bytes
         on_reply = partial(self._on_reply, batch)
         for node, messages in batch.by_node.items():
-            self._send(node, Deliver(batch.source, batch.sequence, messages), AGE_S_MAX, on_reply)
+            self._send(
+                node, DeliverMessages(batch.source, batch.sequence, messages), AGE_S_MAX, on_reply
+            )
         self._end_if_answered(batch)
 
     def _on_reply(self, batch: MessageBatch, node: NodeId, reply: Done | DynamoError) -> None:

@@ -17,19 +17,19 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.cluster.features import Feature
-from dynamo.core.commands.channels import Audience, Topic
+from dynamo.core.commands.channels import ClusterSubscriptions, Topic
 from dynamo.core.ids import NodeId
-from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DeadlineExceeded, Overloaded
 from dynamo.node.calls import DONE, Send
 from dynamo.node.extensions.pubsub.batches import BatchSender, MessageBatch
 from dynamo.node.extensions.pubsub.feed import SubscriptionFeed
-from dynamo.node.extensions.pubsub.polls import SubscriptionPolls
+from dynamo.node.extensions.pubsub.polls import SubscriptionPoller
 from dynamo.node.extensions.pubsub.table import SubscriptionTable
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.pubsub import Deliver
+from dynamo.rpc.messages.pubsub import DeliverMessages
 
 BATCH_MESSAGES_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 64 * 2**10
@@ -85,7 +85,7 @@ class Broker(Part):
         """`source` identifies this process. `connected` returns the connected peers."""
         self.table = SubscriptionTable(view.reachable)
         self.feed = SubscriptionFeed(view.me, self.table, connected)
-        self.polls = SubscriptionPolls(view, self.table, send)
+        self.polls = SubscriptionPoller(view, self.table, send)
         self.parts = self, self.feed, self.polls
         self.on_batch: list[Callable[[MessageBatch], None]] = []
         self._view = view
@@ -97,7 +97,7 @@ class Broker(Part):
         self._subscriptions = self._published_count = self._delivered_count = 0
 
     def handlers(self) -> Handlers:
-        return {Deliver: answered_by(self._on_deliver)}
+        return {DeliverMessages: immediate_handler(self._on_deliver)}
 
     def metrics(self) -> Sequence[Metric]:
         return [
@@ -106,25 +106,27 @@ class Broker(Part):
                 "subscriptions to channels and patterns",
                 lambda: self._subscriptions,
             ),
-            Count("messages_published", "messages published here", lambda: self._published_count),
-            Count(
+            CounterMetric(
+                "messages_published", "messages published here", lambda: self._published_count
+            ),
+            CounterMetric(
                 "messages_delivered", "messages to subscribers here", lambda: self._delivered_count
             ),
-            Count(
+            CounterMetric(
                 "messages_forwarded",
                 "messages that a peer has taken for its subscribers",
                 lambda: self._sender.forwarded,
             ),
-            Count(
+            CounterMetric(
                 "messages_dropped",
                 "messages that a peer with subscribers has not confirmed",
                 lambda: self._sender.dropped,
             ),
         ]
 
-    def audience(self) -> Audience:
+    def cluster_subscriptions(self) -> ClusterSubscriptions:
         """The subscriptions of the cluster. Raises `LevelTooLow` if its level has no pub/sub."""
-        self._view.require(Feature.PUBSUB)
+        self._view.require_feature(Feature.PUBSUB)
         self.polls.start()
         return self.table
 
@@ -139,14 +141,14 @@ class Broker(Part):
         self._subscriptions += len(topics)
         for topic in topics:
             self._subscribers.setdefault(topic, {})[subscriber] = None
-            self.feed.put(topic, len(self._subscribers[topic]))
+            self.feed.record_subscriber_count(topic, len(self._subscribers[topic]))
 
     def unsubscribe(self, subscriber: Subscriber, topics: Collection[Topic]) -> None:
         """End subscriptions that exist. They get no further message."""
         self._subscriptions -= len(topics)
         for topic in topics:
             del self._subscribers[topic][subscriber]
-            self.feed.put(topic, len(self._subscribers[topic]))
+            self.feed.record_subscriber_count(topic, len(self._subscribers[topic]))
             if not self._subscribers[topic]:
                 del self._subscribers[topic]
 
@@ -172,13 +174,13 @@ class Broker(Part):
             self._flush()
         return PublishResult(receivers, batch.ended)
 
-    def relay(self, request: Deliver) -> None:
+    def relay(self, request: DeliverMessages) -> None:
         """Bring the messages of another region to the subscribers of this one.
 
         Raises:
             RequestError: all were dropped.
         """
-        self.audience()
+        self.cluster_subscriptions()
         self.require_capacity()
         self._require_in_order(request)
         batch = MessageBatch(request.source, request.sequence)
@@ -188,9 +190,9 @@ class Broker(Part):
 
     def _route(self, batch: MessageBatch, channel: bytes, message: bytes) -> int:
         table, steps_before = self.table, self.table.work.steps
-        topics, nodes = table.matching(channel), {*self.polls.unknown_peers()}
-        receivers = sum(map(table.subscribers, topics))
-        nodes.update(*map(table.counts, topics))
+        topics, nodes = table.matching_topics(channel), {*self.polls.unknown_peers()}
+        receivers = sum(map(table.count_subscribers, topics))
+        nodes.update(*map(table.counts_by_node, topics))
         for node in sorted(nodes):
             if node == self._view.me:
                 self._deliver(topics, channel, message)
@@ -209,13 +211,13 @@ class Broker(Part):
             for published in self.on_batch:
                 published(batch)
 
-    def _on_deliver(self, request: Deliver) -> Done:
+    def _on_deliver(self, request: DeliverMessages) -> Done:
         self._require_in_order(request)
         for channel, message in request.messages:
-            self._deliver(self.table.matching(channel), channel, message)
+            self._deliver(self.table.matching_topics(channel), channel, message)
         return DONE
 
-    def _require_in_order(self, request: Deliver) -> None:
+    def _require_in_order(self, request: DeliverMessages) -> None:
         sequences = self._sequences
         last = sequences.pop(request.source, 0)
         sequences[request.source] = max(last, request.sequence)

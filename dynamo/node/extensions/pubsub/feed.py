@@ -15,7 +15,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import NotReady
 from dynamo.node.extensions.pubsub.table import SubscriptionTable
 from dynamo.node.part import Handlers, IncomingCall, Part
-from dynamo.node.tasks import woken
+from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.pubsub import PollSubscriptions, SubscriptionChanges
 from dynamo.rpc.server import Respond
 
@@ -33,7 +33,7 @@ class _Follower:
 
     Attributes:
         changed: the topics that the peer has not been told of, oldest first.
-        sent: how many changes were sent; `confirmed` of them are known to have arrived.
+        sent: how many changes were sent; `wait_until_confirmed` of them are known to have arrived.
         respond: answers its open poll.
         timer: answers the open poll, or drops the peer if no poll is open.
         progress: is set and replaced when the peer confirms or is dropped.
@@ -76,15 +76,15 @@ class SubscriptionFeed(Part):
     def handlers(self) -> Handlers:
         return {PollSubscriptions: self._on_poll}
 
-    def put(self, topic: Topic, count: int) -> None:
+    def record_subscriber_count(self, topic: Topic, count: int) -> None:
         """Record how many subscribers this node has now, and tell the peers."""
-        self._table.put(self._me, topic, count)
+        self._table.record_subscriber_count(self._me, topic, count)
         for follower in self._followers.values():
             if follower.respond is not None and not follower.changed:
                 follower.set_timer(self._loop.call_soon(self._answer_poll, follower))
             follower.changed[topic] = None
 
-    async def confirmed(self) -> None:
+    async def wait_until_confirmed(self) -> None:
         """Wait until the connected peers know all changes so far, or their time is up."""
         until_s = self._loop.time() + CONFIRM_S_MAX
         needed = [(one, one.sent + len(one.changed)) for one in self._followers.values()]
@@ -92,7 +92,7 @@ class SubscriptionFeed(Part):
             while follower.confirmed < count and follower.node in self._connected_peers():
                 if (left_s := until_s - self._loop.time()) <= 0:
                     return
-                await woken(follower.progress, left_s)
+                await wait_for_event(follower.progress, left_s)
 
     def close(self) -> None:
         """End all polls, because a stopping node would otherwise wait for them."""
@@ -120,7 +120,7 @@ class SubscriptionFeed(Part):
         changed, respond = follower.changed, follower.respond
         assert respond is not None, "its poll is open"
         topics = [changed.popitem(last=False)[0] for _ in range(min(len(changed), CHANGES_MAX))]
-        counts = [(*topic, self._table.counts(topic).get(self._me, 0)) for topic in topics]
+        counts = [(*topic, self._table.counts_by_node(topic).get(self._me, 0)) for topic in topics]
         respond(SubscriptionChanges(counts, follower.is_new, bool(changed)))
         follower.sent += len(topics)
         follower.respond, follower.is_new = None, False

@@ -19,7 +19,7 @@ PAUSE_S: Final = 0.25
 """The pause before a failed poll is sent again."""
 
 
-class SubscriptionPolls(Part):
+class SubscriptionPoller(Part):
     """Polls the peers for their subscriptions. It sends nothing before `start`."""
 
     def __init__(self, view: ClusterView, table: SubscriptionTable, send: Send) -> None:
@@ -77,7 +77,7 @@ class SubscriptionPolls(Part):
             self._table.clear(node)
         self._nodes_in_table.add(node)
         for name, is_pattern, count in changes.counts:
-            self._table.put(node, Topic(name, is_pattern), count)
+            self._table.record_subscriber_count(node, Topic(name, is_pattern), count)
         if not changes.has_more:
             self._up_to_date_nodes.add(node)
         self._poll(node, is_first=False)

@@ -5,9 +5,9 @@ from collections.abc import Collection, Mapping, Set
 from typing import Final
 
 from dynamo.core.commands.channels import CHANNEL_BYTES_MAX, Topic
-from dynamo.core.commands.patterns import Pattern
+from dynamo.core.commands.patterns import GlobPattern
 from dynamo.core.ids import NodeId
-from dynamo.core.support.work_units import Steps
+from dynamo.core.support.work_units import WorkCounter
 from dynamo.errors import BadRequest
 
 SIZE_BYTES_MAX = 256 * 2**20
@@ -33,12 +33,12 @@ class SubscriptionTable:
 
     def __init__(self, reachable: Set[NodeId]) -> None:
         """The caller keeps the set `reachable` up to date."""
-        self.work = Steps()
+        self.work = WorkCounter()
         self._reachable = reachable
         self._counts: dict[Topic, dict[NodeId, int]] = {}
         self._topics = defaultdict[NodeId, dict[Topic, None]](dict)
-        self._patterns: dict[Topic, Pattern] = {}
-        self._by_prefix: dict[bytes, dict[Topic, Pattern]] = {}
+        self._patterns: dict[Topic, GlobPattern] = {}
+        self._by_prefix: dict[bytes, dict[Topic, GlobPattern]] = {}
         self._prefix_lengths = Counter[int]()
         self._size_bytes = self._pattern_steps = 0
 
@@ -52,14 +52,14 @@ class SubscriptionTable:
         steps = self._pattern_steps
         for topic in topics:
             if topic.is_pattern and topic not in self._patterns:
-                steps += _steps(topic, Pattern(topic.name, self.work))
+                steps += _steps(topic, GlobPattern(topic.name, self.work))
                 if steps > PATTERN_STEPS_MAX:
                     raise BadRequest(
                         "the cluster's patterns would take too long to match; subscribe to"
                         " channels, or use fewer and shorter patterns with one star"
                     )
 
-    def put(self, node: NodeId, topic: Topic, count: int) -> None:
+    def record_subscriber_count(self, node: NodeId, topic: Topic, count: int) -> None:
         """Record how many subscribers a node has now."""
         if topic not in self._counts:
             self._add(topic)
@@ -75,12 +75,12 @@ class SubscriptionTable:
     def clear(self, node: NodeId) -> None:
         """Drop all subscriptions of a node."""
         for topic in [*self._topics[node]]:
-            self.put(node, topic, 0)
+            self.record_subscriber_count(node, topic, 0)
         del self._topics[node]
 
     def _add(self, topic: Topic) -> None:
         if topic.is_pattern:
-            pattern = self._patterns[topic] = Pattern(topic.name, self.work)
+            pattern = self._patterns[topic] = GlobPattern(topic.name, self.work)
             prefix = pattern.prefix[:_INDEXED_BYTES_MAX]
             self._by_prefix.setdefault(prefix, {})[topic] = pattern
             self._prefix_lengths[len(prefix)] += 1
@@ -97,7 +97,7 @@ class SubscriptionTable:
             self._prefix_lengths -= Counter([len(prefix)])
             self._pattern_steps -= _steps(topic, pattern)
 
-    def matching(self, channel: bytes) -> list[Topic]:
+    def matching_topics(self, channel: bytes) -> list[Topic]:
         """The subscribed topics that cover a channel, the channel itself first."""
         found = [own] if (own := Topic(channel, False)) in self._counts else []
         for length in self._prefix_lengths:
@@ -105,7 +105,7 @@ class SubscriptionTable:
                 found += [topic for topic, one in patterns.items() if one.matches_key(channel)]
         return found
 
-    def counts(self, topic: Topic) -> Mapping[NodeId, int]:
+    def counts_by_node(self, topic: Topic) -> Mapping[NodeId, int]:
         """The subscribers of a topic by node, also at nodes that cannot be reached."""
         return self._counts.get(topic, {})
 
@@ -113,15 +113,17 @@ class SubscriptionTable:
         """The topics that have a subscriber at a node."""
         return self._topics.get(node, ())
 
-    def subscribers(self, topic: Topic) -> int:
+    def count_subscribers(self, topic: Topic) -> int:
         """The number of subscribers of a topic on reachable nodes."""
-        return sum([count for node, count in self.counts(topic).items() if node in self._reachable])
+        return sum(
+            [count for node, count in self.counts_by_node(topic).items() if node in self._reachable]
+        )
 
-    def receivers(self, channel: bytes) -> int:
+    def count_receivers(self, channel: bytes) -> int:
         """The number of subscriptions that a message on `channel` reaches, patterns included."""
-        return sum(map(self.subscribers, self.matching(channel)))
+        return sum(map(self.count_subscribers, self.matching_topics(channel)))
 
-    def names(self, *, of_patterns: bool, prefix: bytes = b"") -> list[bytes]:
+    def subscribed_names(self, *, of_patterns: bool, prefix: bytes = b"") -> list[bytes]:
         """The subscribed channels, or patterns, that begin with `prefix`, on reachable nodes."""
         topics = self._patterns if of_patterns else self._counts
         self.work.steps += len(topics)
@@ -138,5 +140,8 @@ def _size_bytes(topic: Topic) -> int:
     return len(topic.name) + SUBSCRIPTION_BYTES
 
 
-def _steps(topic: Topic, pattern: Pattern) -> int:
-    return pattern.steps_for(bytes(CHANNEL_BYTES_MAX)) + len(topic.name) // _PARSED_BYTES_PER_STEP
+def _steps(topic: Topic, pattern: GlobPattern) -> int:
+    return (
+        pattern.match_steps_max(bytes(CHANNEL_BYTES_MAX))
+        + len(topic.name) // _PARSED_BYTES_PER_STEP
+    )

@@ -19,7 +19,7 @@ from dynamo.core.cluster.features import Feature
 from dynamo.core.regions.facts import NodeInnerActors
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.local_region import LocalRegion
-from dynamo.node.extensions.regions.tombstone_collection import SharedRounds
+from dynamo.node.extensions.regions.tombstone_collection import CrossRegionClockPoller
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.storage.objects import ObjectStore
 
@@ -56,22 +56,22 @@ class ActorRenewer:
         """
         now_s = self._ctx.clock_s()
         region_config = self._local.config
-        self._objects.minter.enter_region(region_config.me)
+        self._objects.dot_generator.enter_region(region_config.me)
         if self._view.level >= Feature.EXACT_RESETS.level:
             return
         sharing = {
             region
             for share in region_config.shares.values()
-            for region in region_config.others(share)
+            for region in region_config.other_regions_of(share)
         }
         last_s = [self._heard_s.get(region, -math.inf) for region in sharing]
         if now_s >= self._renewed_s + RENEWAL_S_MIN and any(
             self._renewed_s < heard_s <= now_s - SILENCE_S for heard_s in last_s
         ):
             self._renewed_s = now_s
-            self._objects.minter.renew()
+            self._objects.dot_generator.renew_actor()
 
-    async def seal(self, rounds: Iterable[SharedRounds]) -> None:
+    async def renew_for_pause(self, rounds: Iterable[CrossRegionClockPoller]) -> None:
         """While a region is paused, switch to a new actor whose writes cannot have reached it.
 
         The actor is published with the config hashes (*seals*) of the paused shares. Does nothing
@@ -79,10 +79,10 @@ class ActorRenewer:
         """
         view = self._view
         seals = tuple(sorted(one.seal for one in rounds if one.paused))
-        inner, minter = (
-            view.regions.inner.get(view.me, NodeInnerActors()),
-            self._objects.minter,
+        inner, dot_generator = (
+            view.regions.inner_actors.get(view.me, NodeInnerActors()),
+            self._objects.dot_generator,
         )
-        if seals and (minter.actor, seals) not in inner.actors[-1:]:
-            minter.renew()
-            await self._local.publish(inner.with_actor(minter.actor, seals).to_fact(view.me))
+        if seals and (dot_generator.actor, seals) not in inner.actors[-1:]:
+            dot_generator.renew_actor()
+            await self._local.publish(inner.with_actor(dot_generator.actor, seals).to_fact(view.me))

@@ -1,6 +1,6 @@
 """Answers other regions, on behalf of all nodes of this one.
 
-Every request that names a key or asks for a digest passes `RegionConfig.may_cross` first.
+Every request that names a key or asks for a digest passes `RegionConfig.may_replicate_keys` first.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -15,7 +15,7 @@ from dynamo.core.encoding.session_tokens import SessionEntry
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
-from dynamo.node.anti_entropy.comparison import NODES_MAX, partitions_of
+from dynamo.node.anti_entropy.comparison import NODES_MAX, partitions_from_bits
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.regions.chunks import answer_fill, answer_read
@@ -24,18 +24,18 @@ from dynamo.node.extensions.regions.receiving import receive
 from dynamo.node.extensions.regions.relay import TombstoneRelay
 from dynamo.node.extensions.regions.sending.anti_entropy import LISTED_MAX, owner_of, tree_of
 from dynamo.node.extensions.regions.sending.pieces import PieceAssembler
-from dynamo.node.extensions.regions.sending.replication_streams import ReplicationChannels
-from dynamo.node.extensions.regions.services import Site
+from dynamo.node.extensions.regions.sending.replication_streams import ReplicationStreams
+from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.membership.cluster_time import ClusterTime
-from dynamo.node.part import Handler, Handlers, IncomingCall, Part, answered_by
+from dynamo.node.part import Handler, Handlers, IncomingCall, Part, immediate_handler
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages import regions as messages
-from dynamo.rpc.messages.anti_entropy import DigestsHeld
+from dynamo.rpc.messages.anti_entropy import DigestsReply
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.chunks import RegionChunks, RegionFill
+from dynamo.rpc.messages.chunks import RegionFillTries, RegionReadChunks
 from dynamo.rpc.messages.generations import RegionGeneration
-from dynamo.rpc.messages.replicas import CopyHeld
+from dynamo.rpc.messages.replicas import CopyReply
 
 FRESH_S: Final = 1.0
 """How long this node caches what its peers report about their lag towards another region."""
@@ -53,38 +53,38 @@ class RegionAnswers(Part):
     def __init__(
         self,
         ctx: NodeContext,
-        site: Site,
+        services: RegionServices,
         time: ClusterTime,
         flusher: Flusher,
-        channels: ReplicationChannels,
+        channels: ReplicationStreams,
         relay: TombstoneRelay,
         session_search: SessionSearch,
         assembling: PieceAssembler,
         tasks: Tasks,
     ) -> None:
         self._ctx = ctx
-        self._site = site
-        self._stores = site.stores
-        self._local = site.local
+        self._services = services
+        self._stores = services.stores
+        self._local = services.local
         self._time = time
         self._flusher = flusher
-        self._view = site.view
+        self._view = services.view
         self._channels = channels
         self._relay = relay
         self._session_search = session_search
         self._piece_assembler = assembling
-        self._authority = site.link.wire.authority
+        self._authority = services.link.wire.authority
         self._tasks = tasks
         self._delivered_ms: dict[str, int] = {}
         self._asked_s: dict[str, float] = {}
 
     def handlers(self) -> Handlers:
         return {
-            messages.RegionTrees: answered_by(self._answer_trees),
-            messages.RegionDigests: answered_by(self._answer_digests),
+            messages.RegionTrees: immediate_handler(self._answer_trees),
+            messages.RegionDigests: immediate_handler(self._answer_digests),
         }
 
-    def for_regions(self) -> Handlers:
+    def region_handlers(self) -> Handlers:
         """The handlers for requests from other regions. `IncomingCall.node` is that region."""
         relay, later, crossing = self._relay, self._as_task_handler, self._only_for_shared_keys
         return {
@@ -95,26 +95,30 @@ class RegionAnswers(Part):
             messages.RegionOwners: lambda request, asked: asked.respond(
                 self._answer_owners(request, asked)
             ),
-            messages.RegionRound: later(self._answer_round),
-            messages.RegionInner: answered_by(
-                lambda asked: messages.InnerActors(self._view.regions.sealed_by(asked.seal))
+            messages.RegionClockPoll: later(self._answer_round),
+            messages.ReadPausedActors: immediate_handler(
+                lambda asked: messages.PausedActors(
+                    self._view.regions.actors_sealed_during_pause(asked.seal)
+                )
             ),
             messages.RegionPut: crossing(
-                lambda page, asked: receive(self._ctx, self._site, page, asked)
+                lambda page, asked: receive(self._ctx, self._services, page, asked)
             ),
             messages.RegionPiece: crossing(self._piece_assembler.forward),
-            RegionFill: crossing(
-                later(lambda request, _: answer_fill(self._ctx, self._site, request))
+            RegionFillTries: crossing(
+                later(lambda request, _: answer_fill(self._ctx, self._services, request))
             ),
-            RegionChunks: crossing(
-                later(lambda request, _: answer_read(self._site.chunks, request))
+            RegionReadChunks: crossing(
+                later(lambda request, _: answer_read(self._services.chunks, request))
             ),
             messages.RegionTrees: crossing(later(self._trees_of_nodes)),
             messages.RegionDigests: crossing(later(self._digests_of_nodes)),
             messages.RegionSearch: crossing(later(self._answer_search)),
-            messages.RegionFlush: crossing(self._sync_barrier),
-            RegionGeneration: crossing(later(self._flusher.answer)),
-            messages.RegionAsk: crossing(later(lambda request, _: relay.ask(request))),
+            messages.RegionBarrier: crossing(self._sync_barrier),
+            RegionGeneration: crossing(later(self._flusher.answer_region_generation)),
+            messages.RegionTombstoneCheck: crossing(
+                later(lambda request, _: relay.ask_why_not_collectable(request))
+            ),
             messages.RegionCollect: crossing(later(lambda request, _: relay.collect(request))),
         }
 
@@ -129,10 +133,10 @@ class RegionAnswers(Part):
             keys = [request.key] if hasattr(request, "key") else getattr(request, "keys", ())
 
             def respond(reply: Reply | DynamoError) -> None:
-                may_cross = self._local.config.may_cross(origin, region, ())
+                may_cross = self._local.config.may_replicate_keys(origin, region, ())
                 asked.respond(reply if may_cross else self._not_shared_error())
 
-            if not self._local.config.may_cross(origin, region, keys):
+            if not self._local.config.may_replicate_keys(origin, region, keys):
                 raise self._not_shared_error()
             handler(request, asked._replace(respond=respond))
 
@@ -166,7 +170,7 @@ class RegionAnswers(Part):
             self._tasks.spawn(self._ask_outboxes(region), "outboxes for a region")
         return messages.Pong(
             [share.origin for share in shares],
-            [self._local.terms(share) for share in shares],
+            [self._local.share_settings_hash(share) for share in shares],
             self._delivered_ms.get(region, 0),
             self._view.regions.rollback_counters.stored.get(region_config.me, 0),
             2 * len(self._view.reachable) <= len(self._view.peers()),
@@ -177,55 +181,61 @@ class RegionAnswers(Part):
     async def _ask_outboxes(self, region: RegionId) -> None:
         began_s = self._ctx.clock_s()
         try:
-            delivered = await self._local.ask_all(messages.ReadDelivered(region))
+            delivered = await self._local.ask_all(messages.ReadDeliveryProgress(region))
         except NotReady:
             return
         self._delivered_ms[region] = min(one.at_ms for one in delivered.values())
         self._asked_s[region] = began_s + FRESH_S
 
-    def _answer_shares(self, region: RegionId) -> messages.SharesHeld:
+    def _answer_shares(self, region: RegionId) -> messages.SharesReply:
         shares = (one for one in self._local.config.shares.values() if region in one.among)
-        return messages.SharesHeld(
-            [*map(msgspec.msgpack.encode, shares)], [*self._local.gone], self._authority()
+        return messages.SharesReply(
+            [*map(msgspec.msgpack.encode, shares)], [*self._local.removed_nodes], self._authority()
         )
 
     def _answer_owners(
         self, request: messages.RegionOwners, asked: IncomingCall
-    ) -> messages.Owners:
+    ) -> messages.OwnersReply:
         view = self._view
         if not request.origin:
             owners = [owner_of(view, partition) or "" for partition in range(view.ring.partitions)]
-        elif share := self._local.config.shared_with(request.origin, RegionId(asked.node)):
+        elif share := self._local.config.share_with_region(request.origin, RegionId(asked.node)):
             owners = [*map("+".join, quorums_by_partition(view, share))]
         else:
             raise self._not_shared_error()
         places = {name: place for place, name in enumerate(sorted({*filter(None, owners)}))}
-        found = messages.Owners([*places], [places.get(name, -1) for name in owners])
+        found = messages.OwnersReply([*places], [places.get(name, -1) for name in owners])
         return replace(found, are_quorums=True, epoch=view.ring.epoch) if request.origin else found
 
     async def _answer_round(
-        self, request: messages.RegionRound, asked: IncomingCall
-    ) -> messages.Clocks:
-        if self._local.config.shared_with(request.origin, RegionId(asked.node)) is None:
+        self, request: messages.RegionClockPoll, asked: IncomingCall
+    ) -> messages.RegionClocks:
+        if self._local.config.share_with_region(request.origin, RegionId(asked.node)) is None:
             raise self._not_shared_error()
         self._relay.is_asked = True
-        return await self._relay.round(request.origin)
+        return await self._relay.poll_clocks(request.origin)
 
-    def _sync_barrier(self, request: messages.RegionFlush, asked: IncomingCall) -> None:
-        barriers = self._channels.of(request.origin, asked.node).barriers
-        asked.respond(messages.Flushed(barriers.has_synced_for(request.ticket)))
+    def _sync_barrier(self, request: messages.RegionBarrier, asked: IncomingCall) -> None:
+        barriers = self._channels.stream_of(request.origin, asked.node).barriers
+        asked.respond(messages.BarrierReached(barriers.has_synced_for(request.ticket)))
 
     # -- keys ------------------------------------------------------------------------------------
 
-    async def _answer_search(self, request: messages.RegionSearch, asked: IncomingCall) -> CopyHeld:
+    async def _answer_search(
+        self, request: messages.RegionSearch, asked: IncomingCall
+    ) -> CopyReply:
         entry = SessionEntry(decode_context(request.context), request.primaries)
-        return CopyHeld(
-            encode_siblings(await self._session_search.here(request.key, entry, asked.deadline_s))
+        return CopyReply(
+            encode_siblings(
+                await self._session_search.search_for_other_region(
+                    request.key, entry, asked.deadline_s
+                )
+            )
         )
 
     async def _trees_of_nodes(
         self, request: messages.RegionTrees, _asked: IncomingCall
-    ) -> DigestsHeld:
+    ) -> DigestsReply:
         asked = {NodeId(node): replace(request, node=node) for node in request.node.split("+")}
         try:
             held = await self._local.ask_each(asked)
@@ -233,19 +243,19 @@ class RegionAnswers(Part):
             if len(asked) == 1:
                 raise
             # Report a difference, not an error: other primaries may still form a quorum.
-            return DigestsHeld([_MISMATCH_DIGEST] * len(request.nodes))
+            return DigestsReply([_MISMATCH_DIGEST] * len(request.nodes))
         columns = zip(*(one.digests for one in held.values()), strict=False)
-        return DigestsHeld([one[0] if len({*one}) == 1 else _MISMATCH_DIGEST for one in columns])
+        return DigestsReply([one[0] if len({*one}) == 1 else _MISMATCH_DIGEST for one in columns])
 
     async def _digests_of_nodes(
         self, request: messages.RegionDigests, _: IncomingCall
-    ) -> DigestsHeld:
+    ) -> DigestsReply:
         self._prefix(request.origin, request.keys, LISTED_MAX)
         if node := NodeId(request.node):
             return (await self._local.ask_each({node: request}))[node]
-        return DigestsHeld(
+        return DigestsReply(
             await quorum_digests(
-                self._ctx, self._view, self._site.send, request.origin, request.keys
+                self._ctx, self._view, self._services.send, request.origin, request.keys
             )
         )
 
@@ -256,20 +266,20 @@ class RegionAnswers(Part):
             raise self._not_shared_error()
         return self._local.config.shares[origin].prefix
 
-    def _answer_trees(self, request: messages.RegionTrees) -> DigestsHeld:
+    def _answer_trees(self, request: messages.RegionTrees) -> DigestsReply:
         prefix, in_all = (
             self._prefix(request.origin, request.nodes, NODES_MAX),
             self._view.ring.partitions,
         )
         if len(request.partitions) != in_all // 8:
             raise BadRequest(f"not a bit for each of {in_all} partitions")
-        tree = tree_of(self._stores.trees, partitions_of(request.partitions), prefix, in_all)
+        tree = tree_of(self._stores.trees, partitions_from_bits(request.partitions), prefix, in_all)
         if not all(0 < node < tree.nodes for node in request.nodes):
             raise BadRequest(f"the tree has {tree.nodes} nodes")
-        return DigestsHeld([tree.digest(node) for node in request.nodes])
+        return DigestsReply([tree.digest(node) for node in request.nodes])
 
-    def _answer_digests(self, request: messages.RegionDigests) -> DigestsHeld:
+    def _answer_digests(self, request: messages.RegionDigests) -> DigestsReply:
         self._prefix(request.origin, request.keys, LISTED_MAX)
         index = self._stores.trees.index
-        self._stores.objects.fetcher.require_index(request.keys)
-        return DigestsHeld([index.digest(key) or 0 for key in request.keys])
+        self._stores.objects.fetcher.require_index_cached(request.keys)
+        return DigestsReply([index.digest(key) or 0 for key in request.keys])

@@ -13,23 +13,23 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import ChunksMissing, DynamoError, NotReady
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.chunks.answers import PIN_S_MAX, keep
+from dynamo.node.extensions.chunks.answers import PIN_S_MAX, pin_chunks
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.extensions.regions.quorums import quorum_of, too_few
+from dynamo.node.extensions.regions.quorums import quorum_of, too_few_primaries_error
 from dynamo.node.extensions.regions.sending.window import TrafficLane
-from dynamo.node.extensions.regions.services import Site
-from dynamo.node.extensions.regions.tombstone_collection import settle_s
+from dynamo.node.extensions.regions.services import RegionServices
+from dynamo.node.extensions.regions.tombstone_collection import in_flight_wait_s
 from dynamo.rpc.messages.chunks import (
-    ChunksHeld,
-    ChunksWanted,
+    ChunksReply,
     FillTries,
+    MissingChunksReply,
     ReadChunks,
-    RegionChunks,
-    RegionFill,
+    RegionFillTries,
+    RegionReadChunks,
 )
 from dynamo.rpc.messages.regions import RegionPut
 from dynamo.storage.chunks.key_chunks import Roots
@@ -47,53 +47,62 @@ class CollectionTransfer:
     """
 
     def __init__(
-        self, ctx: NodeContext, site: Site, region: RegionId, head: RegionPut, arrived_bytes: int
+        self,
+        ctx: NodeContext,
+        services: RegionServices,
+        region: RegionId,
+        head: RegionPut,
+        arrived_bytes: int,
     ) -> None:
         self.arrived_bytes = arrived_bytes
         self.is_wanted = True
         self._ctx = ctx
-        self._site = site
-        self._stores = site.stores
-        self._local = site.local
-        self._link = site.link
+        self._services = services
+        self._stores = services.stores
+        self._local = services.local
+        self._link = services.link
         self._region = region
         self._head = head
         self._recorded_s = ctx.clock_s()
-        site.stores.watch.removed_key(head.keys[0])
+        services.stores.watch.record_key_removal(head.keys[0])
 
     async def run(self, *, is_paced: bool) -> None:
         """Send the chunks that the other region lacks, then the head. Raises `DynamoError`."""
-        [key], roots = self._head.keys, roots_of(self._head.states[0])
-        sources = self._site.chunks.sources(key)
+        [key], roots = self._head.keys, roots_of_encoded(self._head.states[0])
+        sources = self._services.chunks.sources(key)
 
         async def read(request: ReadChunks) -> list[bytes]:
             bytes_max = self._local.page_bytes(self._region, is_paced=is_paced)
             request = replace(request, bytes_max=bytes_max, pin_s=PIN_S_MAX)
-            return (await self._site.chunks.read_page(sources, request)).chunks
+            return (await self._services.chunks.read_page(sources, request)).chunks
 
         objects = self._stores.objects
-        objects.steps.answer(
-            partial(keep, objects.chunks.of(key), roots, PIN_S_MAX), lambda _: None
+        objects.steps.run_and_respond(
+            partial(pin_chunks, objects.chunks.chunks_of(key), roots, PIN_S_MAX), lambda _: None
         )
-        await self._site.chunks.copy(key, roots, read, partial(self._fill, is_paced))
+        await self._services.chunks.copy(key, roots, read, partial(self._fill, is_paced))
         await self._admit()
-        if await self._local.put(self._region, self._head, TrafficLane.LARGE, is_paced=is_paced):
+        if await self._local.send_states(
+            self._region, self._head, TrafficLane.LARGE, is_paced=is_paced
+        ):
             raise ChunksMissing("it has crossed, and is being copied within that region")
 
     async def _admit(self) -> None:
         ctx, head = self._ctx, self._head
         await self._link.contact(self._region).window.admit(TrafficLane.LARGE)
         now_s = ctx.clock_s()
-        if not self.is_wanted or now_s > self._recorded_s + settle_s(ctx.cluster.stragglers_s_max):
+        if not self.is_wanted or now_s > self._recorded_s + in_flight_wait_s(
+            ctx.cluster.stragglers_s_max
+        ):
             raise NotReady("the state must be read again")
         if not self._link.is_open(head.origin, self._region, head.keys):
             raise NotReady("the link is closed")
         self._recorded_s = now_s
-        self._stores.watch.removed_key(head.keys[0])
+        self._stores.watch.record_key_removal(head.keys[0])
 
-    async def _fill(self, is_paced: bool, page: FillTries) -> ChunksWanted:
+    async def _fill(self, is_paced: bool, page: FillTries) -> MissingChunksReply:
         await self._admit()
-        request = RegionFill(self._head.origin, page.key, page.roots, page.chunks)
+        request = RegionFillTries(self._head.origin, page.key, page.roots, page.chunks)
         size_bytes = sum(map(len, page.chunks))
         wanted = await self._link.call_in_window(
             self._region, request, TrafficLane.LARGE, size_bytes
@@ -104,36 +113,40 @@ class CollectionTransfer:
         return wanted
 
 
-async def answer_fill(ctx: NodeContext, site: Site, request: RegionFill) -> ChunksWanted:
+async def answer_fill(
+    ctx: NodeContext, services: RegionServices, request: RegionFillTries
+) -> MissingChunksReply:
     """Forward a page of chunks from another region to a primary."""
     began_s, page = ctx.clock_s(), FillTries(request.key, request.roots, request.chunks, 0)
-    return replace(await _fill_here(site, page), took_ms=ctx.ms_since(began_s))
+    return replace(await _fill_here(services, page), took_ms=ctx.ms_since(began_s))
 
 
-async def _fill_here(site: Site, page: FillTries) -> ChunksWanted:
+async def _fill_here(services: RegionServices, page: FillTries) -> MissingChunksReply:
     """Store a page of chunks on the first primary in this region that accepts it."""
-    view, name = site.view, site.local.config.name
-    problem, primaries = str(too_few(name)), quorum_of(view, page.key).primaries
+    view, name = services.view, services.local.config.name
+    problem, primaries = str(too_few_primaries_error(name)), quorum_of(view, page.key).primaries
     for node in filter(view.reachable.__contains__, primaries):
         try:
-            return await site.chunks.fill_at(node, replace(page, pin_s=PIN_S_MAX))
+            return await services.chunks.store_page_at(node, replace(page, pin_s=PIN_S_MAX))
         except DynamoError as error:
             problem = f"{node} of {name}: {error}"
     raise NotReady(problem)
 
 
-async def answer_read(chunks: ChunkCopier, asked: RegionChunks) -> ChunksHeld:
+async def answer_read(chunks: ChunkCopier, asked: RegionReadChunks) -> ChunksReply:
     """Read a page of chunks for another region."""
     request = ReadChunks(asked.key, asked.roots, asked.ids, asked.is_deep, asked.bytes_max, 0)
     return await chunks.read_page(chunks.sources(asked.key), request)
 
 
-async def fetch_from(site: Site, region: RegionId, origin: bytes, key: bytes, roots: Roots) -> None:
+async def fetch_chunks_from_region(
+    services: RegionServices, region: RegionId, origin: bytes, key: bytes, roots: Roots
+) -> None:
     """Copy a collection's chunks from the region in which a session search found its head."""
 
     async def read(page: ReadChunks) -> list[bytes]:
-        bytes_max = site.local.page_bytes(region)
-        request = RegionChunks(origin, key, page.roots, page.ids, page.is_deep, bytes_max)
-        return (await site.link.call(region, request)).chunks
+        bytes_max = services.local.page_bytes(region)
+        request = RegionReadChunks(origin, key, page.roots, page.ids, page.is_deep, bytes_max)
+        return (await services.link.call(region, request)).chunks
 
-    await site.chunks.copy(key, roots, read, partial(_fill_here, site))
+    await services.chunks.copy(key, roots, read, partial(_fill_here, services))

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from dynamo.core.cluster.levels import Program
+from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.ids import Address, NodeId
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import BadRequest, DynamoError, NotReady, PeerLost, PeerUnreachable
@@ -23,11 +23,11 @@ from dynamo.node.part import HandlerTable, IncomingCall
 from dynamo.node.peers.links import TLS_S_MAX
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
-from dynamo.rpc.instances import Instances
+from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.regions import Pong, RegionPing
 from dynamo.rpc.peers import Peers
-from dynamo.rpc.regions.handshake import RegionGreeter, region_and_node
+from dynamo.rpc.regions.handshake import RegionHandshakeParty, split_peer_name
 from dynamo.rpc.regions.wire import RegionWire
 from dynamo.rpc.server import Respond, RpcServer, ServerLimits
 from dynamo.settings.toml_files import parse_address
@@ -76,7 +76,7 @@ class RegionLink:
 
     Attributes:
         handlers: the requests that other regions may make.
-        expulsions: see `RegionGreeter`.
+        expulsions: see `RegionHandshakeParty`.
     """
 
     def __init__(
@@ -84,7 +84,7 @@ class RegionLink:
         ctx: NodeContext,
         view: ClusterView,
         wire: RegionWire,
-        program: Callable[[], Program],
+        program: Callable[[], ReleaseInfo],
         unfit: Callable[[], str],
     ) -> None:
         """`unfit` says why this node must not use the link now; "" if it may."""
@@ -94,13 +94,15 @@ class RegionLink:
         self._stragglers_s_max = ctx.cluster.stragglers_s_max
         self._clock_s = asyncio.get_running_loop().time
         self._contacts: dict[RegionId, RegionContact] = {}
-        self._instances = Instances(silence_s=0)
-        self._greeter = RegionGreeter(view.me, view.regions, program, unfit, has_tls=wire.has_tls)
-        self.expulsions = self._greeter.expulsions
+        self._instances = PeerProcessRegistry(silence_s=0)
+        self._party = RegionHandshakeParty(
+            view.me, view.regions, program, unfit, has_tls=wire.has_tls
+        )
+        self.expulsions = self._party.expulsions
         wire.trust(lambda: [one.card for one in view.regions.region_config.regions.values()])
         self._peers = Peers(
             wire,
-            self._greeter,
+            self._party,
             self._instances,
             resolve=self._resolve,
             rng=ctx.rng,
@@ -111,12 +113,12 @@ class RegionLink:
         )
         self._server = RpcServer(
             wire,
-            self._greeter,
+            self._party,
             self._instances,
             self._handle,
             limits=ServerLimits(frame_bytes_max=ctx.frame_bytes_max),
         )
-        self._peers.proven_by = self._server.proven_by = wire.proven_by
+        self._peers.proven_by = self._server.proven_by = wire.proven_names
         self.listen = self._server.start
 
     @property
@@ -126,7 +128,7 @@ class RegionLink:
 
     def reconnect(self) -> None:
         """Close the connections in both directions, so that new handshakes check the levels."""
-        self._instances.end(lambda _claim: True)
+        self._instances.disconnect_unwanted(lambda _claim: True)
 
     async def close(self) -> None:
         """End all connections."""
@@ -136,9 +138,9 @@ class RegionLink:
     def _handle(
         self, peer: NodeId, request: Request[Any], until_s: float, respond: Respond
     ) -> None:
-        region, node = region_and_node(peer)
+        region, node = split_peer_name(peer)
         # Check again, because the region config may have changed since the handshake.
-        if refusal := self._greeter.refusal(region, node):
+        if refusal := self._party.why_refused(region, node):
             raise NotReady(refusal)
         if type(request) not in self.handlers:
             raise BadRequest(f"another region cannot ask for a {type(request).__name__}")
@@ -159,17 +161,20 @@ class RegionLink:
     def is_up(self, region: RegionId) -> bool:
         """Whether a region is linked, and has answered the last ping."""
         return (
-            region in self._view.regions.region_config.linked and not self.contact(region).problem
+            region in self._view.regions.region_config.linked_regions
+            and not self.contact(region).problem
         )
 
     def is_open(self, origin: bytes, region: RegionId, keys: Sequence[bytes] = ()) -> bool:
         """Whether a region can be reached, and may be told of these keys of a shared bucket."""
         config = self._view.regions.region_config
-        return config.may_cross(origin, region, keys) and self.is_up(region)
+        return config.may_replicate_keys(origin, region, keys) and self.is_up(region)
 
     def keep_connected(self) -> None:
         """Connect to the contacts of the linked regions, and to no others."""
-        self._peers.keep(map(self._contact_name, self._view.regions.region_config.linked))
+        self._peers.keep_connected_to(
+            map(self._contact_name, self._view.regions.region_config.linked_regions)
+        )
 
     def _contact_name(self, region: RegionId) -> NodeId:
         card = self._view.regions.region_config.regions[region].card
@@ -179,7 +184,7 @@ class RegionLink:
         name, slot = dialled.split("/")
         region_config = self._view.regions.region_config
         with suppress(LookupError, ValueError):
-            card = region_config.regions[region_config.named(name) or RegionId("")].card
+            card = region_config.regions[region_config.region_named(name) or RegionId("")].card
             return parse_address(card.addresses[int(slot)])
         return None
 
@@ -219,11 +224,11 @@ class RegionLink:
         return reply
 
     def _check(self, region: RegionId, dialled: NodeId) -> None:
-        answered, node = self._greeter.answered.get(dialled, (region, ""))
-        if refusal := self._greeter.refusal(region, node):
+        answered, node = self._party.answered.get(dialled, (region, ""))
+        if refusal := self._party.why_refused(region, node):
             raise PeerUnreachable(refusal)
-        if answered != region and dialled in self._peers.connected:
-            self._peers.reset(dialled)
+        if answered != region and dialled in self._peers.connected_peers:
+            self._peers.reset_connection(dialled)
             raise PeerUnreachable("its name was that of a removed region until now")
 
     async def ping(self, region: RegionId) -> Pong | None:
@@ -231,15 +236,15 @@ class RegionLink:
         contact, dialled = self.contact(region), self._contact_name(region)
         carried = contact.carried
         try:
-            if dialled not in self._peers.connected:
-                await self._peers.dialled(dialled)
+            if dialled not in self._peers.connected_peers:
+                await self._peers.wait_for_dial(dialled)
             timeout_s = min(
                 PING_S_MAX + contact.window.in_flight_bytes / BYTES_PER_S_MIN, CALL_S_MAX
             )
             sent_s = self._clock_s()
             pong = await self.call(region, RegionPing(), timeout_s)
         except DynamoError as error:
-            is_busy = contact.carried > carried and dialled in self._peers.connected
+            is_busy = contact.carried > carried and dialled in self._peers.connected_peers
             if not (is_busy and isinstance(error, PeerLost)):
                 contact.problem = str(error)
                 self._switch_contact(region)
@@ -253,6 +258,6 @@ class RegionLink:
 
     def _switch_contact(self, region: RegionId) -> None:
         contact = self.contact(region)
-        self._peers.reset(self._contact_name(region))
+        self._peers.reset_connection(self._contact_name(region))
         contact.slot, contact.pings_apart = contact.slot + 1, 0
         self.keep_connected()

@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
@@ -20,10 +20,10 @@ from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import Publisher
+from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX
-from dynamo.node.streaming.state_puller import state_units
-from dynamo.node.tasks import woken
+from dynamo.node.streaming.state_puller import state_cost_units
+from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.regions import RegionPut, RegionStored
 from dynamo.storage.objects import ObjectStore
@@ -49,7 +49,7 @@ class LocalRegion:
         view: ClusterView,
         objects: ObjectStore,
         send: Send,
-        publisher: Publisher,
+        publisher: FactPublisher,
         link: RegionLink,
     ) -> None:
         self.counts = LinkCounters()
@@ -70,31 +70,31 @@ class LocalRegion:
         return self._view.regions.region_config
 
     @property
-    def is_first(self) -> bool:
+    def is_first_node(self) -> bool:
         """Whether this node has the lowest reachable id, and so runs the once-per-region jobs."""
         return self._view.me == min(self._view.reachable, default=None)
 
     @property
-    def gone(self) -> tuple[str, ...]:
+    def removed_nodes(self) -> tuple[str, ...]:
         """The nodes that this region has removed, in order."""
-        names = (record.node_id for record in self._view.membership.all())
+        names = (record.node_id for record in self._view.membership.all_members())
         return tuple(sorted(filter(self._view.is_removed, names)))
 
-    def terms(self, share: Share) -> bytes:
+    def share_settings_hash(self, share: Share) -> bytes:
         """A hash of the settings of a shared bucket that all its regions must agree on."""
-        return self.config.terms(share, self.gone)
+        return self.config.share_settings_hash(share, self.removed_nodes)
 
     async def prefetch(self, keys: Sequence[bytes]) -> None:
         """Wait until reading the first of these keys does not block the loop."""
-        if self._objects.fetcher.is_needed:
+        if self._objects.fetcher.is_fetch_needed:
             fetched = asyncio.Event()
             self._objects.prefetch(keys, self._page_bytes_max, fetched.set)
-            await woken(fetched, self._ctx.cluster.stragglers_s_max)
+            await wait_for_event(fetched, self._ctx.cluster.stragglers_s_max)
 
     def state_of(self, key: bytes) -> bytes:
         """The newest local state of an encoded key; b"" if only other replicas have it."""
         try:
-            return self._objects.newest(key) or b""
+            return self._objects.newest_state(key) or b""
         except DynamoError:
             return b""
 
@@ -103,7 +103,7 @@ class LocalRegion:
         size_bytes = min(self._link.contact(region).window.size_bytes // 2, self._page_bytes_max)
         return min(size_bytes, (self._bytes_per_s_max if is_paced else 0) or size_bytes)
 
-    async def put(
+    async def send_states(
         self, region: RegionId, page: RegionPut, lane: TrafficLane, *, is_paced: bool
     ) -> list[bytes]:
         """Send states to another region, and wait until a write quorum there has each.
@@ -120,7 +120,7 @@ class LocalRegion:
             raise NotReady("the link is closed")
         page, cache = replace(page, is_timed=True), self._objects.chunks.cache
         if cache.receivers and lane is TrafficLane.QUEUE:
-            roots = [root for state in page.states for root in roots_of(state)]
+            roots = [root for state in page.states for root in roots_of_encoded(state)]
             page.chunks = cache.take_unsent(roots, region, self.page_bytes(region))
         size_bytes = sum(map(len, (*page.keys, *page.states, *page.chunks)))
         try:
@@ -168,9 +168,9 @@ class LocalRegion:
 
         Raises:
             BadRequest: the region config is too large.
-            RequestError: the level is too low, or as for `Publisher.publish`.
+            RequestError: the level is too low, or as for `FactPublisher.publish`.
         """
-        self._view.require(Feature.REGIONS)
+        self._view.require_feature(Feature.REGIONS)
         if region_config != self.config:
             if len((fact := region_config.to_fact()).body) > REGION_CONFIG_BYTES_MAX:
                 raise BadRequest("too many regions and shares were added in this cluster's life")
@@ -178,7 +178,7 @@ class LocalRegion:
 
     async def pause_after(self, states: Sequence[bytes]) -> None:
         """Pause after anti-entropy has sent states, to spare client requests and the link."""
-        units = state_units(states)
+        units = state_cost_units(states)
         # Full pages mean that a region is being filled or is catching up, so they are paced like
         # rebalancing.
         pause_ms = (

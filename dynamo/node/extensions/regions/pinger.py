@@ -78,7 +78,9 @@ class RegionPinger:
     async def step(self, region: RegionId) -> None:
         """Ping a region if it is linked, and pause."""
         ctx, sent_s, level = self._ctx, self._ctx.clock_s(), self._view.level
-        pong = await self._link.ping(region) if region in self._local.config.linked else None
+        pong = (
+            await self._link.ping(region) if region in self._local.config.linked_regions else None
+        )
         if pong is not None:
             self._view.regions.levels[region] = level  # connected regions have equal feature levels
             await self._apply_pong(region, pong, ctx.ms_since(sent_s))
@@ -98,7 +100,7 @@ class RegionPinger:
                 extra={"reason": reason, "region": self._local.config.name_of(region)},
             )
             with suppress(Overloaded):  # the next refused dial leads to another try
-                await self._local.publish(facts.fences.refused(region, reason))
+                await self._local.publish(facts.fences.refusal_fact(region, reason))
 
     async def _apply_pong(self, region: RegionId, pong: Pong, took_ms: int) -> None:
         facts, heard = self._view.regions, self.remote_statuses[region]
@@ -110,9 +112,11 @@ class RegionPinger:
         heard.clock_ahead_ms = min(max(least_ms, 0), least_ms + took_ms) if pong.now_ms else None
         facts.received_ms[region] = max(facts.received_ms.get(region, 0), pong.delivered_ms)
         shares = (one for one in self._local.config.shares.values() if region in one.among)
-        is_agreed = all(heard.terms.get(one.origin) == self._local.terms(one) for one in shares)
+        is_agreed = all(
+            heard.terms.get(one.origin) == self._local.share_settings_hash(one) for one in shares
+        )
         try:
-            self._rollback_guard.remember(region, pong.mark)
+            self._rollback_guard.remember_counter(region, pong.mark)
             current = pong.offer, self._local.config.regions[region].version
             if current != heard.fetched_for or not is_agreed:  # release 0.3.0 sends no hash
                 await self._fetch_offer(region)
@@ -126,7 +130,9 @@ class RegionPinger:
         self.remote_statuses[region].shares = {share.origin: share for share in shares}
         known = self._local.config.regions[region]
         known = replace(known, gone=tuple(filter(is_node_id, held.gone[:GONE_MAX])))
-        card = replace(known.card, authority=self._wire.renewed(known.card, held.authority))
+        card = replace(
+            known.card, authority=self._wire.renewed_authority(known.card, held.authority)
+        )
         if card != known.card:
             known = replace(known, card=card, version=known.version + 1)
-        self._view.learn(self._local.config.with_region(known).to_fact())
+        self._view.merge_fact(self._local.config.with_region(known).to_fact())

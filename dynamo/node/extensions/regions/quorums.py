@@ -11,7 +11,12 @@ from typing import NamedTuple
 
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import Bucket, NodeId, check_encoded_key, decode_key
-from dynamo.core.quorums.requirements import QuorumRequirement, choose, first_unmet, majorities
+from dynamo.core.quorums.requirements import (
+    QuorumRequirement,
+    choose_primaries,
+    first_unmet_requirement,
+    majority_requirements,
+)
 from dynamo.core.regions.changes import prefix_of
 from dynamo.core.regions.region_config import Share
 from dynamo.errors import DynamoError, NotReady
@@ -34,18 +39,18 @@ class Quorum(NamedTuple):
 
     def is_met_by(self, nodes: Set[NodeId]) -> bool:
         """Whether these nodes form a quorum."""
-        return first_unmet(self.needs, nodes) is None
+        return first_unmet_requirement(self.needs, nodes) is None
 
-    def first_of(self, nodes: Set[NodeId]) -> list[NodeId]:
+    def first_primaries_among(self, nodes: Set[NodeId]) -> list[NodeId]:
         """The first primaries among these nodes, as many as the quorum needs."""
-        return choose(self.needs, [one for one in self.primaries if one in nodes])
+        return choose_primaries(self.needs, [one for one in self.primaries if one in nodes])
 
 
 def _quorum(preference: PreferenceList, w: int, n: int) -> Quorum:
-    return Quorum(preference.primaries, majorities(preference.replica_sets, w, n))
+    return Quorum(preference.primaries, majority_requirements(preference.replica_sets, w, n))
 
 
-def too_few(region: str) -> NotReady:
+def too_few_primaries_error(region: str) -> NotReady:
     """The error for a key that too few of its primaries in `region` have stored."""
     return NotReady(f"too few primaries in {region} store a key: see `dynamo status` there")
 
@@ -57,7 +62,7 @@ def quorum_of(view: ClusterView, key: bytes) -> Quorum:
         CodecError: it does not decode.
         NotReady: its bucket type is unknown here.
     """
-    properties = view.properties.of(decode_key(key)[:2])
+    properties = view.properties.properties_of(decode_key(key)[:2])
     if properties is None:
         raise NotReady(
             f"{view.me} of {view.regions.region_config.name} does not know that bucket type"
@@ -77,16 +82,23 @@ def quorums_of(view: ClusterView, keys: Sequence[bytes]) -> list[Quorum]:
 
 def quorums_by_partition(view: ClusterView, share: Share) -> list[list[NodeId]]:
     """For each partition, reachable nodes that are a quorum of every key of a share, or []."""
-    whole = Bucket(*map(str.encode, share.names))
+    whole = Bucket(*map(str.encode, share.type_and_bucket))
     kinds = {
-        (one.write_quorum().w, one.n_val, view.overrides.of(prefix_of(bucket), one.n_val))
-        for bucket, one in {**view.properties.in_use(), whole: view.properties.of(whole)}.items()
+        (
+            one.write_quorum().w,
+            one.n_val,
+            view.replica_count_overrides.override_for(prefix_of(bucket), one.n_val),
+        )
+        for bucket, one in {
+            **view.properties.properties_in_use(),
+            whole: view.properties.properties_of(whole),
+        }.items()
         if one and prefix_of(bucket).startswith(share.prefix)
     }
     found = []
     for partition in range(view.ring.partitions):
         quorums = [_quorum(view.ring.preference_list(partition, n, c), w, n) for w, n, c in kinds]
-        nodes = {node for one in quorums for node in one.first_of(view.reachable)}
+        nodes = {node for one in quorums for node in one.first_primaries_among(view.reachable)}
         found.append(sorted(nodes) if all(one.is_met_by(nodes) for one in quorums) else [])
     return found
 

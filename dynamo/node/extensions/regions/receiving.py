@@ -13,16 +13,18 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, ChunksMissing, DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.regions.quorums import Quorum, quorums_of, too_few
-from dynamo.node.extensions.regions.services import Site
+from dynamo.node.extensions.regions.quorums import Quorum, quorums_of, too_few_primaries_error
+from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.part import IncomingCall
-from dynamo.node.peers.put_batches import each_reply
+from dynamo.node.peers.put_batches import split_batch_reply
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.regions import RegionPut, RegionStored
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
 
-def receive(ctx: NodeContext, site: Site, page: RegionPut, asked: IncomingCall) -> None:
+def receive(
+    ctx: NodeContext, services: RegionServices, page: RegionPut, asked: IncomingCall
+) -> None:
     """Answer once each key is stored by its quorum (`quorums.py`).
 
     The primaries that can be reached get the keys even if they are too few.
@@ -32,7 +34,7 @@ def receive(ctx: NodeContext, site: Site, page: RegionPut, asked: IncomingCall) 
         CodecError: a key does not decode.
         NotReady: no primary can be reached.
     """
-    view = site.view
+    view = services.view
     if not 0 < len(page.keys) == len(page.states) <= KEYS_MAX:
         raise BadRequest(f"a page has 1 to {KEYS_MAX} keys, and a state for each")
     quorums = quorums_of(view, page.keys)
@@ -41,27 +43,29 @@ def receive(ctx: NodeContext, site: Site, page: RegionPut, asked: IncomingCall) 
         for node in filter(view.reachable.__contains__, quorum.primaries):
             positions[node].append(position)
     if not positions:
-        raise too_few(site.local.config.name)
-    site.local.counts.received[page.origin] += len(page.keys)
+        raise too_few_primaries_error(services.local.config.name)
+    services.local.counts.received[page.origin] += len(page.keys)
     began_s, is_timed = ctx.clock_s(), page.is_timed
 
     def on_end(unstored: list[int]) -> None:
         if is_timed and lack_chunks.issuperset(unstored):
             asked.respond(RegionStored(ctx.ms_since(began_s), unstored))
         else:
-            asked.respond(too_few(site.local.config.name) if unstored else DONE)
+            asked.respond(too_few_primaries_error(services.local.config.name) if unstored else DONE)
 
     storing = _Confirmations(dict(positions), quorums, on_end)
     lack_chunks = storing.lack_chunks
-    site.stores.objects.chunks.cache.receive(page.chunks, passes_on_from=asked.node)
+    services.stores.objects.chunks.cache.receive(page.chunks, passes_on_from=asked.node)
     timeout_s, epoch = asked.deadline_s - began_s, view.ring.epoch
     for node, those in positions.items():
         keys, states = [page.keys[at] for at in those], [page.states[at] for at in those]
         # a single state may be large, and only `ReplicaPut` can be split into parts
         if len(those) == 1:
-            site.send(node, ReplicaPut(keys[0], states[0], "", epoch), timeout_s, storing.on_reply)
+            services.send(
+                node, ReplicaPut(keys[0], states[0], "", epoch), timeout_s, storing.on_reply
+            )
         else:
-            site.send(node, ReplicaPuts(keys, states, epoch), timeout_s, storing.on_reply)
+            services.send(node, ReplicaPuts(keys, states, epoch), timeout_s, storing.on_reply)
 
 
 class _Confirmations:
@@ -80,7 +84,7 @@ class _Confirmations:
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
         those = self._positions.pop(node)
-        for position, own in zip(those, each_reply(reply, len(those)), strict=True):
+        for position, own in zip(those, split_batch_reply(reply, len(those)), strict=True):
             if type(own) is ChunksMissing:
                 self.lack_chunks.add(position)
             elif own is DONE and position in self._open:

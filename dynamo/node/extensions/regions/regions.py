@@ -9,12 +9,12 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_in
+from dynamo.core.chunks.heads import roots_of_siblings
 from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.encoding.codec import decode_siblings, encode_context
 from dynamo.core.encoding.session_tokens import SessionEntry
-from dynamo.core.regions.facts import are_inner
+from dynamo.core.regions.facts import are_inner_actors
 from dynamo.core.regions.region_config import NAME, RegionId, Share, ShareStage
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import DynamoError, NotReady
@@ -25,19 +25,19 @@ from dynamo.node.extensions.regions.actor_renewal import ActorRenewer
 from dynamo.node.extensions.regions.admin.region_commands import RegionCommands
 from dynamo.node.extensions.regions.admin.reporter import RegionReporter
 from dynamo.node.extensions.regions.answers import RegionAnswers
-from dynamo.node.extensions.regions.chunks import fetch_from
+from dynamo.node.extensions.regions.chunks import fetch_chunks_from_region
 from dynamo.node.extensions.regions.pinger import PING_S, RegionPinger, RemoteRegionStatus
 from dynamo.node.extensions.regions.relay import TombstoneRelay
 from dynamo.node.extensions.regions.rollback_guard import RollbackGuard
 from dynamo.node.extensions.regions.sending.messages import RegionBridge
 from dynamo.node.extensions.regions.sending.pieces import PieceAssembler
-from dynamo.node.extensions.regions.sending.replication_streams import ReplicationChannels
-from dynamo.node.extensions.regions.services import Site
+from dynamo.node.extensions.regions.sending.replication_streams import ReplicationStreams
+from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.extensions.regions.share_joiner import ShareJoiner
-from dynamo.node.extensions.regions.tombstone_collection import SharedRounds
+from dynamo.node.extensions.regions.tombstone_collection import CrossRegionClockPoller
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.fact_store import FactStore
-from dynamo.node.membership.publisher import Publisher
+from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.part import Part
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.tasks import Tasks
@@ -60,58 +60,72 @@ class RegionReplication:
     def __init__(
         self,
         ctx: NodeContext,
-        site: Site,
+        services: RegionServices,
         time: ClusterTime,
         facts: FactStore,
-        publisher: Publisher,
+        publisher: FactPublisher,
         flusher: Flusher,
         collectors: Sequence[TombstoneCollector],
         session_search: SessionSearch,
         broker: Broker,
     ) -> None:
         self._ctx = ctx
-        self._site = site
-        self._stores = site.stores
-        self._local = site.local
-        self._link = site.link
-        self._view = site.view
+        self._services = services
+        self._stores = services.stores
+        self._local = services.local
+        self._link = services.link
+        self._view = services.view
         self._config = ctx.config
         self._collectors = collectors
         self._tasks = tasks = Tasks(tasks_max=TASKS_MAX)
-        self._relay = TombstoneRelay(ctx, site.view, site.send, site.local)
-        self._share_joiner = ShareJoiner(ctx, site.local, site.link)
-        self._actor_renewer = ActorRenewer(ctx, site.view, site.stores.objects, site.local)
-        self._rollback_guard = RollbackGuard(ctx, site.view, facts, site.local, self._relay, tasks)
-        self._rounds: dict[bytes, SharedRounds] = {}
+        self._relay = TombstoneRelay(ctx, services.view, services.send, services.local)
+        self._share_joiner = ShareJoiner(ctx, services.local, services.link)
+        self._actor_renewer = ActorRenewer(
+            ctx, services.view, services.stores.objects, services.local
+        )
+        self._rollback_guard = RollbackGuard(
+            ctx, services.view, facts, services.local, self._relay, tasks
+        )
+        self._rounds: dict[bytes, CrossRegionClockPoller] = {}
         self._pinger = RegionPinger(
             ctx,
-            site.view,
+            services.view,
             time,
-            site.local,
-            site.link,
+            services.local,
+            services.link,
             self._rollback_guard,
             self._actor_renewer.on_region_answer,
         )
         self._is_region = False
-        self.channels = ReplicationChannels(ctx, site, time, flusher)
+        self.channels = ReplicationStreams(ctx, services, time, flusher)
         reporting = RegionReporter(
             ctx,
-            site.view,
+            services.view,
             time,
-            site.local,
-            site.link,
+            services.local,
+            services.link,
             self.channels,
             self._pinger.remote_statuses,
             self._dead_keys,
         )
         self.report = reporting.report
-        self.commands = RegionCommands(ctx, site, publisher, self.channels, reporting)
-        self._piece_assembler = assembling = PieceAssembler(ctx, site)
+        self.commands = RegionCommands(ctx, services, publisher, self.channels, reporting)
+        self._piece_assembler = assembling = PieceAssembler(ctx, services)
         answers = RegionAnswers(
-            ctx, site, time, flusher, self.channels, self._relay, session_search, assembling, tasks
+            ctx,
+            services,
+            time,
+            flusher,
+            self.channels,
+            self._relay,
+            session_search,
+            assembling,
+            tasks,
         )
-        self._bridge = bridge = RegionBridge(ctx, site.view, site.local, site.link, broker)
-        site.link.handlers |= {**answers.for_regions(), **bridge.for_regions()}
+        self._bridge = bridge = RegionBridge(
+            ctx, services.view, services.local, services.link, broker
+        )
+        services.link.handlers |= {**answers.region_handlers(), **bridge.region_handlers()}
         session_search.abroad.append(self._searches)
         for collector in self._collectors:
             collector.cross_region_proofs.append(self._proof_of)
@@ -155,7 +169,7 @@ class RegionReplication:
 
     def _follow_config(self) -> None:
         region_config = self._local.config
-        self._stores.trees.share(region_config.prefixes)
+        self._stores.trees.track_shared_prefixes(region_config.prefixes)
         self._stores.objects.on_written = self.channels.enqueue if region_config.shares else None
         for tasks in self.channels.follow_config():
             self._tasks.spawn(tasks.close(), "closing a channel")
@@ -167,18 +181,21 @@ class RegionReplication:
             self._is_region = True
             self._tasks.repeat(self._rollback_guard.step, "rollback counter")
             self._tasks.repeat(self._maintain_shares, "shares")
-        for region in sorted(region_config.linked.keys() - self._pinger.remote_statuses.keys()):
+        for region in sorted(
+            region_config.linked_regions.keys() - self._pinger.remote_statuses.keys()
+        ):
             self._pinger.remote_statuses[region] = RemoteRegionStatus()
             self._tasks.repeat(partial(self._pinger.step, region), "pinging a region")
 
-    def _new_rounds(self, origin: bytes) -> SharedRounds:
+    def _new_rounds(self, origin: bytes) -> CrossRegionClockPoller:
         ctx = self._ctx
 
         def is_needed() -> bool:
             region_config = self._local.config
             share = region_config.shares[origin]
             is_paused = any(
-                region not in region_config.linked for region in region_config.others(share)
+                region not in region_config.linked_regions
+                for region in region_config.other_regions_of(share)
             )
             has_dead = any(collector.waiting_for[rounds] for collector in self._collectors)
             return has_dead or is_paused or share.stage is ShareStage.JOINING
@@ -190,9 +207,9 @@ class RegionReplication:
                 except DynamoError:  # a disk error
                     await asyncio.sleep(PING_S)
 
-        rounds = SharedRounds(
+        rounds = CrossRegionClockPoller(
             ctx,
-            self._site,
+            self._services,
             self._relay,
             origin,
             is_needed=is_needed,
@@ -201,7 +218,7 @@ class RegionReplication:
         self._tasks.spawn(run(), "rounds of a share")
         return rounds
 
-    def _proof_of(self, key: bytes) -> SharedRounds | None:
+    def _proof_of(self, key: bytes) -> CrossRegionClockPoller | None:
         share = self._local.config.share_of(key)
         return None if share is None else self._rounds[share.origin]
 
@@ -212,7 +229,7 @@ class RegionReplication:
         await asyncio.sleep(PING_S / 2)
         self._actor_renewer.renew()
         self._piece_assembler.drop_idle()
-        await self._actor_renewer.seal(self._rounds.values())
+        await self._actor_renewer.renew_for_pause(self._rounds.values())
         await self._share_joiner.ask_for_barriers()
 
     # -- session tokens --------------------------------------------------------------------------
@@ -224,18 +241,20 @@ class RegionReplication:
         region_config = self._local.config
         if (share := region_config.share_of(key)) is None:
             return {}
-        is_inner = are_inner(entry.context, self._rounds[share.origin].inner)
+        is_inner = are_inner_actors(entry.context, self._rounds[share.origin].inner)
         request = RegionSearch(share.origin, key, encode_context(entry.context), entry.primaries)
         return {
             region_config.name_of(region): partial(self._search, region, request)
-            for region in region_config.others(share)
-            if region in region_config.linked or not is_inner
+            for region in region_config.other_regions_of(share)
+            if region in region_config.linked_regions or not is_inner
         }
 
     async def _search(self, region: RegionId, request: RegionSearch) -> Siblings:
         if not self._link.is_open(request.origin, region, [request.key]):
             raise NotReady("the link is closed")
         state = decode_siblings((await self._link.call(region, request)).data)
-        if roots := roots_in(state):
-            await fetch_from(self._site, region, request.origin, request.key, roots)
+        if roots := roots_of_siblings(state):
+            await fetch_chunks_from_region(
+                self._services, region, request.origin, request.key, roots
+            )
         return state

@@ -12,9 +12,14 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.removal_tracker import ProcessTimestamp
 from dynamo.node.tombstones.answers import KEYS_MAX
 from dynamo.node.tombstones.questions import CollectableKey, TombstoneQuestions
-from dynamo.node.tombstones.rounds import Round
-from dynamo.rpc.messages.regions import Clocks, Obstacles, RegionAsk, RegionCollect
-from dynamo.rpc.messages.tombstones import TombstoneRound, TombstonesKept
+from dynamo.node.tombstones.rounds import ClockPoll
+from dynamo.rpc.messages.regions import (
+    CollectionBlockers,
+    RegionClocks,
+    RegionCollect,
+    RegionTombstoneCheck,
+)
+from dynamo.rpc.messages.tombstones import TombstoneClockPoll, TombstonesKept
 
 
 class TombstoneRelay:
@@ -32,7 +37,7 @@ class TombstoneRelay:
         self._local = local
         self._view = view
 
-    async def round(self, origin: bytes) -> Clocks:
+    async def poll_clocks(self, origin: bytes) -> RegionClocks:
         """Read the clocks of all nodes. This also shows that they have stored this region config.
 
         Raises:
@@ -41,13 +46,16 @@ class TombstoneRelay:
         ctx, view, region_config = self._ctx, self._view, self._local.config
         if origin not in region_config.shares:
             raise NotReady(f"{region_config.name} does not share it any more")
-        terms, members = self._local.terms(region_config.shares[origin]), view.members_hash
+        terms, members = (
+            self._local.share_settings_hash(region_config.shares[origin]),
+            view.members_hash,
+        )
         fingerprint = view.facts.fingerprint(NAME) or b""
-        clocks = await self._local.ask_all(TombstoneRound())
+        clocks = await self._local.ask_all(TombstoneClockPoll())
         for node, clock in clocks.items():
             if clock.members != members:
                 raise NotReady(f"{node} of {region_config.name} knows other members or shares")
-        return Clocks(
+        return RegionClocks(
             terms,
             fingerprint,
             members,
@@ -57,19 +65,19 @@ class TombstoneRelay:
             round(1000 * ctx.cluster.stragglers_s_max),
         )
 
-    async def ask(self, request: RegionAsk) -> Obstacles:
+    async def ask_why_not_collectable(self, request: RegionTombstoneCheck) -> CollectionBlockers:
         """For each dead key, why this region cannot collect it yet; "" if it can."""
         if not len(request.nodes) == len(request.processes) == len(request.clocks_ms):
             raise BadRequest("not a clock for each node")
         if {*request.nodes} != {self._view.me, *self._view.peers()}:
             raise NotReady(f"the members of {self._local.config.name} changed meanwhile")
         moments = map(ProcessTimestamp, request.processes, request.clocks_ms)
-        settled = Round(
+        settled = ClockPoll(
             request.members, dict(zip(map(NodeId, request.nodes), moments, strict=True))
         )
         collectable = self._collectable(request.keys, request.digests)
         waits = await self._questions(collectable, settled).check(collectable)
-        return Obstacles([waits.get(key, "") for key in request.keys])
+        return CollectionBlockers([waits.get(key, "") for key in request.keys])
 
     async def collect(self, request: RegionCollect) -> TombstonesKept:
         """Collect dead keys on this region's primaries.
@@ -78,7 +86,7 @@ class TombstoneRelay:
         """
         collectable = self._collectable(request.keys, request.digests)
         return TombstonesKept(
-            [*await self._questions(collectable, Round(b"", {})).drop(collectable)]
+            [*await self._questions(collectable, ClockPoll(b"", {})).drop(collectable)]
         )
 
     def _collectable(self, keys: Sequence[bytes], digests: Sequence[bytes]) -> list[CollectableKey]:
@@ -87,7 +95,7 @@ class TombstoneRelay:
         return [*map(CollectableKey, keys, map(self._view.ring.partition_of, keys), digests)]
 
     def _questions(
-        self, collectable: Sequence[CollectableKey], settled: Round
+        self, collectable: Sequence[CollectableKey], settled: ClockPoll
     ) -> TombstoneQuestions:
         partitions = sorted({one.partition for one in collectable})
         timeout_s = self._ctx.config.replica_timeout_s

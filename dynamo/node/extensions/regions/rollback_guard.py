@@ -20,7 +20,7 @@ from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.relay import TombstoneRelay
-from dynamo.node.extensions.regions.tombstone_collection import settle_s
+from dynamo.node.extensions.regions.tombstone_collection import in_flight_wait_s
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Handlers, IncomingCall, Part
@@ -56,17 +56,17 @@ class RollbackGuard(Part):
 
     async def _store(self, request: StoreRollbackCounters, asked: IncomingCall) -> None:
         try:
-            self._view.learn(Fact(ROLLBACK_COUNTERS, b"", request.marks))
+            self._view.merge_fact(Fact(ROLLBACK_COUNTERS, b"", request.marks))
             await self._fact_store.save_durably(ROLLBACK_COUNTERS)
         except DynamoError as error:
             asked.respond(error)
         else:
             asked.respond(DONE)
 
-    def remember(self, region: RegionId, counter: int) -> None:
+    def remember_counter(self, region: RegionId, counter: int) -> None:
         """Record that all nodes of a region have stored this counter."""
         if counter > self._view.regions.rollback_counters.stored.get(region, 0):
-            self._view.learn(RollbackCounters(stored={region: counter}).to_fact())
+            self._view.merge_fact(RollbackCounters(stored={region: counter}).to_fact())
 
     async def step(self) -> None:
         """Sleep, then raise the rollback counter if tombstone collection has polled this region.
@@ -75,7 +75,7 @@ class RollbackGuard(Part):
         """
         ctx, facts = self._ctx, self._view.regions
         before = facts.rollback_counters.stored.get(self._local.config.me, 0)
-        await asyncio.sleep(settle_s(ctx.cluster.stragglers_s_max) / 4)
+        await asyncio.sleep(in_flight_wait_s(ctx.cluster.stragglers_s_max) / 4)
         is_asked, self._relay.is_asked = self._relay.is_asked, False
         if is_asked and facts.rollback_counters.stored.get(self._local.config.me, 0) == before:
             counter = before + 1
@@ -85,4 +85,4 @@ class RollbackGuard(Part):
                 )
             except DynamoError:  # no tombstone is collected while a node does not answer
                 return
-            self.remember(self._local.config.me, counter)
+            self.remember_counter(self._local.config.me, counter)

@@ -11,7 +11,7 @@ from dynamo.node.stores.stores import Stores
 
 
 @dataclass(frozen=True, slots=True)
-class Site:
+class RegionServices:
     """The local end of the link between regions: its data, and the services that transfer data.
 
     Attributes:

@@ -17,8 +17,8 @@ from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
-from dynamo.node.extensions.regions.tombstone_collection import SharedRounds
-from dynamo.rpc.messages.regions import RegionFlush
+from dynamo.node.extensions.regions.tombstone_collection import CrossRegionClockPoller
+from dynamo.rpc.messages.regions import RegionBarrier
 
 log = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ class ShareJoiner:
         self._rng = ctx.rng
         self._tickets: dict[Share, int] = {}
 
-    async def on_round(self, rounds: SharedRounds) -> None:
+    async def on_round(self, rounds: CrossRegionClockPoller) -> None:
         """Begin to fill a shared bucket, now that all its regions report the same settings."""
         share = self._local.config.shares[rounds.origin]
         if share.stage is ShareStage.JOINING and not rounds.paused:
@@ -45,11 +45,12 @@ class ShareJoiner:
         self._tickets = {
             one: self._tickets.get(one) or 1 + self._rng.getrandbits(62) for one in filling
         }
-        for share, ticket in self._tickets.items() if self._local.is_first else ():
-            barrier = RegionFlush(share.origin, ticket)
+        for share, ticket in self._tickets.items() if self._local.is_first_node else ():
+            barrier = RegionBarrier(share.origin, ticket)
             try:
                 answers = [
-                    await self._link.call(one, barrier) for one in region_config.others(share)
+                    await self._link.call(one, barrier)
+                    for one in region_config.other_regions_of(share)
                 ]
             except DynamoError:
                 continue

@@ -27,26 +27,32 @@ import msgspec
 
 from dynamo.core.encoding.codec import clock_of, decode_clock
 from dynamo.core.ids import NodeId
-from dynamo.core.objects.dead_keys import ends_until_ms
-from dynamo.core.regions.facts import are_inner
+from dynamo.core.objects.dead_keys import cancels_writes_until_ms
+from dynamo.core.regions.facts import are_inner_actors
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError, NotReady, ProtocolError
-from dynamo.node.calls import checked
+from dynamo.node.calls import raise_if_error
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.relay import TombstoneRelay
-from dynamo.node.extensions.regions.services import Site
+from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.stores.removal_tracker import ProcessTimestamp
 from dynamo.node.tombstones.questions import CollectableKey
-from dynamo.node.tombstones.rounds import ClockRounds, Round
+from dynamo.node.tombstones.rounds import ClockPoll, ClockPoller
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
-from dynamo.rpc.messages.regions import Clocks, RegionAsk, RegionCollect, RegionInner, RegionRound
+from dynamo.rpc.messages.regions import (
+    ReadPausedActors,
+    RegionClockPoll,
+    RegionClocks,
+    RegionCollect,
+    RegionTombstoneCheck,
+)
 
 _T = TypeVar("_T")
 
 
-def settle_s(stragglers_s_max: float) -> float:
+def in_flight_wait_s(stragglers_s_max: float) -> float:
     """How long tombstone collection waits for messages in flight between regions to expire."""
     return 3 * stragglers_s_max + 2 * HANDSHAKE_S_MAX
 
@@ -58,11 +64,11 @@ async def _gather_answers(asked: Mapping[RegionId, Awaitable[_T]]) -> dict[Regio
     for region, outcome in zip(asked, outcomes, strict=True):
         if isinstance(outcome, BaseException) and not isinstance(outcome, DynamoError):
             raise outcome
-        answers[region] = checked(outcome)
+        answers[region] = raise_if_error(outcome)
     return answers
 
 
-class SharedRounds(ClockRounds):
+class CrossRegionClockPoller(ClockPoller):
     """Polls the clocks of all nodes in all regions that share a bucket, to collect its tombstones.
 
     Attributes:
@@ -74,37 +80,37 @@ class SharedRounds(ClockRounds):
     def __init__(
         self,
         ctx: NodeContext,
-        site: Site,
+        services: RegionServices,
         relay: TombstoneRelay,
         origin: bytes,
         *,
         is_needed: Callable[[], bool],
-        on_round: Callable[["SharedRounds"], Awaitable[None]],
+        on_round: Callable[["CrossRegionClockPoller"], Awaitable[None]],
     ) -> None:
         """`on_round` runs after each complete round during which the config did not change."""
         super().__init__(
             ctx,
-            site.view,
-            site.send,
+            services.view,
+            services.send,
             is_needed=is_needed,
-            settle_s=settle_s(ctx.cluster.stragglers_s_max),
+            settle_s=in_flight_wait_s(ctx.cluster.stragglers_s_max),
         )
         self.origin = origin
         self.paused: list[str] = []
         self.seal = b""
         self.inner: list[bytes] = []
-        self._local = site.local
-        self._link = site.link
+        self._local = services.local
+        self._link = services.link
         self._relay = relay
         self._on_round = on_round
 
-    async def ask(self) -> None:
+    async def poll_clocks(self) -> None:
         """Poll the clocks of all nodes in the linked regions once."""
         region_config = self._local.config
         if self.origin not in region_config.shares:
             return
-        others = region_config.others(region_config.shares[self.origin])
-        linked = [region for region in others if region in region_config.linked]
+        others = region_config.other_regions_of(region_config.shares[self.origin])
+        linked = [region for region in others if region in region_config.linked_regions]
         paused = [region_config.name_of(region) for region in others if region not in linked]
         try:
             answers = await self._round(linked)
@@ -118,18 +124,20 @@ class SharedRounds(ClockRounds):
             return
         self.obstacle, self.paused, self.seal, self.inner = "", paused, seal, inner
         self._relay.is_asked |= bool(linked)
-        wait_s = settle_s(max(clocks.stragglers_ms for clocks in answers.values()) / 1000)
+        wait_s = in_flight_wait_s(max(clocks.stragglers_ms for clocks in answers.values()) / 1000)
         self._settle_ms = 1000 * wait_s
         self._add(self._combine_rounds(answers))
         await self._on_round(self)
 
-    async def _round(self, linked: Sequence[RegionId]) -> dict[RegionId, Clocks]:
+    async def _round(self, linked: Sequence[RegionId]) -> dict[RegionId, RegionClocks]:
         region_config = self._local.config
         for region in linked:
             if not self._link.is_up(region):
                 raise NotReady(f"the region {region_config.name_of(region)} cannot be reached")
-        asked = {region: self._link.call(region, RegionRound(self.origin)) for region in linked}
-        answers = await _gather_answers({region_config.me: self._relay.round(self.origin), **asked})
+        asked = {region: self._link.call(region, RegionClockPoll(self.origin)) for region in linked}
+        answers = await _gather_answers(
+            {region_config.me: self._relay.poll_clocks(self.origin), **asked}
+        )
         for region, clocks in answers.items():
             if not 0 < len(clocks.nodes) == len(clocks.processes) == len(clocks.clocks_ms):
                 raise ProtocolError(f"{region_config.name_of(region)} gave an invalid answer")
@@ -141,11 +149,13 @@ class SharedRounds(ClockRounds):
             raise NotReady(f"{self._local.config.name_of(region)} shares it on other terms")
 
     async def _inner_actors_of(self, linked: Sequence[RegionId], seal: bytes) -> list[bytes]:
-        theirs = await _gather_answers({r: self._link.call(r, RegionInner(seal)) for r in linked})
-        own = self._view.regions.sealed_by(seal)
+        theirs = await _gather_answers(
+            {r: self._link.call(r, ReadPausedActors(seal)) for r in linked}
+        )
+        own = self._view.regions.actors_sealed_during_pause(seal)
         return own + [actor for answer in theirs.values() for actor in answer.actors]
 
-    def _combine_rounds(self, answers: Mapping[RegionId, Clocks]) -> Round:
+    def _combine_rounds(self, answers: Mapping[RegionId, RegionClocks]) -> ClockPoll:
         """Merge the regions' clock readings into one round.
 
         Remote nodes are named `REGION/NODE`.
@@ -156,14 +166,14 @@ class SharedRounds(ClockRounds):
             for node, process, at_ms in zip(one.nodes, one.processes, one.clocks_ms, strict=True):
                 clocks[NodeId(prefix + node)] = ProcessTimestamp(process, at_ms)
         members = {region: one.members for region, one in answers.items()}
-        return Round(msgspec.msgpack.encode(members), clocks)
+        return ClockPoll(msgspec.msgpack.encode(members), clocks)
 
-    def questions(self, _partitions: Sequence[int], settled: Round) -> "SharedQuestions":
+    def new_inquiry(self, _partitions: Sequence[int], settled: ClockPoll) -> "CrossRegionInquiry":
         """The checks that all regions must pass before dead keys are collected."""
-        return SharedQuestions(self._local, self._link, self._relay, self, settled)
+        return CrossRegionInquiry(self._local, self._link, self._relay, self, settled)
 
 
-class SharedQuestions:
+class CrossRegionInquiry:
     """Collects deleted and expired keys of a shared bucket, once all its regions agree."""
 
     def __init__(
@@ -171,8 +181,8 @@ class SharedQuestions:
         local: LocalRegion,
         link: RegionLink,
         relay: TombstoneRelay,
-        rounds: SharedRounds,
-        settled: Round,
+        rounds: CrossRegionClockPoller,
+        settled: ClockPoll,
     ) -> None:
         self._local = local
         self._link = link
@@ -191,13 +201,13 @@ class SharedQuestions:
             region, _, node = name.partition("/") if "/" in name else (self._me, "", name)
             self._clocks[RegionId(region)][node] = since
 
-    def obstacle(self, state: bytes) -> str:
+    def why_not_collectable(self, state: bytes) -> str:
         """Why a paused region prevents collecting this deleted or expired key; "" if none does."""
         # A delete that wins by timestamp also removes values that its clock does not name, and the
         # paused region may hold those.
         if self._paused_regions and (
-            ends_until_ms(state) >= 0
-            or not are_inner(decode_clock(clock_of(state)).entries, self._inner_actors)
+            cancels_writes_until_ms(state) >= 0
+            or not are_inner_actors(decode_clock(clock_of(state)).entries, self._inner_actors)
         ):
             return f"the paused region {self._paused_regions[0]} may hold it"
         return ""
@@ -233,7 +243,7 @@ class SharedQuestions:
         self, region: RegionId, collectable: Sequence[CollectableKey]
     ) -> dict[bytes, str]:
         clocks = self._clocks[region]
-        request = RegionAsk(
+        request = RegionTombstoneCheck(
             self._origin,
             *self._keys_and_digests(region, collectable),
             self._members[region],
@@ -242,7 +252,11 @@ class SharedQuestions:
             [since.clock_ms for since in clocks.values()],
         )
         is_own, name = region == self._me, self._local.config.name_of(region)
-        answer = await (self._relay.ask(request) if is_own else self._link.call(region, request))
+        answer = await (
+            self._relay.ask_why_not_collectable(request)
+            if is_own
+            else self._link.call(region, request)
+        )
         if len(answer.reasons) != len(collectable):
             raise ProtocolError(f"{name} gave an invalid answer")
         reasons = zip(request.keys, answer.reasons, strict=True)

@@ -25,8 +25,8 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from dynamo.core.buckets.eviction import Eviction
-from dynamo.core.chunks.heads import whole_bytes
+from dynamo.core.buckets.eviction import EvictionPolicy
+from dynamo.core.chunks.heads import bytes_with_chunks
 from dynamo.core.cluster.features import Feature
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import Actor, NodeId
@@ -37,7 +37,7 @@ from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.space.replica_survey import ReplicaSurvey, eviction_of
-from dynamo.node.extensions.space.victims import SMALL_BYTES, Victim, Victims
+from dynamo.node.extensions.space.victims import SMALL_BYTES, Victim, VictimSelector
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
@@ -73,7 +73,7 @@ class Evictor:
         time: ClusterTime,
         stores: Stores,
         send: Send,
-        victims: Victims,
+        victims: VictimSelector,
         survey: ReplicaSurvey,
     ) -> None:
         self._view = view
@@ -85,20 +85,24 @@ class Evictor:
         self._timeout_s = ctx.config.replica_timeout_s
         self._survey = survey
 
-    async def replace(self, victims: Sequence[Victim], *, evicts_small: bool) -> bool:
+    async def replace_with_tombstones(
+        self, victims: Sequence[Victim], *, evicts_small: bool
+    ) -> bool:
         """Replace by tombstones the keys that may still be evicted.
 
         Returns whether any was stored.
         """
         # Take the times before the other replicas are asked about extended TTLs.
         by_ms, commits = self._victims.expired_by_ms(), _Commits()
-        final_ms = {victim: self._victims.final_by_ms(victim.key, by_ms) for victim in victims}
-        surveys = await self._survey.ask([victim.key for victim in victims])
-        for victim, answers in zip(victims, surveys, strict=True):
+        final_ms = {
+            victim: self._victims.expiry_final_by_ms(victim.key, by_ms) for victim in victims
+        }
+        progress_poller = await self._survey.ask_clocks([victim.key for victim in victims])
+        for victim, answers in zip(victims, progress_poller, strict=True):
             if answers is None:
                 continue
             with suppress(DynamoError):  # a disk or peer failed; the next pass retries the key
-                merged = await self._survey.merge(victim.key, answers)
+                merged = await self._survey.merge_copies(victim.key, answers)
                 state = encode_siblings(merged)
                 if self._may_evict(victim, state, final_ms[victim], evicts_small=evicts_small):
                     await self._stores.objects.steps.run(
@@ -112,8 +116,8 @@ class Evictor:
             return True
         return (
             (at_ms or math.inf) <= victim.until_ms
-            and eviction_of(self._view, victim.key) is not Eviction.NONE
-            and (evicts_small or whole_bytes(state) > SMALL_BYTES)
+            and eviction_of(self._view, victim.key) is not EvictionPolicy.NONE
+            and (evicts_small or bytes_with_chunks(state) > SMALL_BYTES)
         )
 
     def _store(self, key: bytes, merged: Siblings, state: bytes, commits: _Commits) -> None:
@@ -122,8 +126,8 @@ class Evictor:
         `state` is the encoding of `merged`.
         """
         objects, hints = self._stores.objects, self._stores.hints
-        objects.steps.require(Table.HINTS, [*hints.storage_keys_of([key])])
-        own = decode_siblings(objects.newest(key) or b"")
+        objects.steps.require_cached(Table.HINTS, [*hints.storage_keys_of([key])])
+        own = decode_siblings(objects.newest_state(key) or b"")
         if not merged.clock().covers(own.clock()):
             return
         if is_live(merged):
@@ -135,7 +139,7 @@ class Evictor:
                 self._send(node, ReplicaPut(key, state, ""), self._timeout_s, _ignore)
         elif is_live(own):  # another node has written the tombstone
             commits.begin(partial(objects.merge, key, state))
-        for target in sorted(hints.targets()):
+        for target in sorted(hints.counts_by_target()):
             if is_live(decode_siblings(hints.get(target, key) or b"")):
                 commits.begin(partial(hints.merge, target, key, state, self._ctx.wall_ms()))
 
@@ -145,7 +149,7 @@ class Evictor:
         Returns the encoded state.
         """
         # A cache may lose a concurrent write, but must not show a stale one.
-        is_cache = eviction_of(self._view, key) is not Eviction.NONE
+        is_cache = eviction_of(self._view, key) is not EvictionPolicy.NONE
         tombstone = tombstone_for(
             merged, wins=is_cache and self._view.level >= Feature.WINNING_DELETES.level
         )
@@ -157,7 +161,9 @@ class Evictor:
             return commits.begin(partial(self._stores.objects.write_batch, [(key, update)]))[0]
         # Without a local copy, use a new actor: the hint may lack earlier dots of this node's usual
         # actor (`core/versioning/actors.py`).
-        return encode_siblings(update(EMPTY, self._stores.objects.minter.draw(), 0))
+        return encode_siblings(
+            update(EMPTY, self._stores.objects.dot_generator.draw_extra_actor(), 0)
+        )
 
 
 def _ignore(_node: NodeId, _reply: object) -> None:

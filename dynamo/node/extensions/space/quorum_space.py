@@ -18,7 +18,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
-from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.chunks.heads import content_bytes
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId, check_encoded_key
@@ -28,8 +28,8 @@ from dynamo.errors import QuorumError, StorageError, out_of_space
 from dynamo.node.calls import DONE, Send, call_all
 from dynamo.node.extensions.space.replica_survey import eviction_of
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.node.requests.writes.write import no_space_on
+from dynamo.node.part import Handlers, Part, immediate_handler
+from dynamo.node.requests.writes.write import no_space_error
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.space import AllowDiskReserve, ReadSpace, SpaceForKey
 from dynamo.storage.objects import ObjectStore
@@ -52,21 +52,24 @@ class QuorumSpace(Part):
         self._send = send
 
     def handlers(self) -> Handlers:
-        return {ReadSpace: answered_by(self._measure), AllowDiskReserve: answered_by(self._open)}
+        return {
+            ReadSpace: immediate_handler(self._measure),
+            AllowDiskReserve: immediate_handler(self._open),
+        }
 
-    def evicts(self, key: bytes) -> bool:
+    def has_eviction(self, key: bytes) -> bool:
         """Whether the bucket of a key has eviction."""
-        return eviction_of(self._view, key) is not Eviction.NONE
+        return eviction_of(self._view, key) is not EvictionPolicy.NONE
 
     # -- the coordinator -------------------------------------------------------------------------
 
-    def may_lack(self, key: bytes, quorum: WriteQuorum) -> bool:
-        """Whether a quorum may lack space for a key, so that an update must call `ask` first."""
+    def may_lack_space(self, key: bytes, quorum: WriteQuorum) -> bool:
+        """Whether a quorum may lack space for a key, so that `ask_free_space` must come first."""
         if self._space.is_low and not self._objects.has_free_space:
             return True
         return bool(self.full) and self._refusal(key, quorum, self.full) is not None
 
-    async def ask(self, key: bytes) -> dict[NodeId, SpaceForKey]:
+    async def ask_free_space(self, key: bytes) -> dict[NodeId, SpaceForKey]:
         """The free space for a key on this node, and on each primary that answers."""
         replies = await self._ask_others(request := ReadSpace(key))
         spaces = {node: one for node, one in replies.items() if isinstance(one, SpaceForKey)}
@@ -75,7 +78,7 @@ class QuorumSpace(Part):
         self.full -= {node for node, one in spaces.items() if not one.is_short}
         return spaces
 
-    def check(
+    def require_space(
         self,
         key: bytes,
         quorum: WriteQuorum,
@@ -93,7 +96,7 @@ class QuorumSpace(Part):
         ]
         self.full.update(full)
         if full and (refusal := self._refusal(key, quorum, full)):
-            raise out_of_space(refusal, no_space_on(full, evicts=self.evicts(key)))
+            raise out_of_space(refusal, no_space_error(full, evicts=self.has_eviction(key)))
 
     async def open_reserves(self, key: bytes) -> None:
         """Let the key's primaries use their reserved disk space for the removal that follows."""
@@ -129,7 +132,7 @@ class QuorumSpace(Part):
             decode_siblings(objects.get(key) or b"")
         )
         free_bytes, spare_bytes = space.free_content_bytes()
-        is_freeing = not space.has_given_up and (space.is_short or self.evicts(key))
+        is_freeing = not space.has_given_up and (space.is_short or self.has_eviction(key))
         return SpaceForKey(
             held_bytes, None if is_freeing else free_bytes, spare_bytes, space.is_short
         )

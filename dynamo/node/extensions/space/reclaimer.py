@@ -17,15 +17,15 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from dynamo.core.chunks.heads import whole_bytes
+from dynamo.core.chunks.heads import bytes_with_chunks
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.space.evictor import Evictor
-from dynamo.node.extensions.space.victims import SMALL_BYTES, Victim, Victims
+from dynamo.node.extensions.space.victims import SMALL_BYTES, Victim, VictimSelector
 from dynamo.node.part import Job, Part
 from dynamo.node.repair.hint_expiry import FULLNESS_MAX, HintExpiry
 from dynamo.node.stores.stores import Stores
-from dynamo.node.tasks import woken
+from dynamo.node.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +60,7 @@ class SpaceReclaimer(Part):
         stores: Stores,
         is_serving: Callable[[], bool],
         hint_expiry: HintExpiry,
-        victims: Victims,
+        victims: VictimSelector,
         evictor: Evictor,
     ) -> None:
         self._stores = stores
@@ -94,7 +94,7 @@ class SpaceReclaimer(Part):
                 space.give_up()
                 pause_s = self._pause_s
         space.demand.clear()
-        await woken(space.demand, pause_s)
+        await wait_for_event(space.demand, pause_s)
 
     @property
     def _has_many_hints(self) -> bool:
@@ -126,7 +126,7 @@ class SpaceReclaimer(Part):
             return self._is_needed()
 
         began_s = self._clock_s()
-        await self._hint_expiry.drop_while(is_needed)
+        await self._hint_expiry.drop_while_space_is_short(is_needed)
         if self._is_needed() or self._has_many_hints:
             only_hints, evicts_small = not self._is_needed(), self._evicts_small()
             chosen = await self._victims.choose(only_hints=only_hints, evicts_small=evicts_small)
@@ -136,19 +136,23 @@ class SpaceReclaimer(Part):
         self._chosen_until_s = self._clock_s() + self._pause_s
 
     def _evicts_small(self) -> bool:
-        return self._space.missing_bytes(MARGIN) > self._stores.deleted.held * SMALL_BYTES
+        return self._space.missing_bytes(MARGIN) > self._stores.deleted.entry_count * SMALL_BYTES
 
     async def _replace_chosen(self) -> bool:
         """Evict the chosen keys while space is needed. Returns whether any space was freed."""
         is_freed = False
         while self._victim_queue and (self._is_needed() or self._has_many_hints):
             batch = await self._next_batch()
-            is_stored = await self._evictor.replace(batch, evicts_small=self._evicts_small())
+            is_stored = await self._evictor.replace_with_tombstones(
+                batch, evicts_small=self._evicts_small()
+            )
             # Keys that another replica has just evicted count as progress too: all replicas choose
             # the same keys, and one may always be a moment ahead.
             if is_stored or await self._victims.is_any_gone(batch):
                 is_freed = True
-                await self._stores.objects.chunks.freed([one.key for one in batch], FREED_S_MAX)
+                await self._stores.objects.chunks.wait_until_freed(
+                    [one.key for one in batch], FREED_S_MAX
+                )
                 self._space.refresh()
             await asyncio.sleep(0)
         return is_freed
@@ -172,4 +176,4 @@ class SpaceReclaimer(Part):
         return batch
 
     def _size_bytes(self, key: bytes) -> int:
-        return whole_bytes(self._stores.objects.get(key) or b"")
+        return bytes_with_chunks(self._stores.objects.get(key) or b"")

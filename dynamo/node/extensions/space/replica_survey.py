@@ -19,19 +19,19 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from typing import Final, NamedTuple
 
-from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId, decode_key
-from dynamo.core.quorums.requirements import first_unmet, majorities
+from dynamo.core.quorums.requirements import first_unmet_requirement, majority_requirements
 from dynamo.core.quorums.tally import QuorumVerdict, Tally
 from dynamo.core.reports.local_copies import Hints
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import BadRequest, NotReady, PeerError
-from dynamo.node.calls import Send, call, call_all, held_clock
+from dynamo.node.calls import Send, call, call_all, decode_clock_reply
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
-from dynamo.rpc.messages.replicas import ClocksHeld, CopyHeld, FindCopies, ReplicaGet
+from dynamo.rpc.messages.replicas import ClocksReply, CopyReply, FindCopies, ReplicaGet
 
 ASK_S_MAX: Final = 0.5
 SILENT_S: Final = 5.0
@@ -43,34 +43,36 @@ HintReports = Mapping[NodeId, Hints | None]
 AskHints = Callable[[], Awaitable[HintReports]]
 
 
-def eviction_of(view: ClusterView, key: bytes) -> Eviction:
+def eviction_of(view: ClusterView, key: bytes) -> EvictionPolicy:
     """The eviction policy of an encoded key's bucket."""
-    properties = view.properties.of(decode_key(key)[:2])
-    return Eviction.NONE if properties is None else properties.eviction
+    properties = view.properties.properties_of(decode_key(key)[:2])
+    return EvictionPolicy.NONE if properties is None else properties.eviction
 
 
-def rule_out_extension(view: ClusterView, key: bytes, nodes: Set[NodeId]) -> bool:
+def rule_out_ttl_extension(view: ClusterView, key: bytes, nodes: Set[NodeId]) -> bool:
     """Whether some of these nodes must have each acknowledged extension of an encoded key."""
-    if (properties := view.properties.of(decode_key(key)[:2])) is None:
+    if (properties := view.properties.properties_of(decode_key(key)[:2])) is None:
         return False
     preference = view.preference_list(key, properties.n_val)
     if nodes >= {*preference.primaries}:
         return True
-    if first_unmet(majorities(preference.replica_sets), nodes) is not None:
+    if first_unmet_requirement(majority_requirements(preference.replica_sets), nodes) is not None:
         return False
     try:
         quorum = properties.write_quorum()
     except BadRequest:  # its W exceeds its n_val, so each request has named its own
         return False
     others = {*preference.primaries, *(preference.stand_ins if quorum.sloppy else ())} - nodes
-    tally = Tally(quorum, preference.slots_among(others), preference.sets, preference.machines)
+    tally = Tally(
+        quorum, preference.sloppy_slots_among(others), preference.sets, preference.machines
+    )
     return tally.verdict is QuorumVerdict.LOST
 
 
 class SurveyAnswers(NamedTuple):
     """The encoded clocks of a key at other nodes: of the primaries' copies, and of all hints."""
 
-    copies: Mapping[NodeId, CopyHeld]
+    copies: Mapping[NodeId, CopyReply]
     hints: list[bytes]
 
 
@@ -94,7 +96,7 @@ class ReplicaSurvey:
         view = self._view
         return [node for node in view.primaries(key) if node != view.me and node in view.reachable]
 
-    async def ask(self, keys: Sequence[bytes]) -> list[SurveyAnswers | None]:
+    async def ask_clocks(self, keys: Sequence[bytes]) -> list[SurveyAnswers | None]:
         """The clocks of each key at other nodes; None where too few answer.
 
         Raises:
@@ -106,8 +108,8 @@ class ReplicaSurvey:
     def _has_stand_ins(self, key: bytes) -> bool:
         """Whether stand-ins may have acknowledged an extension that its bucket must not lose."""
         view = self._view
-        properties = view.properties.of(decode_key(key)[:2])
-        if properties is None or properties.eviction is not Eviction.NONE:
+        properties = view.properties.properties_of(decode_key(key)[:2])
+        if properties is None or properties.eviction is not EvictionPolicy.NONE:
             return False
         return properties.sloppy_quorum and bool(
             view.preference_list(key, properties.n_val).stand_ins
@@ -126,7 +128,7 @@ class ReplicaSurvey:
             copies |= await self._ask_primaries(slow, key, self._timeout_s)
         return SurveyAnswers(copies, hints) if self._are_enough(key, copies, stand_ins) else None
 
-    async def merge(self, key: bytes, answers: SurveyAnswers) -> Siblings:
+    async def merge_copies(self, key: bytes, answers: SurveyAnswers) -> Siblings:
         """The merge of what this node and the primaries that have answered hold of a key.
 
         Raises:
@@ -135,38 +137,40 @@ class ReplicaSurvey:
         """
         fetcher, theirs = self._stores.objects.fetcher, EMPTY
         if fetcher.would_wait(key):
-            await fetcher.fetched([key], self._clock_s() + self._timeout_s)
-        merged = await fetcher.steps.run(self._stores.known, key)
+            await fetcher.await_fetch([key], self._clock_s() + self._timeout_s)
+        merged = await fetcher.steps.run(self._stores.merged_copy_and_hints, key)
         for node, clock in answers.copies.items():
-            if not merged.clock().covers(held_clock(clock.data)):
+            if not merged.clock().covers(decode_clock_reply(clock.data)):
                 held = await call(self._send, node, ReplicaGet(key, "", False), self._timeout_s)
                 theirs = theirs.merge(decode_siblings(held.data))
-                merged = (await fetcher.steps.run(self._stores.known, key)).merge(theirs)
-        if not all(merged.clock().covers(held_clock(hint)) for hint in answers.hints):
+                merged = (await fetcher.steps.run(self._stores.merged_copy_and_hints, key)).merge(
+                    theirs
+                )
+        if not all(merged.clock().covers(decode_clock_reply(hint)) for hint in answers.hints):
             raise NotReady("a hint of the key has not been delivered yet")
         return merged
 
     def _are_enough(
-        self, key: bytes, copies: Mapping[NodeId, CopyHeld], stand_ins: Set[NodeId]
+        self, key: bytes, copies: Mapping[NodeId, CopyReply], stand_ins: Set[NodeId]
     ) -> bool:
         view = self._view
         sure = {node for node, held in copies.items() if not held.may_lack}
-        if not self._stores.may_lack(key):
+        if not self._stores.may_have_lost(key):
             sure.add(view.me)
-        if eviction_of(view, key) is Eviction.NONE:
-            return rule_out_extension(view, key, sure | stand_ins)
+        if eviction_of(view, key) is EvictionPolicy.NONE:
+            return rule_out_ttl_extension(view, key, sure | stand_ins)
         has_majority = 2 * len(sure.intersection(primaries := view.primaries(key))) > len(primaries)
         return has_majority or copies.keys() >= {*self.other_primaries(key)}
 
     async def _ask_primaries(
         self, nodes: list[NodeId], key: bytes, timeout_s: float
-    ) -> dict[NodeId, CopyHeld]:
+    ) -> dict[NodeId, CopyReply]:
         request = ReplicaGet(key, "", True)
         replies = await call_all(self._send, dict.fromkeys(nodes, request), timeout_s)
         for node, reply in replies.items():
             if isinstance(reply, PeerError):
                 self._silent_until_s[node] = self._clock_s() + SILENT_S
-        return {node: reply for node, reply in replies.items() if isinstance(reply, CopyHeld)}
+        return {node: reply for node, reply in replies.items() if isinstance(reply, CopyReply)}
 
     async def _ask_stand_ins(
         self, key: bytes, nodes: Set[NodeId], reports: HintReports
@@ -185,7 +189,7 @@ class ReplicaSurvey:
         request = FindCopies(key, view.ring.epoch)
         requests = dict.fromkeys(filter(may_have_hint, sorted(nodes)), request)
         replies = (await call_all(self._send, requests, self._timeout_s)).values()
-        held = [reply for reply in replies if isinstance(reply, ClocksHeld)]
+        held = [reply for reply in replies if isinstance(reply, ClocksReply)]
         return (
             [clock for one in held for clock in one.clocks] if len(held) == len(replies) else None
         )

@@ -13,15 +13,15 @@ import math
 from collections.abc import AsyncIterator, Iterable
 from typing import Final, NamedTuple
 
-from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.updates import SETTLED_MS
 from dynamo.core.ids import decode_key, prefixes_of
 from dynamo.core.objects.dead_keys import death_ms
 from dynamo.errors import CodecError, Corrupted
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.space.replica_survey import eviction_of, rule_out_extension
+from dynamo.node.extensions.space.replica_survey import eviction_of, rule_out_ttl_extension
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
@@ -70,7 +70,7 @@ class _LowestRanked:
         return [(at / self.offered, victim) for at, (_, victim) in enumerate(lowest)]
 
 
-class Victims:
+class VictimSelector:
     """Chooses the keys (*victims*) whose values are dropped to free space, in copies and hints."""
 
     def __init__(
@@ -79,23 +79,24 @@ class Victims:
         self._view = view
         self._stores = stores
         self._steps = stores.engine.steps
-        self._passed_ms = time.passed_ms
+        self._passed_ms = time.majority_passed_ms
         self._rng = ctx.rng
 
     def expired_by_ms(self) -> int:
         """Expiries up to this instant are final: no TTL extension can still be acknowledged."""
         return self._passed_ms() - SETTLED_MS
 
-    def final_by_ms(self, key: bytes, by_ms: int) -> int:
+    def expiry_final_by_ms(self, key: bytes, by_ms: int) -> int:
         """The same for one key: other regions may have extended it, unless its bucket evicts."""
-        evicts = eviction_of(self._view, key) is not Eviction.NONE
-        return by_ms if evicts else self._view.regions.settled_ms(key, by_ms)
+        evicts = eviction_of(self._view, key) is not EvictionPolicy.NONE
+        return by_ms if evicts else self._view.regions.expiry_settled_ms(key, by_ms)
 
     def _is_replaceable(self, key: bytes, at_ms: float, by_ms: int) -> bool:
         """Whether an expired key is worth a survey. Others must not crowd it out of the list."""
         view = self._view
-        return eviction_of(view, key) is not Eviction.NONE or (
-            at_ms <= self.final_by_ms(key, by_ms) and rule_out_extension(view, key, view.reachable)
+        return eviction_of(view, key) is not EvictionPolicy.NONE or (
+            at_ms <= self.expiry_final_by_ms(key, by_ms)
+            and rule_out_ttl_extension(view, key, view.reachable)
         )
 
     async def choose(self, *, only_hints: bool, evicts_small: bool) -> list[Victim]:
@@ -114,14 +115,14 @@ class Victims:
         async for key, at_ms, size_bytes in self._listed(only_hints=only_hints):
             if at_ms <= by_ms:
                 if size_bytes > SMALL_BYTES and self._is_replaceable(key, at_ms, by_ms):
-                    is_settled = at_ms <= regions.settled_ms(key, by_ms)
+                    is_settled = at_ms <= regions.expiry_settled_ms(key, by_ms)
                     rank = -size_bytes if is_settled else 1 / size_bytes
                     expired.offer(rank, Victim(key, by_ms, size_bytes))
             elif size_bytes >= evicted_bytes_min:
                 policy = eviction_of(self._view, key)
-                if policy is Eviction.VOLATILE_TTL and at_ms < math.inf:
+                if policy is EvictionPolicy.VOLATILE_TTL and at_ms < math.inf:
                     nearest.offer(at_ms, Victim(key, at_ms, size_bytes))
-                elif policy is Eviction.ALLKEYS_RANDOM and not await self._steps.run(
+                elif policy is EvictionPolicy.ALLKEYS_RANDOM and not await self._steps.run(
                     self._has_copy, key
                 ):
                     drawn.offer(self._rng.random(), Victim(key, math.inf, size_bytes))
@@ -138,7 +139,7 @@ class Victims:
         Raises:
             Overloaded, StorageError: the queued writes cannot be awaited, or the disk failed.
         """
-        await committed(self._stores.trees.barrier)
+        await await_commit(self._stores.trees.call_when_durable)
         for victim in victims:
             if await self._steps.run(self._is_gone, victim.key):
                 return True
@@ -166,12 +167,12 @@ class Victims:
         return sorted({one.key: one for _, one in ranked}.values(), key=is_of_another)
 
     def _has_copy(self, key: bytes) -> bool:
-        return self._stores.trees.remembers(key)
+        return self._stores.trees.proves_object_exists(key)
 
     async def _listed(self, *, only_hints: bool) -> AsyncIterator[tuple[bytes, float, int]]:
         """Key, expiry and size of hints with values, and of copies that expire."""
         hints, expiring = self._stores.hints, self._stores.deleted.expiring
-        run, rows = self._steps.run, hints.oldest()
+        run, rows = self._steps.run, hints.oldest_rows()
         while row := await run(next, rows, None):
             state = (
                 await run(hints.get, row.target, row.key) if row.size_bytes > SMALL_BYTES else None
@@ -180,7 +181,7 @@ class Victims:
                 yield row.key, at_ms or math.inf, len(state)
             if state is not None or not row.sequence % _PAGE:
                 await asyncio.sleep(0)
-        for partition in () if only_hints else await self._steps.take(expiring.partitions()):
+        for partition in () if only_hints else await self._steps.take_items(expiring.partitions()):
             after, more = b"", True
             while more:
                 entries, after = await run(expiring.page, partition, after, _PAGE)
@@ -192,8 +193,8 @@ class Victims:
     async def _random_eviction_keys(self) -> AsyncIterator[bytes]:
         """The keys of buckets with `ALLKEYS_RANDOM` that are not deleted."""
         registry = self._view.properties
-        in_use = (*registry.in_use().values(), registry.of((REDIS_TYPE, b"")))
-        if not any(one and one.eviction is Eviction.ALLKEYS_RANDOM for one in in_use):
+        in_use = (*registry.properties_in_use().values(), registry.properties_of((REDIS_TYPE, b"")))
+        if not any(one and one.eviction is EvictionPolicy.ALLKEYS_RANDOM for one in in_use):
             return
         for partition in range(self._view.ring.partitions):
             after = b""
@@ -206,13 +207,13 @@ class Victims:
     def _eviction_page(self, partition: int, after: bytes) -> tuple[list[bytes], bytes] | None:
         """Those keys among the next of a partition, and the page's end; None after the last."""
         storage_keys = self._stores.objects.storage_keys(partition, after, _PAGE)
-        self._steps.require(Table.TOMBSTONES, storage_keys)
+        self._steps.require_cached(Table.TOMBSTONES, storage_keys)
         keys = []
         for storage_key in storage_keys:
             after = storage_key
             if (key := self._key_at(storage_key)) is None:
                 continue
-            if eviction_of(self._view, key) is not Eviction.ALLKEYS_RANDOM:
+            if eviction_of(self._view, key) is not EvictionPolicy.ALLKEYS_RANDOM:
                 bucket = partition_prefix(partition) + prefixes_of(key)[0]
                 if len(bucket) < CUT_BYTES:
                     after = after_prefix(bucket) or storage_key

@@ -21,7 +21,7 @@ from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.objects.conflicts import is_live, visible_values
 from dynamo.core.objects.dead_keys import is_dead
-from dynamo.core.objects.touches import touch_until
+from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Receipt
 from dynamo.core.values import Value
@@ -29,16 +29,16 @@ from dynamo.core.versioning.siblings import Context
 from dynamo.errors import DynamoError, NotReady, QuorumError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.modes import UpdateModes
-from dynamo.node.extensions.updates.groups import UpdateGroups
+from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.extensions.updates.update import UpdateSteps
-from dynamo.node.extensions.updates.updater import keeps_resets, quorums_for
+from dynamo.node.extensions.updates.updater import quorums_for, records_exact_resets
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.key_request import AnyWriteRequest
-from dynamo.node.requests.observers import Observers, SlowOrFailedRequest
+from dynamo.node.requests.observers import RequestObservers, SlowOrFailedRequest
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.forwarder import coordinators_before
 from dynamo.node.requests.writes.put import PutSteps
@@ -59,7 +59,7 @@ class AppliedUpdate(NamedTuple):
     results: list[Result]
     clock: bytes
 
-    def seen(self) -> Context:
+    def version_vector(self) -> Context:
         """The version vector of the key after the update."""
         return {actor: counter for actor, (counter, _) in decode_clock(self.clock).entries.items()}
 
@@ -89,8 +89,8 @@ class DataTypeCoordinator(Coordinator):
         writer: Writer,
         puts: PutSteps,
         updates: UpdateSteps,
-        groups: UpdateGroups,
-        observers: Observers,
+        groups: UpdateGrouper,
+        observers: RequestObservers,
     ) -> None:
         super().__init__(ctx, batcher, puts, observers, self._encode_if_served)
         self.groups = groups
@@ -105,9 +105,9 @@ class DataTypeCoordinator(Coordinator):
 
     def _encode_if_served(self, key: Key) -> bytes:
         """Encode a key. Raises `NotReady` while this region does not serve its bucket."""
-        encoded = self._view.generations.encode(key)
-        if self._regions.region_config.closed or self._regions.fenced:
-            self._regions.check_serves(encoded)
+        encoded = self._view.generations.encode_key(key)
+        if self._regions.region_config.closed_prefixes or self._regions.fenced:
+            self._regions.check_bucket_is_served(encoded)
         return encoded
 
     def update(
@@ -131,7 +131,7 @@ class DataTypeCoordinator(Coordinator):
             RequestError: as for `get` and `put`, or no replica has seen the update's context.
         """
         if (level := self._view.level) < Feature.DATA_TYPES.level:
-            self._view.require(Feature.DATA_TYPES)
+            self._view.require_feature(Feature.DATA_TYPES)
         encoded, until_s = self._encode_key(key), self._clock_s() + timeout_s
         if self._regions.region_config.prefixes and any(
             is_claim(one, level) for one in update.operations
@@ -157,7 +157,7 @@ class DataTypeCoordinator(Coordinator):
         if update.operations and isinstance(first := update.operations[0], ObjectOperation):
             request.object_operation, needs_first_primary = first, True
             request.probes_coordinator = write.sloppy
-        request.mode = modes.of(key, update, read, write)
+        request.mode = modes.mode_of(key, update, read, write)
         request.needs_first_primary = needs_first_primary or request.mode.needs_term
         request.known = session.covering_context(encoded, {}) if session else None
         return request
@@ -183,7 +183,7 @@ class DataTypeCoordinator(Coordinator):
                 no effect (`definite`).
             RequestError: as for `get` and `put`.
         """
-        sure_ms, deadline_s = self._time.sure_ms, self._clock_s() + timeout_s
+        sure_ms, deadline_s = self._time.synchronised_now_ms, self._clock_s() + timeout_s
         pauses_s, update = list(TOUCH_PAUSES_S), Update((touch_from_now(expires_at_ms, sure_ms()),))
 
         def terms() -> dict[str, Any]:
@@ -200,7 +200,7 @@ class DataTypeCoordinator(Coordinator):
                 _, [result], _ = await self.update(key, update, read, write, **terms())
                 if result.refusal is None:
                     return bool(result.number), not reading.primaries
-            touch = touch_until(expires_at_ms), state.context(), write, conflicts
+            touch = make_touch_marker(expires_at_ms), state.context(), write, conflicts
             try:
                 state = await self.put(key, *touch, return_state=True, **terms()).with_result(
                     attrgetter("state")
@@ -259,7 +259,7 @@ class DataTypeCoordinator(Coordinator):
                 self._check_reachable(key, write, trace)
             except QuorumError as error:
                 ctx.counters.writes_unmet += 1
-                if self._observers.allows(error):
+                if self._observers.may_report(error):
                     task = asyncio.current_task()
                     self._observers.report(
                         SlowOrFailedRequest(key, "delete", 0.0, error, Receipt(), task)
@@ -285,7 +285,9 @@ class DataTypeCoordinator(Coordinator):
             return await self.update(key, update, read, write, **terms()).with_result(result_of)
         is_typed |= key.bucket_type == REDIS_TYPE
         is_ordered = key[:2] in self._modes.ordered
-        if seen and (is_ordered or (is_typed and keeps_resets(self._view, encoded, read, write))):
+        if seen and (
+            is_ordered or (is_typed and records_exact_resets(self._view, encoded, read, write))
+        ):
             try:
                 updating = self.update(key, update, read, write, **terms())
                 _, [result], _ = await updating

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.datatypes.join import values_of
 from dynamo.core.datatypes.operations import Update
 from dynamo.core.encoding.codec import decode_siblings
@@ -27,7 +27,7 @@ JOIN_S_MAX: Final = 900.0
 WAITING_MAX: Final = 1000
 
 
-class EmptiedKeys(Part):
+class EmptyCollectionMerger(Part):
     """Merges the siblings of large collections that the scrubber reports, and stores the result."""
 
     def __init__(
@@ -41,9 +41,9 @@ class EmptiedKeys(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"emptied collections": self._free_next}
 
-    async def check(self, key: bytes, state: bytes | None) -> None:
+    async def queue_if_needed(self, key: bytes, state: bytes | None) -> None:
         """Queue a key that the scrubber has reached, if it is a large collection with siblings."""
-        if state and roots_of(state):
+        if state and roots_of_encoded(state):
             with suppress(DynamoError, asyncio.QueueFull):  # the next scan tries again
                 values = values_of(decode_siblings(state))
                 if len(values) > 1 and all(value.datatype_state for value in values):
@@ -53,7 +53,7 @@ class EmptiedKeys(Part):
         ctx, key = self._ctx, decode_key(await self._waiting.get())
         await ctx.pacer.admit()
         with suppress(DynamoError):
-            if (properties := self._view.properties.of(Bucket(*key[:2]))) is None:
+            if (properties := self._view.properties.properties_of(Bucket(*key[:2]))) is None:
                 return
             read, write = properties.read_quorum(), properties.write_quorum()
             (request := self._coordinator.get(key, read, timeout_s=JOIN_S_MAX)).queries = ()

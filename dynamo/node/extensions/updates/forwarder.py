@@ -20,10 +20,10 @@ from dynamo.core.cluster.ring import Route, Slot
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.encoding.codec import encode_context
 from dynamo.core.ids import NodeId
-from dynamo.errors import BadRequest, DynamoError, NotReady, Outranked, PlacementPassed, QuorumError
+from dynamo.errors import BadRequest, BallotTooLow, DynamoError, NotReady, QuorumError, StaleEpoch
 from dynamo.node.calls import fan_out
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.paxos.terms import Terms
+from dynamo.node.extensions.paxos.terms import TermRegistry
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
@@ -42,10 +42,12 @@ def to_message(
 ) -> ForwardUpdate:
     """The message that asks a primary to coordinate an update, or only to relay it."""
     if request.members:
-        request.require_members()
+        request.require_group_intact()
     key, update, is_traced = request.encoded, pack(request.change), request.trace is not None
     known, r = encode_context(request.known) if request.known else b"", request.read
-    return ForwardUpdate(key, update, known, r.needed, r.pr, quorum, is_traced, epoch, is_relay)
+    return ForwardUpdate(
+        key, update, known, r.required_acks, r.pr, quorum, is_traced, epoch, is_relay
+    )
 
 
 class UpdateForwarder:
@@ -56,7 +58,7 @@ class UpdateForwarder:
         ctx: NodeContext,
         view: ClusterView,
         senders: Senders,
-        terms: Terms,
+        terms: TermRegistry,
         forwarder: WriteForwarder,
     ) -> None:
         self._ctx = ctx
@@ -104,7 +106,7 @@ class UpdateForwarder:
 
         Returns False if certainly no primary has tried the update.
         """
-        ctx, primaries = self._ctx, self._view.ranked(route.preference.primaries)
+        ctx, primaries = self._ctx, self._view.lagging_last(route.preference.primaries)
         earlier = [*takewhile(ctx.me.__ne__, primaries)]
         if self._view.reachable.issuperset(earlier):
             return False
@@ -114,20 +116,22 @@ class UpdateForwarder:
                     request, node, route.epoch, partial(to_message, is_relay=True)
                 ):
                     return True
-        except PlacementPassed:
+        except StaleEpoch:
             await self._epochs.catch_up(route, request.deadline_s)
-            raise Outranked from None
+            raise BallotTooLow from None
         return False
 
-    async def pass_on(self, request: AnyUpdateRequest, route: Route) -> bool:
+    async def offer_to_other_primaries(self, request: AnyUpdateRequest, route: Route) -> bool:
         """Offer an update that this node cannot coordinate to the later primaries.
 
         Only the client's node may do so, or the update could go round in a circle. Returns False if
         certainly no primary has tried the update.
         """
-        later = [*dropwhile(self._ctx.me.__ne__, self._view.ranked(route.preference.primaries))][1:]
+        later = [
+            *dropwhile(self._ctx.me.__ne__, self._view.lagging_last(route.preference.primaries))
+        ][1:]
         nodes = [node for node in later if node in self._view.reachable]
-        with suppress(PlacementPassed):
+        with suppress(StaleEpoch):
             return await self._forwarder.forward_to_any(request, nodes, route.epoch)
         return False
 
@@ -137,7 +141,7 @@ class UpdateForwarder:
         Raises:
             NotReady: no primary before the sender has tried the update.
         """
-        earlier = [*takewhile(sender.__ne__, self._view.ranked(route.preference.primaries))]
+        earlier = [*takewhile(sender.__ne__, self._view.lagging_last(route.preference.primaries))]
         nodes = [node for node in coordinators_before(self._ctx.me, route) if node in earlier]
         try:
             if await self._forwarder.forward_to_any(request, nodes, route.epoch):

@@ -36,7 +36,7 @@ from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateReque
 from dynamo.node.extensions.updates.updater import quorums_for
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.batcher import Batcher
-from dynamo.node.requests.observers import Observers
+from dynamo.node.requests.observers import RequestObservers
 
 OPERATIONS_MAX: Final = 64
 """The most operations in a group of updates. One timeout leaves all their outcomes unknown."""
@@ -50,16 +50,16 @@ DEADLINES_APART_S_MAX: Final = 0.05
 _ORDERED: Final = UpdateMode.ORDERED
 
 
-class UpdateGroups:
+class UpdateGrouper:
     """Combines updates of one key into groups, and hands each its result. Keys are encoded.
 
     Attributes:
-        reading: by key, the latest ordered update whose read a batch has started. `release` removes
-            the entry.
+        reading: by key, the latest ordered update whose read a batch has started. `resume_waiting`
+            removes the entry.
     """
 
     def __init__(
-        self, ctx: NodeContext, view: ClusterView, batcher: Batcher, observers: Observers
+        self, ctx: NodeContext, view: ClusterView, batcher: Batcher, observers: RequestObservers
     ) -> None:
         self.reading: dict[bytes, AnyUpdateRequest] = {}
         self._ctx = ctx
@@ -68,7 +68,7 @@ class UpdateGroups:
         self._observers = observers
         self._waiting: dict[bytes, tuple[list[AnyUpdateRequest], asyncio.TimerHandle]] = {}
 
-    def gather(self, requests: list[AnyUpdateRequest]) -> list[AnyUpdateRequest]:
+    def group_by_key(self, requests: list[AnyUpdateRequest]) -> list[AnyUpdateRequest]:
         """Group a batch's updates by key. Returns the groups and single updates to start now.
 
         The updates that are left out are members of a returned group, or wait for a running read.
@@ -93,7 +93,7 @@ class UpdateGroups:
                 begun.append(self._group_of(members) if len(members) > 1 else members[0])
         return begun
 
-    def pipeline(
+    def combine_updates(
         self, first: AnyUpdateRequest, later: Iterable[AnyUpdateRequest]
     ) -> AnyUpdateRequest:
         """Combine `first` with the `later` updates of its key, up to the limits of one group.
@@ -116,7 +116,7 @@ class UpdateGroups:
         group.is_pipeline = True
         return group
 
-    def release(self, key: bytes) -> None:
+    def resume_waiting(self, key: bytes) -> None:
         """Resume the updates that are waiting for the running read of a key."""
         self.reading.pop(key, None)
         if key in self._waiting:
@@ -124,7 +124,7 @@ class UpdateGroups:
             timer.cancel()
             self._batcher.resume(requests)
 
-    def end(self, group: AnyUpdateRequest) -> None:
+    def finish_group(self, group: AnyUpdateRequest) -> None:
         """Give each member of a finished group its result, or rerun each alone after a refusal."""
         members, reply_trace, group.reply_trace = group.members, group.reply_trace, None
         if group.on_done is None:  # nobody waits for this pipeline
@@ -146,7 +146,7 @@ class UpdateGroups:
                 member.on_done, member.began_s, member.owner = _ignore, group.began_s, group.owner
         if group.is_pipeline:
             self._ctx.counters.updates_pipelined += len(members)
-            self._observers.began(members)
+            self._observers.record_begin(members)
         else:
             self._ctx.counters.updates_grouped += len(members)
         self._batcher.end(members)
@@ -164,7 +164,7 @@ class UpdateGroups:
 
     def _wait(self, request: AnyUpdateRequest) -> None:
         if (key := request.encoded) not in self._waiting:
-            self._waiting[key] = [], self._ctx.loop.call_later(WAIT_S_MAX, self.release, key)
+            self._waiting[key] = [], self._ctx.loop.call_later(WAIT_S_MAX, self.resume_waiting, key)
         self._waiting[key][0].append(request)
         request.has_waited = True
 

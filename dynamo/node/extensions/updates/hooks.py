@@ -1,11 +1,11 @@
 """Connects eviction, chunk copies and ordering to the replication of puts and updates."""
 
-from dynamo.core.chunks.heads import roots_of
+from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.ids import NodeId
 from dynamo.core.versioning.stamps import term_number, term_of
-from dynamo.errors import ChunksMissing, DynamoError, OutcomeUnknown, Outranked, RequestError
+from dynamo.errors import BallotTooLow, ChunksMissing, DynamoError, OutcomeUnknown, RequestError
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.extensions.paxos.terms import Terms
+from dynamo.node.extensions.paxos.terms import TermRegistry
 from dynamo.node.extensions.space.quorum_space import QuorumSpace
 from dynamo.node.requests.writes.write import WriteHooks
 
@@ -13,22 +13,22 @@ from dynamo.node.requests.writes.write import WriteHooks
 class ExtensionHooks(WriteHooks):
     """Handles replicas' refusals of a write. Here a write's `condition` is its ordering stamp."""
 
-    def __init__(self, space: QuorumSpace, terms: Terms, chunks: ChunkCopier) -> None:
+    def __init__(self, space: QuorumSpace, terms: TermRegistry, chunks: ChunkCopier) -> None:
         self._space = space
         self._terms = terms
         self._chunks = chunks
 
     def frees_space(self, key: bytes) -> bool:
-        return self._space.evicts(key)
+        return self._space.has_eviction(key)
 
     def on_full(self, node: NodeId) -> None:
         self._space.full.add(node)
 
     def is_catching_up(self, node: NodeId, key: bytes, refusal: DynamoError) -> bool:
-        return type(refusal) is ChunksMissing and bool(self._chunks.copying_s(node, key))
+        return type(refusal) is ChunksMissing and bool(self._chunks.copy_age_s(node, key))
 
     def on_refused(self, key: bytes, condition: bytes, refusal: DynamoError) -> RequestError | None:
-        if type(refusal) is not Outranked:
+        if type(refusal) is not BallotTooLow:
             return None
         if not term_of(condition):
             return OutcomeUnknown("the write was held up for seconds, or clocks have jumped ahead")
@@ -36,7 +36,7 @@ class ExtensionHooks(WriteHooks):
         return OutcomeUnknown("the key's coordinator changed while it was written")
 
     def is_head(self, state: bytes) -> bool:
-        return bool(roots_of(state))
+        return bool(roots_of_encoded(state))
 
-    def term_in(self, condition: bytes) -> int | None:
+    def paxos_term_of(self, condition: bytes) -> int | None:
         return term_number(term_of(condition)) or None

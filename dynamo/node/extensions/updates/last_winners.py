@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from dynamo.core.encoding.session_tokens import SessionEntry
 from dynamo.core.versioning.siblings import Context, Siblings
-from dynamo.errors import DeadlineExceeded, Outranked
+from dynamo.errors import BallotTooLow, DeadlineExceeded
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
 from dynamo.node.requests.reads.session_search import SessionSearch
@@ -27,7 +27,7 @@ class _Winner(NamedTuple):
     running: UpdateAttempt | None
 
 
-class LastWinners:
+class LastConditionalWrites:
     """The last conditional write that this node has made, for recent keys of ordinary buckets."""
 
     def __init__(self, ctx: NodeContext, search: SessionSearch) -> None:
@@ -45,27 +45,29 @@ class LastWinners:
         if len(winners) > KEYS_MAX:
             winners.popitem(last=False)
 
-    def end(self, request: AnyUpdateRequest) -> None:
+    def record_end(self, request: AnyUpdateRequest) -> None:
         """Note that a write has ended, so that a search finds it unless it is stored nowhere."""
         winner = self._by_key_hash.get(name := hash(request.encoded))
         if winner is not None and winner.running is request.attempt:
             self._by_key_hash[name] = _Winner(winner.dot, None)
 
-    def require_seen(self, request: AnyUpdateRequest, state: Siblings) -> None:
-        """Raise `Outranked`, so that the request begins again, if `state` lacks the last winner."""
+    def require_last_winner_seen(self, request: AnyUpdateRequest, state: Siblings) -> None:
+        """Raise `BallotTooLow`, which retries the request, if `state` lacks the last winner."""
         winner = self._by_key_hash.get(hash(request.encoded))
         if winner is not None and not state.clock().has_seen(winner.dot):
             request.has_missed_winner = True
-            raise Outranked("an earlier conditional write of the key is not stored yet")
+            raise BallotTooLow("an earlier conditional write of the key is not stored yet")
 
-    async def search(self, request: AnyUpdateRequest, until_s: float) -> None:
+    async def merge_last_winner(self, request: AnyUpdateRequest, until_s: float) -> None:
         """Merge the last winner into `request.state`, or forget it if no node shows it in time."""
         winner = self._by_key_hash.get(name := hash(request.encoded))
         if winner is None or winner.running or request.state.clock().has_seen(winner.dot):
             return
         until_s = self._clock_s() + (until_s - self._clock_s()) / 3
         with suppress(DeadlineExceeded):
-            found = await self._search.here(request.encoded, SessionEntry(winner.dot, 0), until_s)
+            found = await self._search.search_for_other_region(
+                request.encoded, SessionEntry(winner.dot, 0), until_s
+            )
             request.state = request.state.merge(found)
         is_lost = not request.state.clock().has_seen(winner.dot)
         if is_lost and self._by_key_hash.get(name) is winner:

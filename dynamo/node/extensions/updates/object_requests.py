@@ -24,7 +24,7 @@ from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.key_request import AnyKeyRequest
-from dynamo.node.requests.observers import Observers
+from dynamo.node.requests.observers import RequestObservers
 from dynamo.node.requests.phases import HAS_READ
 from dynamo.node.requests.tracing import Trace
 
@@ -39,7 +39,7 @@ class ObjectRequests:
         ctx: NodeContext,
         view: ClusterView,
         coordinator: DataTypeCoordinator,
-        observers: Observers,
+        observers: RequestObservers,
     ) -> None:
         self._ctx = ctx
         self._view = view
@@ -63,7 +63,7 @@ class ObjectRequests:
             RequestError: as for `DataTypeCoordinator.update`.
         """
         if is_consistent(operation):
-            self._view.require(Feature.CONSISTENT_BUCKETS)
+            self._view.require_feature(Feature.CONSISTENT_BUCKETS)
             session = None  # the order gives every client more than a session does
         request: AnyUpdateRequest = self._coordinator.update(
             key,
@@ -83,13 +83,13 @@ class ObjectRequests:
         Raises:
             LevelTooLow: the cluster is below level 6.
         """
-        self._view.require(Feature.CONSISTENT_BUCKETS)
+        self._view.require_feature(Feature.CONSISTENT_BUCKETS)
         get.start_function = self._begin_get
 
     def _begin_get(self, get: AnyKeyRequest) -> None:
         ctx, n = self._ctx, get.read.n
         get.began_s = ctx.stopwatch_s()
-        self._observers.began([get])
+        self._observers.record_begin([get])
         write, left_s = (
             WriteQuorum(n=n, w=majority(n), sloppy=False),
             get.deadline_s - ctx.clock_s(),
@@ -122,7 +122,7 @@ def object_result(request: AnyUpdateRequest) -> ObjectResult:
     try:
         result = unpack_object_result(request.results[0].packed)
     except CodecError as error:
-        raise request.unknown_outcome("the coordinator's answer makes no sense") from error
+        raise request.unknown_outcome_error("the coordinator's answer makes no sense") from error
     operation = request.object_operation
     assert operation is not None, "`ObjectRequests.update` has made the request"
     require_match(

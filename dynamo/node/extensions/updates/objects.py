@@ -9,7 +9,7 @@ writes, only the first finds its condition true.
 from dynamo.core import consistent_buckets
 from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
 from dynamo.core.datatypes.operations import Delete, ObjectResult, ReadResult, ReplaceObject, Update
-from dynamo.core.datatypes.update_context import Moment
+from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import UpdateOutcome, state_after_update
 from dynamo.core.encoding.codec import decode_value, encode_siblings, is_tombstone
 from dynamo.core.ids import Actor
@@ -20,7 +20,7 @@ from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.versioning.conditions import find_mismatch
 from dynamo.core.versioning.siblings import Siblings, join_contexts
 from dynamo.errors import BadRequest
-from dynamo.node.extensions.updates.last_winners import LastWinners
+from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.writes.version_generator import PutChange, VersionGenerator
 
@@ -29,7 +29,7 @@ class ObjectUpdater:
     """Computes the state of a key after an `ObjectOperation`."""
 
     def __init__(
-        self, versions: VersionGenerator, winners: LastWinners, siblings_bytes_max: int
+        self, versions: VersionGenerator, winners: LastConditionalWrites, siblings_bytes_max: int
     ) -> None:
         self._versions = versions
         self._winners = winners
@@ -41,7 +41,7 @@ class ObjectUpdater:
         before: Siblings,
         actor: Actor,
         minted_count: int,
-        moment: Moment,
+        update_context: UpdateContext,
     ) -> UpdateOutcome:
         """Apply the request's operation to `before`: what it has read, and this node's copy.
 
@@ -58,9 +58,11 @@ class ObjectUpdater:
             if request.forwarded is not None:
                 decode_value(operation.value)  # raises if a peer has sent a malformed value
             if not operation.is_ordered:
-                return self._replace(request, operation, before, actor, minted_count, moment)
+                return self._replace(
+                    request, operation, before, actor, minted_count, update_context
+                )
         return consistent_buckets.state_after_operation(
-            before, actor, minted_count, operation, moment
+            before, actor, minted_count, operation, update_context
         )
 
     def _replace(
@@ -70,23 +72,29 @@ class ObjectUpdater:
         before: Siblings,
         actor: Actor,
         minted_count: int,
-        moment: Moment,
+        update_context: UpdateContext,
     ) -> UpdateOutcome:
         request.attempt.hidden = ()
-        self._winners.require_seen(request, before)
+        self._winners.require_last_winner_seen(request, before)
         conflicts, context = operation.conflicts, operation.context
         joined = None
-        if moment.forest is not None:  # only its chunks show whether a large collection is empty
-            joined = ReadResult(content_of(values_of(before), moment.now_ms, moment.forest))
-        view = view_of(before, conflicts, lambda: moment.now_ms, not request.primaries, joined)
-        mismatch = find_mismatch(operation.condition, view.as_resource())
+        if (
+            update_context.workspace is not None
+        ):  # only its chunks show whether a large collection is empty
+            joined = ReadResult(
+                content_of(values_of(before), update_context.now_ms, update_context.workspace)
+            )
+        view = view_of(
+            before, conflicts, lambda: update_context.now_ms, not request.primaries, joined
+        )
+        mismatch = find_mismatch(operation.condition, view.as_resource_state())
         result = ObjectResult(view.exists, mismatch, view.is_from_stand_ins)
         if mismatch is not None:
-            return UpdateOutcome(before, [result.packed()])
+            return UpdateOutcome(before, [result.to_result()])
         view.require_known_absence(conflicts)
         deletes = is_tombstone(operation.value)
-        if deletes and context is None and not (moment.deletes_win or is_live(before)):
-            return UpdateOutcome(before, [result.packed()])
+        if deletes and context is None and not (update_context.deletes_win or is_live(before)):
+            return UpdateOutcome(before, [result.to_result()])
         # The write replaces what it was checked against, so no clock decides between them. Only a
         # condition such as `If-Match: *` says nothing of the values outside the client's context.
         # It leaves them alone if they are siblings, and hides them otherwise.
@@ -97,19 +105,21 @@ class ObjectUpdater:
         if may_miss_values and context and conflicts is Conflicts.LATEST:
             seen = join_contexts(context, request.known or {})
             request.attempt.hidden = hidden_by_write(
-                before, operation.value, seen, lambda: moment.now_ms
+                before, operation.value, seen, lambda: update_context.now_ms
             )
         replaced = join_contexts(context or {}, {} if spares_siblings else before.version_vector())
-        if deletes and (moment.deletes_win or moment.is_ordered or holds_datatype(before)):
+        if deletes and (
+            update_context.deletes_win or update_context.is_ordered or holds_datatype(before)
+        ):
             update = Update((Delete(),), dict(replaced) if spares_siblings else None)
             deleted = state_after_update(
-                before, actor, minted_count, update, moment, self._bytes_max
+                before, actor, minted_count, update, update_context, self._bytes_max
             )
-            return deleted._replace(results=[result.packed()])
+            return deleted._replace(results=[result.to_result()])
         if conflicts is not Conflicts.SIBLINGS:
             replaced = join_contexts(replaced, request.known or {})
         put = PutChange(request.encoded, operation.value, replaced, conflicts, is_blind=True)
         after = self._versions.state_after(put, before, actor, minted_count)
         if operation.returns_state and len(state := encode_siblings(after)) <= self._bytes_max:
             result.state = state
-        return UpdateOutcome(after, [result.packed()], is_changed=True)
+        return UpdateOutcome(after, [result.to_result()], is_changed=True)

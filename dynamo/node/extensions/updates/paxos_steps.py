@@ -1,20 +1,26 @@
 """The Paxos steps of an ordered update. Rule numbers refer to `../paxos/__init__.py`.
 
 An update has no effect until it gets its ordering stamp. So any obstacle before that raises
-`Outranked`, and `update.py` retries the update, perhaps at another coordinator.
+`BallotTooLow`, and `update.py` retries the update, perhaps at another coordinator.
 """
 
 import asyncio
 from contextlib import suppress
 from typing import Final
 
-from dynamo.core.datatypes.operations import NEVER_DELETING, CheckVersion, Hold, Update
+from dynamo.core.datatypes.operations import NEVER_DELETING, CheckVersion, RenameLock, Update
 from dynamo.core.encoding.codec import stamp_of
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
-from dynamo.core.versioning.stamps import OrderPosition, cluster_of, highest_stamps, is_own, term_of
-from dynamo.errors import DeadlineExceeded, DynamoError, Outranked
-from dynamo.node.extensions.paxos.terms import Term, Terms
+from dynamo.core.versioning.stamps import (
+    OrderPosition,
+    cluster_of,
+    highest_stamps,
+    is_own_stamp,
+    term_of,
+)
+from dynamo.errors import BallotTooLow, DeadlineExceeded, DynamoError
+from dynamo.node.extensions.paxos.terms import Term, TermRegistry
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.phases import QUEUED
@@ -26,7 +32,7 @@ PREPARE_S_MAX: Final = 1.0
 """The longest wait for a Paxos ballot. The update is then rerouted, as this node may be slow."""
 
 
-class Unreplicated(Outranked):
+class NeedsWriteBack(BallotTooLow):
     """A majority must store the state that an update has found before it is replaced (rule 7)."""
 
     def __init__(self, found: Siblings) -> None:
@@ -34,7 +40,7 @@ class Unreplicated(Outranked):
         self.found = found
 
 
-def take_ballot(terms: Terms, request: AnyUpdateRequest) -> bool:
+def take_ballot(terms: TermRegistry, request: AnyUpdateRequest) -> bool:
     """Give a key request its ballot, if it needs one. False if `await_ballot` is needed."""
     attempt = request.attempt
     if request.mode.needs_term:
@@ -42,19 +48,19 @@ def take_ballot(terms: Terms, request: AnyUpdateRequest) -> bool:
             return False
         operations = request.change.operations
         may_delete = not NEVER_DELETING.issuperset(map(type, operations))
-        attempt.read_condition = terms.ballot_in(term, may_delete=may_delete)
-        if operations and type(operations[0]) is Hold:
+        attempt.read_condition = terms.ballot_for_update(term, may_delete=may_delete)
+        if operations and type(operations[0]) is RenameLock:
             attempt.hold = operations[0]
         if not attempt.read_condition or (term.holds.by_key and _is_locked_by_other(request, term)):
             return False
         attempt.term = term
-        term.enter(request.encoded)
+        term.enter_update(request.encoded)
     elif request.mode.is_stamped:
-        attempt.read_condition = terms.set_ballot()
+        attempt.read_condition = terms.ballot_of_plain_set()
     return True
 
 
-async def await_ballot(terms: Terms, request: AnyUpdateRequest) -> None:
+async def await_ballot(terms: TermRegistry, request: AnyUpdateRequest) -> None:
     """As `take_ballot`, but first begin a term or store a promise if necessary."""
     if take_ballot(terms, request):
         return
@@ -63,30 +69,32 @@ async def await_ballot(terms: Terms, request: AnyUpdateRequest) -> None:
         async with asyncio.timeout_at(min(request.deadline_s, until_s)):
             await terms.prepare(request.encoded)
     except TimeoutError:
-        raise Outranked("the coordinator waits for its disk or its peers") from None
+        raise BallotTooLow("the coordinator waits for its disk or its peers") from None
     if not take_ballot(terms, request):
-        raise Outranked
+        raise BallotTooLow
 
 
-def stamping(terms: Terms, request: AnyUpdateRequest, found: Siblings) -> OrderPosition | None:
+def assign_stamp(
+    terms: TermRegistry, request: AnyUpdateRequest, found: Siblings
+) -> OrderPosition | None:
     """Give a key request its stamp. `found` is what it has read, merged with the own copy.
 
     In `UpdateMode.CLAIM` the replicas check the stamp, but it is not stored with the value.
     """
     attempt, ballot = request.attempt, request.attempt.read_condition
     base, unstamped = _base_of(found, cluster_of(ballot))
-    attempt.write_condition = stamp = terms.stamp(base, ballot)
+    attempt.write_condition = stamp = terms.new_stamp(base, ballot)
     if attempt.term is not None:
         _check_term(terms, request, attempt.term, base)
-    elif not terms.acceptor.admits(request.encoded, stamp):
-        raise Outranked
+    elif not terms.acceptor.admits_read(request.encoded, stamp):
+        raise BallotTooLow
     if not request.mode.is_stamped:
         return None
     if attempt.term is None and not unstamped:
         return OrderPosition(stamp, base, is_agreed=False, is_blind=True)
     is_agreed = _is_agreed(request, found)
     if unstamped and not (is_agreed or _is_replicated(request, unstamped)):
-        raise Unreplicated(found)
+        raise NeedsWriteBack(found)
     return OrderPosition(stamp, b"" if unstamped else base, is_agreed)
 
 
@@ -95,20 +103,20 @@ def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
     base, unstamped = b"", dict[Actor, int]()
     for actor, (counter, values) in state.entries.items():
         for value in values:
-            if not (is_own(stamp := stamp_of(value)) and stamp.startswith(cluster)):
+            if not (is_own_stamp(stamp := stamp_of(value)) and stamp.startswith(cluster)):
                 unstamped[actor] = counter
                 stamp = highest_stamps([stamp]).get(cluster, b"")
             base = max(base, stamp)
     return base, unstamped
 
 
-def _check_term(terms: Terms, request: AnyUpdateRequest, term: Term, base: bytes) -> None:
+def _check_term(terms: TermRegistry, request: AnyUpdateRequest, term: Term, base: bytes) -> None:
     if term_of(base) > term.name:  # repair has brought a write of a higher term
         terms.acceptor.promises.promise({term.partition: term_of(base)}, 0, _ignore)
     if request.mode.is_stamped and base < term.last_stamps.get(request.encoded, b""):
         term.is_over = True  # the local copy lost a write (rule 3); a new term finds it (rule 2)
     if not terms.is_current(term) or (term.holds.by_key and _is_locked_by_other(request, term)):
-        raise Outranked
+        raise BallotTooLow
 
 
 def _is_locked_by_other(request: AnyUpdateRequest, term: Term) -> bool:
@@ -116,12 +124,14 @@ def _is_locked_by_other(request: AnyUpdateRequest, term: Term) -> bool:
     return held is not None and (own is None or own.holder != held.holder)
 
 
-def apply_rename_lock(request: AnyUpdateRequest, hold: Hold, position: OrderPosition) -> Update:
+def apply_rename_lock(
+    request: AnyUpdateRequest, hold: RenameLock, position: OrderPosition
+) -> Update:
     """Lock the key if a RENAME's update asks for that. Returns the operations to apply."""
     update, term = request.change, request.attempt.term
     assert term is not None, "`take_ballot` has found the hold"
     if hold.expected is None:
-        term.holds.take(request.encoded, hold.holder, position.stamp)
+        term.holds.acquire(request.encoded, hold.holder, position.stamp)
     elif term.holds.is_overwritten(request.encoded, position.base):
         return Update((CheckVersion(),) * len(update.operations))
     return update
@@ -149,7 +159,7 @@ def _is_replicated(request: AnyUpdateRequest, dots: Context) -> bool:
     return bool(is_as_high) and clock.has_seen(dots)
 
 
-def end(request: AnyUpdateRequest, term: Term) -> None:
+def record_outcome(request: AnyUpdateRequest, term: Term) -> None:
     """Record an update's outcome in its Paxos term.
 
     A RENAME keeps its lock on the key only if its update has succeeded and read a value.
@@ -161,11 +171,15 @@ def end(request: AnyUpdateRequest, term: Term) -> None:
     if attempt.hold and not (answered and answered.results[-1].packed):
         term.holds.release(key, attempt.hold.holder)
     attempt.term = None
-    term.leave(key)
+    term.leave_update(key)
 
 
-async def begin_again(
-    view: ClusterView, terms: Terms, request: AnyUpdateRequest, error: Outranked, pause_s: float
+async def reset_for_retry(
+    view: ClusterView,
+    terms: TermRegistry,
+    request: AnyUpdateRequest,
+    error: BallotTooLow,
+    pause_s: float,
 ) -> None:
     """Reset an outranked update for a retry, after adopting the refusing replica's promises.
 
@@ -173,7 +187,7 @@ async def begin_again(
         DeadlineExceeded: no time is left. The request had no effect (`definite`).
     """
     if request.attempt.term is not None:
-        request.attempt.term.leave(request.encoded)
+        request.attempt.term.leave_update(request.encoded)
     request.phase, request.state = QUEUED, EMPTY
     request.attempt = UpdateAttempt(
         replicated_version=request.attempt.replicated_version,
@@ -184,7 +198,7 @@ async def begin_again(
             if error.node:
                 with suppress(DynamoError):
                     partition = view.ring.partition_of(request.encoded)
-                    await terms.acceptor.fetch(NodeId(error.node), [partition])
+                    await terms.acceptor.fetch_promises(NodeId(error.node), [partition])
             await asyncio.sleep(pause_s)
     except TimeoutError:
         raise DeadlineExceeded(f"request timed out: {error}", definite=True) from None

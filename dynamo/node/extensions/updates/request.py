@@ -6,7 +6,13 @@ from typing import Any, TypeVar
 
 from msgspec import field
 
-from dynamo.core.datatypes.operations import Hold, MergeDumped, ObjectOperation, Result, Update
+from dynamo.core.datatypes.operations import (
+    MergeDumped,
+    ObjectOperation,
+    RenameLock,
+    Result,
+    Update,
+)
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.ids import Actor
 from dynamo.core.values import Value
@@ -24,7 +30,8 @@ class UpdateAttempt(WriteAttempt):
     """One attempt at an update. An update that loses to a higher Paxos term starts a new attempt.
 
     Attributes:
-        settled_ms: data that expired by this time can no longer have its TTL extended (`Moment`).
+        settled_ms: data that expired by this time can no longer have its TTL extended
+            (`UpdateContext`).
         term: the Paxos term of this attempt. The inherited `read_condition` holds its ballot, and
             `write_condition` holds its ordering stamp.
         hold: the operation that locks or unlocks the key, if the update is part of a RENAME.
@@ -43,11 +50,11 @@ class UpdateAttempt(WriteAttempt):
     # Set on the way to ROUTED.
     settled_ms: int = 0
     term: Term | None = None
-    hold: Hold | None = None
+    hold: RenameLock | None = None
     round_trip_s: float = 0.0
     replicated_version: tuple[bytes, DottedVersionVector] | None = None
 
-    # Set when the update is applied, before the phase becomes SENT or `Writing`.
+    # Set when the update is applied, before the phase becomes SENT or `WritingPhase`.
     is_read_timed: bool = False
     pauses_left: int = 4
     check_space: Callable[[Siblings, Siblings, int], None] | None = None
@@ -89,17 +96,17 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
     RESULT_FIELDS = (*WriteRequest.RESULT_FIELDS, "results", "clock")
 
     @property
-    def dumped(self) -> MergeDumped | None:
+    def restore_operation(self) -> MergeDumped | None:
         """The update's only operation if that restores a key from a dump, else None."""
         operations = self.change.operations
         return only if len(operations) == 1 and type(only := operations[0]) is MergeDumped else None
 
-    def require_members(self) -> None:
+    def require_group_intact(self) -> None:
         """Refuse a group if one of its updates was cancelled, as a popped element would be lost."""
         if not self.is_pipeline and None in map(attrgetter("on_done"), self.members):
             raise NotReady("a client of the group has left")
 
-    def follow_up(self, update: Update) -> "UpdateRequest[Siblings]":
+    def make_follow_up(self, update: Update) -> "UpdateRequest[Siblings]":
         """Make an extra update of the same key, whose result is the state that it reads."""
         return UpdateRequest(
             self.start_function,

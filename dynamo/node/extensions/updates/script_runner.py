@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from dynamo.core.commands.channels import Audience
+from dynamo.core.commands.channels import ClusterSubscriptions
 from dynamo.core.commands.scripts import STEPS_MAX, run_script
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.operations import Result, Script
-from dynamo.core.support.work_units import Steps
+from dynamo.core.support.work_units import WorkCounter
 from dynamo.errors import Overloaded
 from dynamo.lua.sandbox import Sandbox
 
@@ -25,33 +25,35 @@ The remaining steps are left to scripts that run alone.
 class ScriptRunner:
     """Runs Lua scripts. Raises `Overloaded` if others have used up this loop turn's steps."""
 
-    def __init__(self, audience: Callable[[], Audience]) -> None:
-        self._audience = audience
+    def __init__(self, subscriptions: Callable[[], ClusterSubscriptions]) -> None:
+        self._cluster_subscriptions = subscriptions
         self._sandbox = Sandbox()
         self._turn_steps = 0
         self._last_script_at_ms = self._offset_us = 0
 
     def compile(self, source: bytes) -> None:
         """Raise a `Failure` unless this is a script that can be run."""
-        self._require_time(work := Steps())
+        self._require_time(work := WorkCounter())
         try:
             self._sandbox.compile(source, work)
         finally:
             self._count(work.steps)
 
-    def run(self, script: Script, draft: Draft, work: Steps) -> Result:
+    def run(self, script: Script, draft: Draft, work: WorkCounter) -> Result:
         """Apply a script. `work` counts the steps of all scripts of its update."""
         self._require_time(work)
-        before, now_ms = work.steps, draft.moment.now_ms
+        before, now_ms = work.steps, draft.update_context.now_ms
         # Scripts that run in the same millisecond see different microsecond times, because rate
         # limiter scripts use the time as a unique entry name.
         self._offset_us = min(self._offset_us + 1, 999) if now_ms == self._last_script_at_ms else 0
         self._last_script_at_ms = now_ms
-        result = run_script(self._sandbox, script, draft, work, self._audience, self._offset_us)
+        result = run_script(
+            self._sandbox, script, draft, work, self._cluster_subscriptions, self._offset_us
+        )
         self._count(work.steps - before)
         return result
 
-    def run_in_group(self, script: Script, draft: Draft, work: Steps) -> Result:
+    def run_in_group(self, script: Script, draft: Draft, work: WorkCounter) -> Result:
         """Like `run`, for a script in a group of commands. Raises `Overloaded` at a lower limit.
 
         The group's commands then run alone, so no script fails because another used up the steps.
@@ -62,7 +64,7 @@ class ScriptRunner:
                 return result
         raise Overloaded("this node is busy with long scripts")
 
-    def _require_time(self, own: Steps) -> None:
+    def _require_time(self, own: WorkCounter) -> None:
         if self._turn_steps >= TURN_STEPS_MAX and not own.steps:
             raise Overloaded("this node is busy with long scripts")
 

@@ -32,8 +32,8 @@ from functools import lru_cache, partial
 from itertools import islice
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_in
-from dynamo.core.chunks.workspace import Unfinished
+from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.workspace import WorkSliceExceeded
 from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.ring import Route
 from dynamo.core.datatypes.operations import (
@@ -44,7 +44,7 @@ from dynamo.core.datatypes.operations import (
     Result,
     Update,
 )
-from dynamo.core.datatypes.versions import pack, unpacker
+from dynamo.core.datatypes.versions import make_unpacker, pack
 from dynamo.core.encoding.codec import clock_of, decode_clock, decode_context
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -52,19 +52,19 @@ from dynamo.core.support.backoff import next_pause_s
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import (
+    BallotTooLow,
     ChunksMissing,
     CodecError,
     DynamoError,
     OutcomeUnknown,
-    Outranked,
     QuorumError,
 )
 from dynamo.node.extensions.paxos.modes import UpdateModes
-from dynamo.node.extensions.paxos.terms import CannotCoordinate, Terms
+from dynamo.node.extensions.paxos.terms import CannotCoordinate, TermRegistry
 from dynamo.node.extensions.updates import paxos_steps
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder, to_message
-from dynamo.node.extensions.updates.groups import UpdateGroups
-from dynamo.node.extensions.updates.last_winners import LastWinners
+from dynamo.node.extensions.updates.groups import UpdateGrouper
+from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.extensions.updates.updater import Updater, quorums_for
 from dynamo.node.extensions.updates.writer import UpdateWriter
@@ -73,7 +73,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import IncomingCall
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest, ForwardingPeer
-from dynamo.node.requests.phases import QUEUED, ROUTED, Writing
+from dynamo.node.requests.phases import QUEUED, ROUTED, WritingPhase
 from dynamo.node.requests.reads.get import Reader
 from dynamo.node.requests.writes.steps import NextStep, WriteSteps
 from dynamo.node.requests.writes.write import tally_of
@@ -84,10 +84,10 @@ from dynamo.storage.objects import MakeState
 LARGE_UPDATES_MAX: Final = 6
 """The most updates of large collections in one turn of the loop. Each takes about 1 ms."""
 
-_unpack_update = unpacker(Update, "an update")
-_unpack_group = unpacker(GroupUpdate, "a group of commands")
+_unpack_update = make_unpacker(Update, "an update")
+_unpack_group = make_unpacker(GroupUpdate, "a group of commands")
 _GROUP_FIRST_BYTE: Final = pack(GroupUpdate(()))[:1]  # the first byte encodes the number of fields
-_unpack_results = unpacker(list[Result], "the results of an update")
+_unpack_results = make_unpacker(list[Result], "the results of an update")
 
 
 class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
@@ -101,15 +101,15 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         view: ClusterView,
         time: ClusterTime,
         modes: UpdateModes,
-        terms: Terms,
+        terms: TermRegistry,
         begin: Callable[[AnyKeyRequest], None],
-        groups: UpdateGroups,
+        groups: UpdateGrouper,
         forwarder: UpdateForwarder,
         reader: Reader,
         updater: Updater,
         writer: Writer,
         update_writer: UpdateWriter,
-        winners: LastWinners,
+        winners: LastConditionalWrites,
         count_hidden: Callable[[bytes, Sequence[Value]], None],
     ) -> None:
         self._view = view
@@ -117,7 +117,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         self._modes = modes
         self._terms = terms
         self._begin = begin
-        self.gather = groups.gather
+        self.gather = groups.group_by_key
         self._groups = groups
         self._forwarder = forwarder
         self._reader = reader
@@ -130,7 +130,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     async def run(self, request: AnyUpdateRequest) -> None:
         forwarder, sender, pause_s = self._forwarder, request.forwarded, 0.0
         if self._groups.reading.get(request.encoded) is request:
-            self._groups.release(request.encoded)
+            self._groups.resume_waiting(request.encoded)
         if sender is not None and sender.is_relay:
             await forwarder.relay(request, self._writer.route_of(request), sender.node)
             return
@@ -142,27 +142,29 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
                     await self._coordinate(request)
                 return
             except CannotCoordinate:
-                if sender or not await forwarder.pass_on(request, self._writer.route_of(request)):
+                if sender or not await forwarder.offer_to_other_primaries(
+                    request, self._writer.route_of(request)
+                ):
                     raise
                 return
-            except Outranked as error:  # the update has had no effect yet
-                await paxos_steps.begin_again(self._view, self._terms, request, error, pause_s)
+            except BallotTooLow as error:  # the update has had no effect yet
+                await paxos_steps.reset_for_retry(self._view, self._terms, request, error, pause_s)
             pause_s = next_pause_s(pause_s, paxos_steps.PAUSE_S_MIN, paxos_steps.PAUSE_S_MAX)
 
     async def _coordinate(self, request: AnyUpdateRequest) -> None:
         attempt = request.attempt
-        if isinstance(request.error, ChunksMissing | Unfinished):  # `store` will retry
+        if isinstance(request.error, ChunksMissing | WorkSliceExceeded):  # `store` will retry
             request.error = None
         try:
             try:
                 if request.error is not None:  # set by a batch that had only this key request
                     request.result()
                 # 2. Read with a ballot: the first phase of Paxos.
-                if not isinstance(request.phase, Writing):
+                if not isinstance(request.phase, WritingPhase):
                     await self._read(request)
                 # 3, 4. Apply (`make_state_function`), and write with a stamp: the second phase.
                 await self._update_writer.store(request)
-            except paxos_steps.Unreplicated as unreplicated:
+            except paxos_steps.NeedsWriteBack as unreplicated:
                 await self._update_writer.replicate(request, unreplicated.found)
                 raise
         except DynamoError as error:
@@ -171,7 +173,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         # 5, 6. In an unordered database, a conditional write that has succeeded checks for
         # concurrent writes, and confirms itself.
         if attempt.updated is not None and attempt.updated.has_won:
-            await self._updater.confirm(request, self._update_writer.store)
+            await self._updater.confirm_conditional_write(request, self._update_writer.store)
 
     # -- 1. the coordinator ------------------------------------------------------------------------
 
@@ -199,7 +201,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         request.read, request.write = quorums_for(update, read, quorum)
         if update.operations and isinstance(first := update.operations[0], ObjectOperation):
             request.object_operation = first
-        request.mode = self._modes.of(key, update, request.read, request.write)
+        request.mode = self._modes.mode_of(key, update, request.read, request.write)
         request.needs_first_primary = request.mode.needs_term
         return request
 
@@ -213,11 +215,11 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
             request.phase = ROUTED
         until_s = min(request.deadline_s, request.attempt.sends_until_s)
         await self._reader.read(request, until_s)
-        await self._updater.read_before(request, until_s)
+        await self._updater.read_all_if_incomplete(request, until_s)
         if request.has_missed_winner:
-            await self._winners.search(request, until_s)
-        if self._updater.may_settle(request):
-            await self._updater.settle(request, until_s)
+            await self._winners.merge_last_winner(request, until_s)
+        if self._updater.should_settle_expiry(request):
+            await self._updater.settle_expiry(request, until_s)
 
     def admit(self, request: AnyUpdateRequest, route: Route) -> FallbackReason | None:
         quorum = request.write
@@ -235,10 +237,10 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
 
     def after_read(self, request: AnyUpdateRequest) -> FallbackReason | None:
         if self._groups.reading.get(request.encoded) is request:
-            self._groups.release(request.encoded)
+            self._groups.resume_waiting(request.encoded)
         if request.known or request.change.context:
             return FallbackReason.CONTEXT
-        if self._update_writer.space.may_lack(request.encoded, request.write):
+        if self._update_writer.space.may_lack_space(request.encoded, request.write):
             return FallbackReason.DISK
         route = request.attempt.route
         if (
@@ -248,7 +250,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         ):
             return FallbackReason.CHUNKS
         try:
-            settles = not request.mode.is_stamped and self._updater.may_settle(request)
+            settles = not request.mode.is_stamped and self._updater.should_settle_expiry(request)
         except CodecError:  # the slow path raises this error again
             settles = True
         return FallbackReason.EXPIRY if settles else None
@@ -271,7 +273,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     def batch_size_this_iteration(self, requests: Sequence[AnyUpdateRequest]) -> int:
         if len(requests) <= LARGE_UPDATES_MAX:
             return len(requests)
-        large = (at for at, request in enumerate(requests) if roots_in(request.state))
+        large = (at for at, request in enumerate(requests) if roots_of_siblings(request.state))
         return next(islice(large, LARGE_UPDATES_MAX, None), len(requests))
 
     def own_copy_counts(self, request: AnyUpdateRequest) -> bool:
@@ -288,9 +290,9 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         known = versions.known(request.encoded)
         # An ordered update builds only on what a majority has shown under its ballot. The chunks of
         # a large collection may be missing here.
-        if request.attempt.read_condition or roots_in(known):
+        if request.attempt.read_condition or roots_of_siblings(known):
             known = EMPTY
-        return versions.change_detached(
+        return versions.change_without_local_copy(
             request.encoded, known, self.make_state_function(request), check
         )
 
@@ -327,20 +329,20 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
 
     def end(self, request: AnyUpdateRequest) -> None:
         if request.attempt.term is not None:
-            paxos_steps.end(request, request.attempt.term)
+            paxos_steps.record_outcome(request, request.attempt.term)
             if self._groups.reading.get(request.encoded) is request:
-                self._groups.release(request.encoded)
+                self._groups.resume_waiting(request.encoded)
         if request.object_operation is not None:
-            self._winners.end(request)
+            self._winners.record_end(request)
             if request.attempt.hidden and not getattr(request.error, "definite", False):
                 self._count_hidden(request.encoded, request.attempt.hidden)
         if request.error is None and (updated := request.attempt.updated) is not None:
             request.results, request.clock = updated.results, clock_of(request.attempt.written)
             if updated.due_ms is not None and self._time.now_ms() > updated.due_ms:
                 reason = "it was stored too late: the old expiry had passed, or a claim took 3 s"
-                request.error = request.unknown_outcome(reason)
+                request.error = request.unknown_outcome_error(reason)
         if request.members:
-            self._groups.end(request)
+            self._groups.finish_group(request)
         elif request.session is not None and request.error is None and request.clock:
             self._writer.record_in_session(request.session, request, decode_clock(request.clock))
 

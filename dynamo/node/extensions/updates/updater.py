@@ -10,8 +10,8 @@ from functools import lru_cache
 from typing import Final
 
 from dynamo.core.buckets.property_settings import SCRIPTS_BUCKET
-from dynamo.core.chunks.heads import roots_in
-from dynamo.core.chunks.workspace import Forest
+from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes import updates
 from dynamo.core.datatypes.operations import (
@@ -20,11 +20,11 @@ from dynamo.core.datatypes.operations import (
     Remove,
     ReplaceObject,
     Update,
+    has_absolute_expiry,
     has_one_winner,
     makes_no_members,
-    names_an_instant,
 )
-from dynamo.core.datatypes.update_context import Moment
+from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.dumps.restoring import state_after_restore
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import TAG_BYTE, Actor, generation_of
@@ -32,9 +32,9 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, are_majorities, 
 from dynamo.core.versioning.siblings import Siblings, join_contexts
 from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, QuorumError, RequestError
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.collections.workspaces import KeyForests
+from dynamo.node.extensions.collections.workspaces import WorkspaceProvider
 from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModes
-from dynamo.node.extensions.paxos.terms import Terms
+from dynamo.node.extensions.paxos.terms import TermRegistry
 from dynamo.node.extensions.updates import paxos_steps
 from dynamo.node.extensions.updates.objects import ObjectUpdater
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
@@ -42,11 +42,11 @@ from dynamo.node.extensions.updates.script_runner import ScriptRunner
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.replica.replica import Replica
-from dynamo.node.requests.key_request import read_again
+from dynamo.node.requests.key_request import make_extra_read
 from dynamo.node.requests.phases import HAS_READ
 
 SETTLING_S_MAX: Final = 0.25
-"""The timeout of the optional read of all primaries in `settle`."""
+"""The timeout of the optional read of all primaries in `settle_expiry`."""
 
 
 def quorums_for(
@@ -80,7 +80,9 @@ def _with_majorities(read: ReadQuorum, write: WriteQuorum) -> tuple[ReadQuorum, 
     return replace(read, pr=max(read.pr, count)), replace(write, pw=max(write.pw, count))
 
 
-def keeps_resets(view: ClusterView, key: bytes, read: ReadQuorum, write: WriteQuorum) -> bool:
+def records_exact_resets(
+    view: ClusterView, key: bytes, read: ReadQuorum, write: WriteQuorum
+) -> bool:
     """Whether updates of an encoded key record exact resets (level 4).
 
     They do if their reads can miss acknowledged updates: in a shared bucket, or without majorities.
@@ -102,8 +104,8 @@ class Updater:
         time: ClusterTime,
         replica: Replica,
         modes: UpdateModes,
-        terms: Terms,
-        forests: KeyForests,
+        terms: TermRegistry,
+        workspaces: WorkspaceProvider,
         scripts: ScriptRunner,
         objects: ObjectUpdater,
     ) -> None:
@@ -115,7 +117,7 @@ class Updater:
         self._replica = replica
         self._modes = modes
         self._terms = terms
-        self._forests = forests
+        self._workspaces = workspaces
         self._scripts = scripts
         self._objects = objects
         self._last_read_s = 0.0
@@ -129,11 +131,13 @@ class Updater:
         request.attempt.sends_until_s = self._clock_s() + self._stragglers_s_max
         request.attempt.round_trip_s = self._last_read_s
         if not request.mode.is_stamped:
-            passed_ms = self._time.passed_ms() - updates.SETTLED_MS
-            request.attempt.settled_ms = self._view.regions.settled_ms(request.encoded, passed_ms)
+            passed_ms = self._time.majority_passed_ms() - updates.SETTLED_MS
+            request.attempt.settled_ms = self._view.regions.expiry_settled_ms(
+                request.encoded, passed_ms
+            )
 
-    def may_settle(self, request: AnyUpdateRequest) -> bool:
-        """Whether an update should read all primaries (`settle`), to drop expired data.
+    def should_settle_expiry(self, request: AnyUpdateRequest) -> bool:
+        """Whether an update should read all primaries (`settle_expiry`), to drop expired data.
 
         Unless the quorums are strict majorities, only a read of all primaries proves that no
         replica has extended the TTL of the expired data.
@@ -151,7 +155,7 @@ class Updater:
         request.attempt.settled_ms = 0
         return False
 
-    async def settle(self, request: AnyUpdateRequest, until_s: float) -> None:
+    async def settle_expiry(self, request: AnyUpdateRequest, until_s: float) -> None:
         """Read all primaries, to prove that no TTL was extended, and merge into `request.state`.
 
         If the read fails, the update treats no expiry as final.
@@ -163,12 +167,12 @@ class Updater:
         until_s = min(until_s, self._clock_s() + SETTLING_S_MAX)
         try:
             request.state = request.state.merge(
-                await read_again(request, replace(request.read, r=n, pr=n), until_s)
+                await make_extra_read(request, replace(request.read, r=n, pr=n), until_s)
             )
         except RequestError:
             request.attempt.settled_ms = 0
 
-    async def read_before(self, request: AnyUpdateRequest, until_s: float) -> None:
+    async def read_all_if_incomplete(self, request: AnyUpdateRequest, until_s: float) -> None:
         """Read all reachable replicas, if the quorum read missed writes that the client saw.
 
         Only a removal fails if its context is still not found. Any other operation counts as
@@ -188,7 +192,7 @@ class Updater:
         everywhere = replace(request.read, r=min(reachable, request.read.n))
         request.holders = 0
         with suppress(QuorumError):
-            request.state = request.state.merge(await read_again(request, everywhere, until_s))
+            request.state = request.state.merge(await make_extra_read(request, everywhere, until_s))
         if not request.state.clock().has_seen(needed):
             unseen = RequestError(
                 "no replica that can be reached has seen this context; read the key again"
@@ -201,14 +205,15 @@ class Updater:
     ) -> Siblings:
         """The state of a key after an update that has read `request.state`. It may run twice."""
         if request.members:
-            request.require_members()
+            request.require_group_intact()
         time, update, before = self._time, request.change, held.merge(request.state)
         has_flushes = self._view.generations.known or TAG_BYTE in request.encoded
         generation = self._generation_of(request.encoded) if has_flushes else 0
         needs_time = time.why_unsynchronised and (
-            updates.expires_by(before, NEVER_MS) or any(map(names_an_instant, update.operations))
+            updates.has_expiry_by(before, NEVER_MS)
+            or any(map(has_absolute_expiry, update.operations))
         )
-        now_ms = time.sure_ms() if needs_time else time.now_ms()
+        now_ms = time.synchronised_now_ms() if needs_time else time.now_ms()
         since_read_s = self._clock_s() - (request.attempt.sends_until_s - self._stragglers_s_max)
         regions, level = self._view.regions, self._view.level
         share = (
@@ -216,9 +221,9 @@ class Updater:
             if regions.region_config.prefixes
             else None
         )
-        forest = self._forest_for(request, update, held, before)
+        workspace = self._workspace_for(request, update, held, before)
         stamping = (
-            paxos_steps.stamping(self._terms, request, before)
+            paxos_steps.assign_stamp(self._terms, request, before)
             if request.attempt.read_condition
             else None
         )
@@ -226,13 +231,13 @@ class Updater:
             self._estimate_round_trip(request.attempt, since_read_s)
             if request.attempt.hold:
                 update = paxos_steps.apply_rename_lock(request, request.attempt.hold, stamping)
-        if stamping is not None or not keeps_resets(
+        if stamping is not None or not records_exact_resets(
             self._view, request.encoded, request.read, request.write
         ):
             level = min(level, 3)
-        properties = self._view.properties.of(request.key[:2])
+        properties = self._view.properties.properties_of(request.key[:2])
         compresses = properties is not None and properties.compression
-        moment = Moment(
+        update_context = UpdateContext(
             now_ms,
             now_ms - round(1000 * since_read_s),
             request.attempt.settled_ms,
@@ -242,24 +247,26 @@ class Updater:
             self._replica.space.is_near and self._replica.space.is_short,
             stamping is not None,
             stamping,
-            forest=forest,
+            workspace=workspace,
             generation=generation,
             compresses=compresses and self._view.level >= Feature.COMPRESSION.level,
         )
-        if forest is not None:
+        if workspace is not None:
             minted_count = self._dot_counter_base(
-                forest, before, (actor, minted_count, request.attempt.sends_until_s)
+                workspace, before, (actor, minted_count, request.attempt.sends_until_s)
             )
         bytes_max = self._siblings_bytes_max
         if request.object_operation is not None:
-            updated = self._objects.apply(request, before, actor, minted_count, moment)
-        elif (dumped := request.dumped) is not None:
-            updated = state_after_restore(before, actor, minted_count, dumped, moment, bytes_max)
+            updated = self._objects.apply(request, before, actor, minted_count, update_context)
+        elif (dumped := request.restore_operation) is not None:
+            updated = state_after_restore(
+                before, actor, minted_count, dumped, update_context, bytes_max
+            )
         else:
             scripts = self._scripts
             run_script = scripts.run_in_group if type(update) is GroupUpdate else scripts.run
             updated = updates.state_after_update(
-                before, actor, minted_count, update, moment, bytes_max, run_script
+                before, actor, minted_count, update, update_context, bytes_max, run_script
             )
         if updated.is_stamped:
             self._require_time(request)
@@ -270,10 +277,12 @@ class Updater:
             request.object_operation is not None if stamping is None else stamping.is_agreed
         )
         if request.attempt.check_space is not None and not is_final:
-            made = forest.made_under(roots_in(updated.state)) if forest else {}
+            made = workspace.new_chunks_under(roots_of_siblings(updated.state)) if workspace else {}
             request.attempt.check_space(before, updated.state, sum(map(len, made.values())))
-        if forest is not None and (forest.made or forest.has_resumed):
-            self._forests.succeeded(request.encoded, forest, roots_in(updated.state))
+        if workspace is not None and (workspace.made or workspace.has_resumed):
+            self._workspaces.record_success(
+                request.encoded, workspace, roots_of_siblings(updated.state)
+            )
         request.attempt.updated = updated
         request.attempt.minted_by = actor if updated.is_changed else None
         request.attempt.is_final = is_final
@@ -309,7 +318,7 @@ class Updater:
             raise DeadlineExceeded("too little time was left to store the update", definite=True)
 
     def _dot_counter_base(
-        self, forest: Forest, before: Siblings, own: tuple[Actor, int, float]
+        self, workspace: ChunkWorkspace, before: Siblings, own: tuple[Actor, int, float]
     ) -> int:
         """The counter above which an update of a large collection takes its dot.
 
@@ -318,22 +327,22 @@ class Updater:
         dot. Any write since then shows in the key's clock, as no key is collected before that
         attempt's deadline.
         """
-        if forest.minted is not None:
-            actor, minted_count, until_s = forest.minted
+        if workspace.minted is not None:
+            actor, minted_count, until_s = workspace.minted
             if (
                 actor == own[0]
                 and before.version_vector().get(actor, 0) <= minted_count
                 and self._clock_s() < until_s
             ):
                 return minted_count
-        forest.minted = own
+        workspace.minted = own
         return own[1]
 
-    def _forest_for(
+    def _workspace_for(
         self, request: AnyUpdateRequest, update: Update, held: Siblings, before: Siblings
-    ) -> Forest | None:
-        """The chunk tries (`Forest`) that an update works on; None for usual updates of strings."""
-        if all(map(makes_no_members, update.operations)) and not roots_in(before):
+    ) -> ChunkWorkspace | None:
+        """The chunks that an update works on; None for usual updates of strings."""
+        if all(map(makes_no_members, update.operations)) and not roots_of_siblings(before):
             return None
         refusal = ""
         if self._view.level < Feature.LARGE_COLLECTIONS.level:
@@ -344,15 +353,15 @@ class Updater:
             )
         elif request.key[:2] == SCRIPTS_BUCKET:
             refusal = "stored scripts keep the order in which they were added"
-        forest = self._forests.for_update(request.encoded, refusal)
+        workspace = self._workspaces.for_update(request.encoded, refusal)
         # An update may pause and save its progress only if this node has the key and free space.
         has_key = not held.is_empty or before.is_empty
-        forest.pauses_commands = (
+        workspace.pauses_commands = (
             request.attempt.pauses_left > 0 and has_key and self._replica.has_free_space
         )
-        return forest
+        return workspace
 
-    async def confirm(
+    async def confirm_conditional_write(
         self, request: AnyUpdateRequest, write: Callable[[AnyUpdateRequest], Awaitable[None]]
     ) -> None:
         """Check that no write in this region raced with a conditional write, and mark it as won."""
@@ -373,14 +382,14 @@ class Updater:
                 raise OutcomeUnknown("another node has written the key at the same time")
 
         try:
-            check_alone(found := await read_again(request, request.read, request.deadline_s))
+            check_alone(found := await make_extra_read(request, request.read, request.deadline_s))
             # The cluster began to order updates during this write, so check again with a ballot.
             if not request.attempt.read_condition and self._modes.claims_need_terms(request.key):
-                fenced = request.follow_up(Update(()))
+                fenced = request.make_follow_up(Update(()))
                 fenced.mode = UpdateMode.CLAIM
                 check_alone(await fenced)
             if won.confirm is not None:
-                second = request.follow_up(Update((won.confirm,)))
+                second = request.make_follow_up(Update((won.confirm,)))
                 second.state = found
                 second.phase, second.attempt = HAS_READ, UpdateAttempt(sends_until_s=sends_until_s)
                 await write(second)

@@ -10,8 +10,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from dynamo.core.chunks.heads import content_bytes, roots_in, roots_of
-from dynamo.core.chunks.workspace import Unfinished
+from dynamo.core.chunks.heads import content_bytes, roots_of_encoded, roots_of_siblings
+from dynamo.core.chunks.workspace import WorkSliceExceeded
 from dynamo.core.cluster.ring import Route
 from dynamo.core.datatypes.operations import Delete, GroupUpdate, Script, adds_no_data
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
@@ -22,16 +22,16 @@ from dynamo.errors import (
     ChunksMissing,
     DeadlineExceeded,
     DynamoError,
-    NoRoom,
+    NoDiskSpace,
     OutOfSpace,
     Overloaded,
 )
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import QUICK_S, ChunkCopier
-from dynamo.node.extensions.collections.workspaces import KeyForests
+from dynamo.node.extensions.collections.workspaces import WorkspaceProvider
 from dynamo.node.extensions.space.quorum_space import QuorumSpace
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
-from dynamo.node.requests.phases import Writing
+from dynamo.node.requests.phases import WritingPhase
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.space import SpaceForKey
 from dynamo.storage.steps import PageMiss
@@ -54,14 +54,14 @@ class UpdateWriter:
         self,
         ctx: NodeContext,
         writer: Writer,
-        forests: KeyForests,
+        workspaces: WorkspaceProvider,
         copier: ChunkCopier,
         space: QuorumSpace,
     ) -> None:
         self.space = space
         self._ctx = ctx
         self._writer = writer
-        self._forests = forests
+        self._workspaces = workspaces
         self._copier = copier
         # (epoch, new replica, key) for each key whose chunks that replica is known to have.
         self._known_chunk_holders: set[tuple[int, NodeId, bytes]] = set()
@@ -69,21 +69,21 @@ class UpdateWriter:
     async def store(self, request: AnyUpdateRequest) -> None:
         """Apply and send an update, unless its batch already has, and wait for its quorum."""
         attempt, is_detached = request.attempt, False
-        while not isinstance(request.phase, Writing):
+        while not isinstance(request.phase, WritingPhase):
             until_s = min(request.deadline_s, attempt.sends_until_s)
-            if roots_in(request.state):
+            if roots_of_siblings(request.state):
                 await self._copy_chunks_to_new_replicas(request, until_s)
-            if self.space.may_lack(request.encoded, request.write):
+            if self.space.may_lack_space(request.encoded, request.write):
                 if type(request.change) is GroupUpdate:
                     # Not `NotReady`: that error would make a forwarding node try another primary.
                     raise Overloaded("space is short, so each command is judged alone")
-                spaces = await self.space.ask(request.encoded)
+                spaces = await self.space.ask_free_space(request.encoded)
                 attempt.check_space = partial(self._check_space, request, spaces)
             await self._writer.wait_for_disk(request)
             try:
                 await self._copier.store.engine.steps.run(self._apply, request, is_detached)
                 break
-            except (ChunksMissing, Unfinished) as obstacle:
+            except (ChunksMissing, WorkSliceExceeded) as obstacle:
                 attempt.updated = attempt.minted_by = None
                 is_detached = await self._prepare_retry(request, obstacle, until_s)
                 if is_detached:
@@ -101,7 +101,7 @@ class UpdateWriter:
 
     def replicas_lacking_chunks(self, request: AnyUpdateRequest, route: Route) -> list[NodeId]:
         """The new replicas that may lack the key's chunks; [] if the quorum can do without them."""
-        if not (route.preference.newcomers and roots_in(request.state)):
+        if not (route.preference.newcomers and roots_of_siblings(request.state)):
             return []
         if all(type(one) is Delete for one in request.change.operations):
             return []
@@ -124,8 +124,10 @@ class UpdateWriter:
         while left and self.replicas_lacking_chunks(request, route):
             node, turn_s = left.popleft(), min(until_s, clock_s() + QUICK_S)
             try:
-                with suppress(NoRoom):  # left to `_check_space`: a removal needs no space
-                    await self._copier.supply(node, key, roots_in(request.state), turn_s)
+                with suppress(NoDiskSpace):  # left to `_check_space`: a removal needs no space
+                    await self._copier.copy_tries_to(
+                        node, key, roots_of_siblings(request.state), turn_s
+                    )
             except DynamoError as error:
                 if turn_s <= clock_s() < until_s:
                     left.append(node)
@@ -149,7 +151,9 @@ class UpdateWriter:
             size_bytes = _TOMBSTONE_BYTES
         elif made_bytes > _REPLACED_IN_PLACE_BYTES_MAX:
             size_bytes = max(size_bytes, content_bytes(before) + made_bytes)
-        self.space.check(request.encoded, request.write, spaces, size_bytes, is_removal=is_removal)
+        self.space.require_space(
+            request.encoded, request.write, spaces, size_bytes, is_removal=is_removal
+        )
 
     async def _wait_for_quorum(self, request: AnyUpdateRequest) -> None:
         """Wait for the quorum. A removal refused for lack of space is resent to use the reserve."""
@@ -177,22 +181,24 @@ class UpdateWriter:
             raise
 
     async def _prepare_retry(
-        self, request: AnyUpdateRequest, obstacle: ChunksMissing | Unfinished, until_s: float
+        self, request: AnyUpdateRequest, obstacle: ChunksMissing | WorkSliceExceeded, until_s: float
     ) -> bool:
         """Fetch the chunks, or finish the paused work, that a large collection's update needs.
 
         Returns whether the retry must do without this node's copy of the key (*detached*).
         """
-        forests, key, roots = self._forests, request.encoded, roots_in(request.state)
-        if isinstance(obstacle, Unfinished):
-            request.attempt.pauses_left -= obstacle.forest.has_paused
-            await forests.finish(key, obstacle, until_s)
+        workspaces, key, roots = self._workspaces, request.encoded, roots_of_siblings(request.state)
+        if isinstance(obstacle, WorkSliceExceeded):
+            request.attempt.pauses_left -= obstacle.workspace.has_paused
+            await workspaces.await_background_work(key, obstacle, until_s)
             return False
-        if request.dumped is not None:
-            roots = sorted({*roots, *roots_of(request.dumped.state)})
+        if request.restore_operation is not None:
+            roots = sorted({*roots, *roots_of_encoded(request.restore_operation.state)})
         can_spare = _has_quorum_without(request, self._writer.route_of(request), [self._ctx.me])
         try:
-            return not await forests.catch_up(key, roots, obstacle, until_s, can_spare=can_spare)
+            return not await workspaces.fetch_missing_chunks(
+                key, roots, obstacle, until_s, can_spare=can_spare
+            )
         except ChunksMissing:  # the chunks may belong to a detached write that no node has stored
             self._writer.versions.forget(key)
             raise

@@ -24,7 +24,7 @@ from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.reads.latencies import PeerLatencies
 from dynamo.node.requests.reads.read import Read
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
-from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesHeld, ReplicaGets
+from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesReply, ReplicaGets
 
 DELAY_S = 0.02
 """The longest time that a check waits to be batched with other checks."""
@@ -33,9 +33,9 @@ _Expected = dict[bytes, tuple[bytes, int]]
 """By encoded key, the clock that a read returned, and its N."""
 
 
-def is_answer(reply: Reply | DynamoError, keys: int) -> TypeGuard[CopiesHeld]:
+def is_answer(reply: Reply | DynamoError, keys: int) -> TypeGuard[CopiesReply]:
     """Whether `reply` is a valid answer to a batch of `keys` reads."""
-    return type(reply) is CopiesHeld and len(reply.data) == keys >= len(reply.skipped)
+    return type(reply) is CopiesReply and len(reply.data) == keys >= len(reply.skipped)
 
 
 class BackgroundReadRepair:
@@ -58,7 +58,7 @@ class BackgroundReadRepair:
         self._timer: asyncio.TimerHandle | None = None
         self._keys_in_repair: set[bytes] = set()
 
-    def expect(self, node: NodeId, key: bytes, clock: bytes, n: int) -> None:
+    def schedule_check(self, node: NodeId, key: bytes, clock: bytes, n: int) -> None:
         """Check soon that a primary holds the state of a key with this clock."""
         expected = self._open.get(node)
         if expected is None:
@@ -85,9 +85,9 @@ class BackgroundReadRepair:
         self, expected: _Expected, sent_s: float, node: NodeId, reply: Reply | DynamoError
     ) -> None:
         if not is_answer(reply, len(expected)):
-            self._latencies.answered(node, self._ctx.config.replica_timeout_s)
+            self._latencies.record_answer(node, self._ctx.config.replica_timeout_s)
             return
-        self._latencies.answered(node, self._ctx.stopwatch_s() - sent_s)
+        self._latencies.record_answer(node, self._ctx.stopwatch_s() - sent_s)
         clocks, skipped = reply.data, reply.skipped
         for position, (key, (clock, n)) in enumerate(expected.items()):
             if (

@@ -7,14 +7,14 @@ An ordinary GET, on which R primaries agree, does not come here. It takes the sa
 import asyncio
 from typing import Protocol
 
-from dynamo.errors import DeadlineExceeded, PlacementPassed
+from dynamo.errors import DeadlineExceeded, StaleEpoch
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest
-from dynamo.node.requests.phases import HAS_READ, QUEUED, ROUTED, Reading
+from dynamo.node.requests.phases import HAS_READ, QUEUED, ROUTED, ReadingPhase
 from dynamo.node.requests.reads.read import CopyRemoved, Read
 from dynamo.node.requests.reads.session_search import SessionSearch
 
@@ -59,7 +59,7 @@ class Reader:
             except TimeoutError:
                 raise DeadlineExceeded(definite=True) from None
         if request.session is not None:
-            request.state = await self._session_search.complete(
+            request.state = await self._session_search.add_session_writes(
                 request.encoded, request.session, request.state, request.holders, request.deadline_s
             )
         await self.answerer.answer(request)
@@ -68,7 +68,7 @@ class Reader:
         """Set `request.state` to the merge of the replicas' answers, unless a batch has done so."""
         ctx, key, quorum = self._ctx, request.encoded, request.read
         while (phase := request.phase) is not HAS_READ:
-            if isinstance(phase, Reading):  # a batch has already sent the requests
+            if isinstance(phase, ReadingPhase):  # a batch has already sent the requests
                 read = phase.read
             else:
                 # 1. Find the first N reachable nodes of the key's preference list (4.3, 4.6).
@@ -81,18 +81,18 @@ class Reader:
                 )
                 request.reply_trace = read.reply_trace
                 read.start()
-                request.phase = Reading(read)
+                request.phase = ReadingPhase(read)
             ctx.deadlines.add(read, until_s)
             try:
                 # 3. Wait for R answers, and keep the versions that no other supersedes (4.4).
                 # 4. Answer. The `Read` goes on, and repairs the primaries that are behind (5).
                 request.state, request.phase = await read.done, HAS_READ
-                request.primaries = read.primaries()
+                request.primaries = read.answered_primary_count()
                 request.holders = request.primaries if read.is_unanimous() else 0
             except CopyRemoved:
                 if ctx.loop.time() >= until_s:
                     raise DeadlineExceeded(definite=True) from None
-            except PlacementPassed:
+            except StaleEpoch:
                 await self._senders.epochs.catch_up(read.route, until_s)
             finally:
                 ctx.deadlines.remove(read)

@@ -13,7 +13,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.requests.reads.background_read_repair import is_answer
 from dynamo.node.requests.reads.latencies import PeerLatencies
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.replicas import CopiesHeld, ReplicaGets
+from dynamo.rpc.messages.replicas import CopiesReply, ReplicaGets
 
 TIMER_S_MIN: Final = 0.001
 """The resolution of uvloop's timers. They can fire early by as much."""
@@ -28,7 +28,7 @@ class HedgedCall:
         latencies: PeerLatencies,
         node: NodeId,
         *,
-        on_answer: Callable[[CopiesHeld, float], None],
+        on_answer: Callable[[CopiesReply, float], None],
         on_failure: Callable[[DynamoError], None],
         on_overdue: Callable[[], None],
         on_deadline: Callable[[], None],
@@ -67,7 +67,7 @@ class HedgedCall:
             self._timer = self._ctx.loop.call_later(TIMER_S_MIN, self._on_timer, due_s)
             return
         self._is_overdue = True
-        self._latencies.overdue(self._node)
+        self._latencies.record_overdue(self._node)
         self._on_overdue()
 
     def _on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
@@ -76,10 +76,12 @@ class HedgedCall:
         ctx.deadlines.remove(self)
         if is_answer(reply, self._key_count):
             came_s = ctx.stopwatch_s()
-            self._latencies.answered(node, came_s - self._sent_s, was_overdue=self._is_overdue)
+            self._latencies.record_answer(node, came_s - self._sent_s, was_overdue=self._is_overdue)
             self._on_answer(reply, came_s)
             return
         # A failure counts as a timeout, so that a peer that refuses quickly is not preferred.
-        self._latencies.answered(node, ctx.config.replica_timeout_s, was_overdue=self._is_overdue)
+        self._latencies.record_answer(
+            node, ctx.config.replica_timeout_s, was_overdue=self._is_overdue
+        )
         error = reply if isinstance(reply, DynamoError) else PeerLost("a senseless answer")
         self._on_failure(error)

@@ -63,12 +63,15 @@ class PeerLatencies:
         """The time within which 95 % of the peer's recent answers came."""
         return self._peers[node].p95_s
 
-    def overdue(self, node: NodeId) -> None:
-        """Record that a peer's answer is late. The peer ranks last until `answered` is called."""
+    def record_overdue(self, node: NodeId) -> None:
+        """Record that a peer's answer is late.
+
+        The peer ranks last until `record_answer` is called.
+        """
         self._peers[node].overdue += 1
         self._choices.clear()
 
-    def answered(self, node: NodeId, took_s: float, *, was_overdue: bool = False) -> None:
+    def record_answer(self, node: NodeId, took_s: float, *, was_overdue: bool = False) -> None:
         """Record the latency of a peer's answer, and update its 95th percentile."""
         peer = self._peers[node]
         sorted_s = peer.sorted_s

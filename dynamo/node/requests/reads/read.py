@@ -27,12 +27,12 @@ from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
 from dynamo.core.receipts import QuorumTrace
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import (
+    BallotTooLow,
     CodecError,
     DeadlineExceeded,
     DynamoError,
-    Outranked,
-    PlacementPassed,
     QuorumError,
+    StaleEpoch,
 )
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -42,7 +42,7 @@ from dynamo.node.requests.reads.replies import ReadReplies
 from dynamo.node.requests.tracing import Replies, TraceRecorder, trace_of_replies
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet
+from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaGet
 
 log = logging.getLogger(__name__)
 
@@ -63,7 +63,7 @@ class Read:
 
     Attributes:
         done: gets the merged state of all nodes that answered, or the error. After
-            `PlacementPassed`, `Outranked` or `CopyRemoved` the read has to be retried.
+            `StaleEpoch`, `BallotTooLow` or `CopyRemoved` the read has to be retried.
     """
 
     def __init__(
@@ -130,14 +130,14 @@ class Read:
             object_from = next(iter(nodes))
         if self._trace_recorder is not None:
             for node, stands_in_for in nodes.items():
-                self._trace_recorder.asked(node, stands_in_for)
+                self._trace_recorder.record_request(node, stands_in_for)
         self._object_from.add(object_from)
         for node in nodes:
             if node != object_from:
-                self.ask(node)
-        self.ask(object_from)
+                self.ask_replica(node)
+        self.ask_replica(object_from)
 
-    def take_over(
+    def continue_from_batch(
         self,
         began_s: float,
         object_from: set[NodeId],
@@ -156,12 +156,12 @@ class Read:
         self._repair_until_s -= self._began_s - began_s
         self._began_s, self._object_from = began_s, object_from
         for node in unasked:
-            self.ask(node)
+            self.ask_replica(node)
         for node, (data, came_s) in answers.items():
-            self._count(node, CopyHeld(data), came_s)
+            self._count(node, CopyReply(data), came_s)
         self._advance()
 
-    def ask(self, node: NodeId) -> None:
+    def ask_replica(self, node: NodeId) -> None:
         """Ask a replica for the whole object if it is a chosen source, otherwise for its clock."""
         self._send(node, self.on_reply, whole=node in self._object_from)
 
@@ -181,29 +181,29 @@ class Read:
         if whole:
             self._awaits_object = False
         clock = self._record(node, reply, whole=whole)
-        if type(reply) is CopyHeld and reply.may_lack:
+        if type(reply) is CopyReply and reply.may_lack:
             self._refilling_nodes.add(node)
         if clock is None or node in self._refilling_nodes:
-            self._tally.failed(node)
+            self._tally.record_failure(node)
         elif clock == MISSING:
-            self._tally.missing(node)
+            self._tally.record_not_found(node)
         else:
-            self._tally.succeeded(node)
+            self._tally.record_success(node)
         self._replies[node] = reply if clock is None else clock, came_s
         if self._trace_recorder is None:
             return
         if clock is None:
-            self._trace_recorder.failed(node, reply)
+            self._trace_recorder.record_read_failure(node, reply)
         else:
-            self._trace_recorder.held(node, clock)
+            self._trace_recorder.record_read_answer(node, clock)
 
     def _record(self, node: NodeId, reply: Reply | DynamoError, *, whole: bool) -> bytes | None:
         """Record what `node` holds. Returns its clock, or None if it failed."""
-        if type(reply) is not CopyHeld:
-            if type(reply) is PlacementPassed:
+        if type(reply) is not CopyReply:
+            if type(reply) is StaleEpoch:
                 self._retry_on_new_epoch()
-            elif type(reply) is Outranked and not self.done.done():
-                self.done.set_exception(Outranked(node=node))
+            elif type(reply) is BallotTooLow and not self.done.done():
+                self.done.set_exception(BallotTooLow(node=node))
             return None
         if reply.data == MISSING and node in self.route.preference.newcomers:
             return MISSING
@@ -218,7 +218,7 @@ class Read:
         """Fail the read so that it is retried, because the replicas of the key have changed."""
         self._repairs = False
         if not self.done.done():
-            self.done.set_exception(PlacementPassed("the placement has changed"))
+            self.done.set_exception(StaleEpoch("the placement has changed"))
 
     def _advance(self) -> None:
         """Resolve `done` if the tally is decided, and repair primaries after the last answer."""
@@ -230,8 +230,8 @@ class Read:
                 known = self._merged_state()
                 if known is not None:
                     if self._trace_recorder is not None:
-                        self._trace_recorder.met()
-                        self._trace_recorder.of_version(clock_of(encode_siblings(known)))
+                        self._trace_recorder.record_quorum_met()
+                        self._trace_recorder.record_version(clock_of(encode_siblings(known)))
                     self.done.set_result(known)
             elif verdict is QuorumVerdict.LOST:
                 self._give_up()
@@ -247,7 +247,7 @@ class Read:
         return self._tally.verdict
 
     def _give_up(self) -> None:
-        if self._tally.only_not_found:
+        if self._tally.has_only_not_found:
             self.done.set_result(EMPTY)
             return
         if self._tally.may_be_not_found:
@@ -263,7 +263,7 @@ class Read:
 
     def _merged_state(self) -> Siblings | None:
         """The merged state of all nodes that answered; None if an object must come first."""
-        merged = self._copies.merged()
+        merged = self._copies.merge_copies()
         if isinstance(merged, Siblings):
             return merged
         if self._awaits_object and self._object_from == {self._ctx.me}:
@@ -271,7 +271,7 @@ class Read:
         if self._object_timer is None:
             self._object_timer = self._ctx.loop.call_later(OBJECT_WAIT_S, self._stop_waiting)
         if not self._awaits_object:
-            nodes = self._copies.equal_to(merged) if self._fetch_is_late else merged
+            nodes = self._copies.replicas_equal_to(merged) if self._fetch_is_late else merged
             self._fetch([node for node in nodes if node not in self._fetching_from])
         return None
 
@@ -285,7 +285,7 @@ class Read:
         for node in nodes:
             self._ctx.counters.objects_fetched += 1
             if self._trace_recorder is not None:
-                self._trace_recorder.fetches()
+                self._trace_recorder.record_fetch_request()
             self._send(node, self._on_fetched, whole=True)
 
     def _on_fetched(self, node: NodeId, reply: Reply | DynamoError) -> None:
@@ -296,9 +296,9 @@ class Read:
         if not clock:
             del self._copies.clocks[node]
             self._replies[node] = reply, self._ctx.stopwatch_s()
-            self._tally.failed(node)
+            self._tally.record_failure(node)
         if self._trace_recorder is not None:
-            self._trace_recorder.fetched(node, self._copies.clocks.get(node), reply)
+            self._trace_recorder.record_fetch_answer(node, self._copies.clocks.get(node), reply)
         self._advance()
 
     def _repair_primaries(self) -> None:
@@ -318,7 +318,7 @@ class Read:
                 self._trace_recorder,
             )
 
-    def primaries(self) -> int:
+    def answered_primary_count(self) -> int:
         """The number of primaries that have answered from a complete copy of the partition."""
         lacking = self._refilling_nodes.union(self.route.preference.newcomers)
         return sum(

@@ -28,13 +28,19 @@ from dynamo.node.peers.senders import Senders
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, WriteRequest
-from dynamo.node.requests.phases import HAS_READ, Reading
+from dynamo.node.requests.phases import HAS_READ, ReadingPhase
 from dynamo.node.requests.reads.background_read_repair import BackgroundReadRepair
 from dynamo.node.requests.reads.hedged_call import HedgedCall
 from dynamo.node.requests.reads.latencies import PeerLatencies, ReplicaChoice
 from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.tracing import Replies, trace_of_replies
-from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesHeld, CopyHeld, ReplicaGets, if_any
+from dynamo.rpc.messages.replicas import (
+    KEYS_MAX,
+    CopiesReply,
+    CopyReply,
+    ReplicaGets,
+    empty_if_all_blank,
+)
 
 
 class _BatchedRead(Struct, eq=False):
@@ -184,7 +190,9 @@ class ReadBatches:
             version_only.append(not question.wants_object)
             ballots.append(request.attempt.read_condition)
             deadline_s = min(deadline_s, request.deadline_s)
-        message = ReplicaGets(keys, version_only, questions[0].read.route.epoch, if_any(ballots))
+        message = ReplicaGets(
+            keys, version_only, questions[0].read.route.epoch, empty_if_all_blank(ballots)
+        )
         call = HedgedCall(
             self._ctx,
             self._latencies,
@@ -199,7 +207,7 @@ class ReadBatches:
     # -- 3. wait for R answers, and compare their versions (4.4) -----------------------------------
 
     def _compare_versions(
-        self, questions: list[_Question], answer: CopiesHeld, came_s: float
+        self, questions: list[_Question], answer: CopiesReply, came_s: float
     ) -> None:
         agreed = []
         for at, (question, data) in enumerate(zip(questions, answer.data, strict=True)):
@@ -207,13 +215,13 @@ class ReadBatches:
             shown = None if at in answer.skipped else data
             if read.fallback_read is not None:
                 if shown is None:
-                    read.fallback_read.ask(node)
+                    read.fallback_read.ask_replica(node)
                 else:
-                    read.fallback_read.on_reply(node, CopyHeld(shown))
+                    read.fallback_read.on_reply(node, CopyReply(shown))
             elif read.is_open:
                 why = self._add_answer(read, node, shown, came_s, is_object=is_object)
                 if why is FallbackReason.DIFFER:
-                    self.hand_over(read, why, needs_object=False)
+                    self.hand_over_to_slow_path(read, why, needs_object=False)
                 elif why:
                     self._fall_back(read, why)
                 elif len(read.answers) > len(read.choice.witnesses) and read.state is not None:
@@ -254,7 +262,7 @@ class ReadBatches:
         if not read.request.attempt.read_condition or read.sources != (read.me,) or not read.state:
             return False
         fetcher = self._replica.fetcher
-        if fetcher.is_cold and fetcher.uncached([read.request.encoded], ()):
+        if fetcher.is_cold and fetcher.uncached_keys([read.request.encoded], ()):
             return False
         try:
             newest = self._replica.newest_copy(read.request.encoded)
@@ -277,7 +285,7 @@ class ReadBatches:
             try:
                 request.state = decode_siblings(read.state)
             except CodecError:
-                self.hand_over(read, FallbackReason.FAILED, needs_object=False)
+                self.hand_over_to_slow_path(read, FallbackReason.FAILED, needs_object=False)
                 continue
             read.is_open, request.phase, request.reply_trace = False, HAS_READ, read.reply_trace
             request.primaries, request.holders = len(answers), len(answers) * read.is_unanimous
@@ -287,7 +295,7 @@ class ReadBatches:
                 key, clock, route = request.encoded, read.clock or b"", read.route
                 for node in dict(route.slots) if read.hedges else read.choice.spares:
                     if node not in answers and node not in route.preference.newcomers:
-                        self._read_repair.expect(node, key, clock, request.read.n)
+                        self._read_repair.schedule_check(node, key, clock, request.read.n)
         if requests:
             self._on_reads_done(requests)
 
@@ -310,7 +318,7 @@ class ReadBatches:
         if not spares and (read.state is not None or not read.hedges):
             return  # there is nobody else to ask
         if not spares or read.route.preference.sets:
-            self.hand_over(read, FallbackReason.LATE, needs_object=read.state is None)
+            self.hand_over_to_slow_path(read, FallbackReason.LATE, needs_object=read.state is None)
             return
         read.hedges += 1
         if is_source := late in read.sources:
@@ -321,29 +329,33 @@ class ReadBatches:
         """The earliest deadline has passed. Fall back: the slow path has a deadline per key."""
         for question in questions:
             if question.read.is_open:
-                self.hand_over(question.read, FallbackReason.LATE, needs_object=False)
+                self.hand_over_to_slow_path(question.read, FallbackReason.LATE, needs_object=False)
 
     def _on_failure(self, questions: list[_Question], error: DynamoError) -> None:
         for question in questions:
             node, read = question.node, question.read
             if read.is_open:
-                self.hand_over(read, FallbackReason.FAILED, needs_object=node in read.sources)
+                self.hand_over_to_slow_path(
+                    read, FallbackReason.FAILED, needs_object=node in read.sources
+                )
             if read.fallback_read is not None:
                 read.fallback_read.on_reply(node, error)
 
-    def hand_over(self, read: _BatchedRead, why: FallbackReason, *, needs_object: bool) -> None:
+    def hand_over_to_slow_path(
+        self, read: _BatchedRead, why: FallbackReason, *, needs_object: bool
+    ) -> None:
         """Move a read to the slow path, where a `Read` of all primaries reuses its answers."""
         request, unasked = read.request, read.choice.spares[read.hedges :]
         key, ballot = request.encoded, request.attempt.read_condition
         read.fallback_read = of_all = Read(
             self._ctx, self._time, self._senders, key, read.route, request.read, None, ballot
         )
-        request.phase, request.reply_trace = Reading(of_all), of_all.reply_trace
+        request.phase, request.reply_trace = ReadingPhase(of_all), of_all.reply_trace
         sources = {*read.sources, *unasked[:needs_object]}
-        of_all.take_over(request.began_s, sources, read.answers, unasked)
+        of_all.continue_from_batch(request.began_s, sources, read.answers, unasked)
         self._fall_back(read, why)
 
     def _fall_back(self, read: _BatchedRead, why: FallbackReason) -> None:
-        """Move a read to the slow path, which begins anew unless `hand_over` has made a `Read`."""
+        """Move a read to the slow path, which begins anew unless the read has a `Read` already."""
         read.is_open = False
         self._to_slow_path(read.request, why)

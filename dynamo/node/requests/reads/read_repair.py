@@ -47,12 +47,12 @@ def repair_primaries(
         else:
             ctx.counters.read_repairs_behind += 1
         if trace_recorder is not None:
-            trace_recorder.repairs(node, clock)
+            trace_recorder.record_repair_request(node, clock)
         send(
             node,
             request,
             ctx.config.replica_timeout_s,
-            _ignore if trace_recorder is None else trace_recorder.repaired,
+            _ignore if trace_recorder is None else trace_recorder.record_repair_answer,
         )
 
 

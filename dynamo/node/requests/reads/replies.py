@@ -39,12 +39,12 @@ class ReadReplies:
             self.differ = next(iter(clocks.values())) != clock
         clocks[node] = clock
 
-    def equal_to(self, nodes: list[NodeId]) -> list[NodeId]:
+    def replicas_equal_to(self, nodes: list[NodeId]) -> list[NodeId]:
         """All replicas that have reported the same clock as one of `nodes`."""
         wanted = {self.clocks[node] for node in nodes}
         return [node for node, clock in self.clocks.items() if clock in wanted]
 
-    def merged(self) -> Siblings | list[NodeId]:
+    def merge_copies(self) -> Siblings | list[NodeId]:
         """The merge of all copies, or the nodes whose states are needed for it.
 
         Values that a clock shows to be gone are removed without the state.
@@ -60,7 +60,7 @@ class ReadReplies:
             if encoded == MISSING or node in self._states:
                 continue
             theirs = self._decoded_clocks.get(encoded) or decode_clock(encoded)
-            if theirs.missing_from(clock):
+            if theirs.count_unseen_by(clock):
                 needed.append(node)
             clock = clock.merge(theirs)
         return needed or known.supersede(clock.superseded_dots())

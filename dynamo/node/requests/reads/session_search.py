@@ -20,16 +20,16 @@ from dynamo.core.cluster.features import Feature
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.encoding.session_tokens import HOME_BYTES, SessionEntry, SessionState
 from dynamo.core.ids import NodeId
-from dynamo.core.support.metrics import Count, Metric
+from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, DynamoError
-from dynamo.node.calls import Send, call, call_all, held_clock
+from dynamo.node.calls import Send, call, call_all, decode_clock_reply
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
-from dynamo.rpc.messages.replicas import MISSING, ClocksHeld, FindCopies, ReplicaGet
+from dynamo.rpc.messages.replicas import MISSING, ClocksReply, FindCopies, ReplicaGet
 
 SEARCH_S_MAX: Final = 2.0
 """Time limit for finding the writes that a session token names.
@@ -43,7 +43,7 @@ Abroad = Mapping[str, Callable[[], Awaitable[Siblings]]]
 """By region name, a function that searches that region for the writes of a session."""
 
 
-def home_of(view: ClusterView, key: bytes) -> bytes:
+def home_region_id(view: ClusterView, key: bytes) -> bytes:
     """The id by which a session token records that this region has stored a key.
 
     Empty if the key's bucket is not shared with other regions, or the level is too low.
@@ -69,30 +69,30 @@ class SessionSearch(Part):
         self._view = view
         self._send = send
         self._replica = replica
-        self._hint_targets = stores.hints.targets
+        self._hint_targets = stores.hints.counts_by_target
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._clock_s = asyncio.get_running_loop().time
         self._searches = self._failed_count = 0
 
     def handlers(self) -> Handlers:
-        return {FindCopies: answered_by(self._clocks)}
+        return {FindCopies: immediate_handler(self._clocks)}
 
     def metrics(self) -> Sequence[Metric]:
         return [
-            Count(
+            CounterMetric(
                 "session_searches",
                 "reads that asked more nodes because the answer was older than their session token",
                 lambda: self._searches,
             ),
-            Count(
+            CounterMetric(
                 "session_searches_failed",
                 "reads that found no answer as new as their session token",
                 lambda: self._failed_count,
             ),
         ]
 
-    def _clocks(self, request: FindCopies) -> ClocksHeld:
-        found = ClocksHeld([], [], may_lack=False)
+    def _clocks(self, request: FindCopies) -> ClocksReply:
+        found = ClocksReply([], [], may_lack=False)
         for target in ("", *sorted(self._hint_targets())):
             held = self._replica.get(ReplicaGet(request.key, target, version_only=True))
             found.may_lack |= held.may_lack
@@ -101,7 +101,7 @@ class SessionSearch(Part):
                 found.clocks.append(held.data)
         return found
 
-    async def complete(
+    async def add_session_writes(
         self, key: bytes, session: SessionState, state: Siblings, holders: int, until_s: float
     ) -> Siblings:
         """Add the writes that the session has seen to a read's result, and update the session.
@@ -117,18 +117,20 @@ class SessionSearch(Part):
             DeadlineExceeded: nodes that may have the missing writes do not answer. The request had
                 no effect (`definite`).
         """
-        entry, home = session.entry(key), home_of(self._view, key)
+        entry, home = session.entry(key), home_region_id(self._view, key)
         if entry is not None and not state.clock().has_seen(entry.context):
             abroad = {} if home and entry.home == home else self._regions_to_search(key, entry)
             state, holders = await self._search(key, entry, state, until_s, abroad), 0
-        session.read(key, state.clock(), holders, home if holders else b"")
+        session.record_read(key, state.clock(), holders, home if holders else b"")
         return state
 
     def _regions_to_search(self, key: bytes, entry: SessionEntry) -> Abroad:
         return {name: search for one in self.abroad for name, search in one(key, entry).items()}
 
-    async def here(self, key: bytes, entry: SessionEntry, until_s: float) -> Siblings:
-        """Search this cluster on behalf of another region. Raises as `complete`."""
+    async def search_for_other_region(
+        self, key: bytes, entry: SessionEntry, until_s: float
+    ) -> Siblings:
+        """Search this cluster on behalf of another region. Raises as `add_session_writes`."""
         return await self._search(key, entry, EMPTY, until_s, {})
 
     async def _search(
@@ -141,7 +143,7 @@ class SessionSearch(Part):
             async with asyncio.timeout(within_s):
                 # Half of the time at most, so that a slow primary leaves time for the other nodes.
                 at_home = search.run(self._view, min(within_s / 2, self._replica_timeout_s))
-                await (search.beside(at_home, abroad) if abroad else at_home)
+                await (search.search_regions_in_parallel(at_home, abroad) if abroad else at_home)
         except TimeoutError:
             self._failed_count += 1
             silent = ", ".join(sorted({*search.silent, *search.regions})) or "some"
@@ -181,7 +183,7 @@ class _Search:
             all_answered = not self.silent
             await asyncio.sleep(PAUSE_S if self.silent else 0)
 
-    async def beside(self, at_home: Awaitable[None], abroad: Abroad) -> None:
+    async def search_regions_in_parallel(self, at_home: Awaitable[None], abroad: Abroad) -> None:
         """Search the other regions in parallel with the local search `at_home`.
 
         Returns when all writes of the session are found, or all searches have ended.
@@ -217,14 +219,14 @@ class _Search:
         requests = dict.fromkeys(sorted(nodes), FindCopies(self._key, epoch))
         complete = set()
         for node, reply in (await call_all(self._send, requests, timeout_s)).items():
-            if isinstance(reply, ClocksHeld) and await self._fetch(node, reply, timeout_s):
+            if isinstance(reply, ClocksReply) and await self._fetch(node, reply, timeout_s):
                 complete.add(node)
         return complete
 
-    async def _fetch(self, node: NodeId, held: ClocksHeld, timeout_s: float) -> bool:
+    async def _fetch(self, node: NodeId, held: ClocksReply, timeout_s: float) -> bool:
         try:
             for target, clock in zip(held.stands_in_for, held.clocks, strict=False):
-                if self._has_all() or self.known.clock().covers(held_clock(clock)):
+                if self._has_all() or self.known.clock().covers(decode_clock_reply(clock)):
                     continue
                 request = ReplicaGet(self._key, target, version_only=False)
                 state = (await call(self._send, node, request, timeout_s)).data

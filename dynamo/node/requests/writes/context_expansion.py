@@ -45,7 +45,7 @@ from dynamo.core.versioning.siblings import (
 )
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.calls import Send, fan_out
-from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet
+from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet
 
 
 class ContextExpander:
@@ -90,9 +90,9 @@ class ContextExpander:
     ) -> DottedVersionVector:
         """Merge the clocks of other nodes into `clock`, until it has seen the heads."""
 
-        def merge(_: NodeId, reply: CopyHeld | DynamoError) -> bool:
+        def merge(_: NodeId, reply: CopyReply | DynamoError) -> bool:
             nonlocal clock
-            if isinstance(reply, CopyHeld):
+            if isinstance(reply, CopyReply):
                 clock = clock.merge(_clock_in(reply))
             return clock.has_seen(heads)
 
@@ -103,7 +103,7 @@ class ContextExpander:
         return clock
 
 
-def _clock_in(reply: CopyHeld) -> DottedVersionVector:
+def _clock_in(reply: CopyReply) -> DottedVersionVector:
     """The clock in a replica's answer; an empty one if it does not decode."""
     try:
         return decode_clock(reply.data)

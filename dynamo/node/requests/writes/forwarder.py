@@ -23,16 +23,16 @@ from dynamo.errors import (
     OutOfSpace,
     Overloaded,
     PeerError,
-    PlacementAhead,
-    PlacementPassed,
     QuorumError,
+    StaleEpoch,
+    UnknownEpoch,
 )
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import Accept, AnyWriteRequest, FallBack
-from dynamo.node.requests.phases import QUEUED, Forwarded
+from dynamo.node.requests.phases import QUEUED, ForwardedPhase
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.replicas import ForwardWrite, WriteDone
 
@@ -82,12 +82,12 @@ class WriteForwarder:
         # A write that was certainly not sent is sent by the slow path, which waits for a
         # connection.
         if not (isinstance(reply, PeerError) and reply.definite):
-            request.phase = Forwarded(route, reply)
+            request.phase = ForwardedPhase(route, reply)
         self._fall_back(request, FallbackReason.FAILED)
 
     def route_to_forward(self, request: AnyWriteRequest) -> Route | None:
         """The route for forwarding a write; None if this node coordinates the write itself."""
-        if isinstance(request.phase, Forwarded):
+        if isinstance(request.phase, ForwardedPhase):
             return request.phase.route
         if request.phase is not QUEUED:  # a batch has begun to coordinate it
             return None
@@ -106,7 +106,7 @@ class WriteForwarder:
             try:
                 nodes = coordinators_before(ctx.me, route)
                 is_done = await self.forward_to_any(request, nodes, route.epoch)
-            except PlacementPassed:  # nothing was stored
+            except StaleEpoch:  # nothing was stored
                 await self._senders.epochs.catch_up(route, request.deadline_s)
             except OutOfSpace:
                 raise
@@ -127,7 +127,7 @@ class WriteForwarder:
         if isinstance(refusal, QuorumError):  # this node may reach more replicas
             return is_primary or quorum.sloppy
         stand_ins = self._view.reachable.intersection(route.preference.stand_ins)
-        has_others = is_primary or (len(stand_ins) >= quorum.needed and not quorum.pw)
+        has_others = is_primary or (len(stand_ins) >= quorum.required_acks and not quorum.pw)
         return quorum.sloppy and request.steps.may_skip_overloaded(request) and has_others
 
     async def forward_to_any(
@@ -173,7 +173,7 @@ class WriteForwarder:
         """Forward the write to `node`. False if it cannot be reached or does not serve."""
         ctx = self._ctx
         reply: Any
-        if isinstance(request.phase, Forwarded):
+        if isinstance(request.phase, ForwardedPhase):
             reply, request.phase = request.phase.reply, QUEUED
         else:
             sent_s, remaining_s = ctx.stopwatch_s(), request.deadline_s - ctx.loop.time()
@@ -185,13 +185,15 @@ class WriteForwarder:
             except DynamoError as error:
                 reply = error.with_traceback(None)
             if request.trace is not None:
-                request.trace.receipt_came(node, ctx.me, reply.receipt, ctx.stopwatch_s() - sent_s)
+                request.trace.add_forwarded_receipt(
+                    node, ctx.me, reply.receipt, ctx.stopwatch_s() - sent_s
+                )
         if not isinstance(reply, DynamoError):
             request.acks = min(max(reply.acks, 0), N_MAX)
             request.steps.take_reply(request, node, reply)
             return True
         is_lost = isinstance(reply, PeerError)
-        if isinstance(reply, PlacementAhead | NotReady) or (is_lost and reply.definite):
+        if isinstance(reply, UnknownEpoch | NotReady) or (is_lost and reply.definite):
             return False
         if is_lost and ctx.loop.time() >= request.deadline_s:
             raise DeadlineExceeded
@@ -212,7 +214,7 @@ class WriteForwarder:
         self._ctx.counters.coord_redirs += 1
         request.reply_trace = partial(QuorumTrace, coordinator=node, forwarded_by=me)
         if request.trace is not None:
-            request.trace.forwarded(node, me)
+            request.trace.record_forward(node, me)
         quorum = [w.n, w.w, w.pw, w.dw, w.node_confirms, int(w.sloppy)]
         return (to_message or request.steps.to_message)(request, quorum, epoch)
 

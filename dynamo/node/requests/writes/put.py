@@ -31,8 +31,8 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import IncomingCall
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.fallbacks import FallbackReason
-from dynamo.node.requests.key_request import ForwardingPeer, WriteRequest, read_again
-from dynamo.node.requests.phases import QUEUED, ROUTED, Writing
+from dynamo.node.requests.key_request import ForwardingPeer, WriteRequest, make_extra_read
+from dynamo.node.requests.phases import QUEUED, ROUTED, WritingPhase
 from dynamo.node.requests.writes.context_expansion import ContextExpander
 from dynamo.node.requests.writes.steps import NextStep, WriteSteps
 from dynamo.node.requests.writes.version_generator import PutChange
@@ -81,7 +81,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
             return
         if request.error is not None:  # set by a batch that had only this key request
             request.result()
-        if not isinstance(request.phase, Writing):  # otherwise a batch has done steps 2 and 3
+        if not isinstance(request.phase, WritingPhase):  # otherwise a batch has done steps 2 and 3
             put = request.change
             put.context = await self.expand_context(
                 put.key, put.context, request.write, request.deadline_s
@@ -115,12 +115,12 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         # Read the new state if it was too large for the coordinator's reply.
         if request.return_state and not request.attempt.written:
             n, sloppy = request.write.n, request.write.sloppy
-            read = ReadQuorum(n=n, r=n - request.write.needed + 1, sloppy=sloppy)
+            read = ReadQuorum(n=n, r=n - request.write.required_acks + 1, sloppy=sloppy)
             try:
-                request.state = await read_again(request, read, request.deadline_s)
+                request.state = await make_extra_read(request, read, request.deadline_s)
             except DynamoError as error:
                 reason = "the write is stored, but its key cannot be read"
-                raise request.unknown_outcome(reason) from error
+                raise request.unknown_outcome_error(reason) from error
         return True
 
     def to_message(self, request: _Put, quorum: list[int], epoch: int) -> ForwardPut:
@@ -182,7 +182,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         return partial(self._writer.versions.state_after, request.change)
 
     def state_without_local_copy(self, request: _Put, check: Callable[[bytes], None]) -> bytes:
-        request.attempt.is_forgotten = request.change.replaces_for_good
+        request.attempt.is_forgotten = request.change.replaces_all_values
         return self._writer.versions.state_without_local_copy(request.change, check)
 
     # -- 3. sending --------------------------------------------------------------------------------
@@ -213,7 +213,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
                     decode_value(value)
             except CodecError:  # raising it would tell the client that nothing was stored
                 reason = "the write is stored, but the state after it makes no sense"
-                request.error = request.unknown_outcome(reason)
+                request.error = request.unknown_outcome_error(reason)
                 return
         if request.session is not None:
             self._writer.record_in_session(request.session, request, request.state.clock())

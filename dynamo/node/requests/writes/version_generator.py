@@ -20,8 +20,8 @@ from msgspec import Struct
 
 from dynamo.core.encoding.codec import (
     encode_siblings,
-    is_of_level_2,
     is_tombstone,
+    needs_level_2,
     siblings_bytes,
     uncompressed_bytes,
 )
@@ -81,9 +81,9 @@ class PutChange(Struct):
     hidden: Sequence[Value] = ()
 
     @property
-    def replaces_for_good(self) -> bool:
+    def replaces_all_values(self) -> bool:
         """Whether it replaces all that its coordinator holds, by a value that never expires."""
-        may_die = is_tombstone(self.value) or is_of_level_2(self.value)
+        may_die = is_tombstone(self.value) or needs_level_2(self.value)
         return self.conflicts is not Conflicts.SIBLINGS and not may_die
 
 
@@ -115,12 +115,12 @@ class VersionGenerator:
         """
         self._objects = stores.objects
         self.on_detached: list[Callable[[bytes], None]] = []
-        self._detached_actors = DetachedActors(self._objects.minter.draw)
+        self._detached_actors = DetachedActors(self._objects.dot_generator.draw_extra_actor)
         self._clock_s = ctx.clock_s
-        self._cluster_ms = time.sure_ms
+        self._cluster_ms = time.synchronised_now_ms
         self._engine = stores.engine
         self._commit_s_max = ctx.config.replica_timeout_s
-        self.known = stores.known
+        self.known = stores.merged_copy_and_hints
         self._is_hinted = stores.hints.has_hint
         self._settled_ms = settled_ms
         self._siblings_max = ctx.config.siblings_max
@@ -217,13 +217,13 @@ class VersionGenerator:
         """
         if is_touch(put.value):
             raise NotReady("a touch needs a primary that holds the key's newest value")
-        make_state, replaces_for_good = partial(self.state_after, put), put.replaces_for_good
+        make_state, replaces_for_good = partial(self.state_after, put), put.replaces_all_values
         known = self.known(put.key)
-        return self.change_detached(
+        return self.change_without_local_copy(
             put.key, known, make_state, check, replaces_for_good=replaces_for_good
         )
 
-    def change_detached(
+    def change_without_local_copy(
         self,
         key: bytes,
         known: Siblings,
@@ -264,7 +264,7 @@ class VersionGenerator:
         """Drop the detached writes of this key, because they may have been replaced elsewhere."""
         self._detached_actors.forget(key)
 
-    def has_detached(self) -> bool:
+    def has_writes_without_local_copy(self) -> bool:
         """Whether this node remembers writes that it made without a local copy and may resend."""
         return len(self._detached_actors) > 0
 

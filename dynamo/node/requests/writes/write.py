@@ -42,13 +42,13 @@ from dynamo.errors import (
     DeadlineExceeded,
     DynamoError,
     HintsFull,
-    NoRoom,
+    NoDiskSpace,
     Overloaded,
-    PlacementAhead,
-    PlacementPassed,
     QuorumError,
     RequestError,
+    StaleEpoch,
     StorageError,
+    UnknownEpoch,
     out_of_space,
 )
 from dynamo.node.calls import Send
@@ -90,7 +90,7 @@ class WriteHooks(Protocol):
     def is_head(self, state: bytes) -> bool:
         """Whether an encoded state is a large collection's root record, without its chunks."""
 
-    def term_in(self, condition: bytes) -> int | None:
+    def paxos_term_of(self, condition: bytes) -> int | None:
         """The Paxos term number to show in the receipt of a write with this condition, if any."""
 
 
@@ -100,7 +100,7 @@ class Write:
     Attributes:
         acks: number of nodes that have stored it.
         done: resolved when the quorum is met, or failed with the reason why it cannot be met. After
-            `PlacementPassed` the same state has to be sent again.
+            `StaleEpoch` the same state has to be sent again.
     """
 
     def __init__(
@@ -195,7 +195,7 @@ class Write:
     def _is_settled(self) -> bool:
         return self._tally.all_replied and not self._hints_awaited
 
-    def check(self, state: bytes) -> None:
+    def check_stand_in_space(self, state: bytes) -> None:
         """Before the start: if this node is a stand-in without space for the hint, replace it.
 
         Raises:
@@ -212,8 +212,8 @@ class Write:
             del self._waiting[me]
             if stand_in is not None:
                 self._waiting[stand_in] = primary
-                self._tally.asked(stand_in, primary)
-            self._tally.failed(me)
+                self._tally.record_stand_in_asked(stand_in, primary)
+            self._tally.record_failure(me)
             if self._tally.verdict is QuorumVerdict.LOST:
                 refusal = _too_few_nodes(self._tally)
                 refusal.reason = f"{me}: {error}"
@@ -234,7 +234,7 @@ class Write:
         if len(self._waiting) < len(self._preference.primaries):
             self._hint_primaries_without_stand_in()
 
-    def take_over(
+    def continue_from_batch(
         self, state: bytes, began_s: float, stored: Replies, condition: bytes = b""
     ) -> None:
         """Instead of `start`: continue a write that a batch has sent, and some nodes have
@@ -244,12 +244,14 @@ class Write:
         self._counts_own_copy = True
         for node in self._waiting.keys() & stored.keys():
             self._replies[node] = stored[node]
-            self._tally.succeeded(node)
+            self._tally.record_success(node)
 
     def _note_start(self, trace_recorder: TraceRecorder) -> None:
-        trace_recorder.of_version(clock_of(self._state), self._hooks.term_in(self._condition))
+        trace_recorder.record_version(
+            clock_of(self._state), self._hooks.paxos_term_of(self._condition)
+        )
         for node, stands_in_for in self._waiting.items():
-            trace_recorder.asked(node, stands_in_for)
+            trace_recorder.record_request(node, stands_in_for)
 
     def _hint_primaries_without_stand_in(self) -> None:
         """Keep a hint on this node for each unreachable primary that has no stand-in."""
@@ -266,7 +268,7 @@ class Write:
     def on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
         """Handle the answer of a node; called once for each node that was asked."""
         stands_in_for = self._waiting[node]
-        if type(reply) is NoRoom and self._may_ask_again():
+        if type(reply) is NoDiskSpace and self._may_ask_again():
             self._no_space_retries += 1
             self._is_definite &= reply.definite
             self._ask(node, stands_in_for or NodeId(""))
@@ -279,20 +281,20 @@ class Write:
             return
         tally = self._tally
         if self._trace_recorder is not None:
-            self._trace_recorder.acknowledged(node, reply)
+            self._trace_recorder.record_write_answer(node, reply)
         place = stands_in_for or node
         if self._has_placement_changed:
             return
         self._replies[node] = reply, self._ctx.stopwatch_s()
         if not isinstance(reply, DynamoError):
-            tally.succeeded(node)
-        elif type(reply) is PlacementPassed:
+            tally.record_success(node)
+        elif type(reply) is StaleEpoch:
             self._retry_on_new_epoch(node)
             return
         else:
-            tally.failed(node)
+            tally.record_failure(node)
             self._is_definite &= reply.definite
-            if type(reply) is NoRoom:
+            if type(reply) is NoDiskSpace:
                 self._hooks.on_full(node)
             if isinstance(reply, BadRequest):  # a stand-in would refuse it too
                 self._bad_request = copy(reply)  # a batch's writes may share one error
@@ -318,7 +320,7 @@ class Write:
 
         The client then waits for them, since only then is it certain that none has stored it.
         """
-        lacks_space = any(type(reply) is NoRoom for reply, _ in self._replies.values())
+        lacks_space = any(type(reply) is NoDiskSpace for reply, _ in self._replies.values())
         is_nowhere = self._is_definite and not self.acks
         return self._bad_request is not None or (lacks_space and is_nowhere)
 
@@ -368,7 +370,7 @@ class Write:
                 self._send(node, request, self._ctx.config.replica_timeout_s, _ignore)
             return
         self._has_placement_changed = True
-        self.done.set_exception(PlacementPassed("the placement has changed"))
+        self.done.set_exception(StaleEpoch("the placement has changed"))
 
     def _quorum_error(self) -> RequestError:
         tally, definite = self._tally, self._is_refused_by_all
@@ -386,8 +388,8 @@ class Write:
         One such node is enough, because a write fails as soon as its quorum cannot be met.
         """
         causes = []
-        if full := [node for node, reply in replies.items() if type(reply) is NoRoom]:
-            causes.append(no_space_on(full, evicts=self._hooks.frees_space(self._key)))
+        if full := [node for node, reply in replies.items() if type(reply) is NoDiskSpace]:
+            causes.append(no_space_error(full, evicts=self._hooks.frees_space(self._key)))
         if full := [node for node, reply in replies.items() if type(reply) is HintsFull]:
             causes.append(_HINTS_FULL.format(", ".join(sorted(full))))
         return out_of_space(error, "; ".join(causes)) if causes else error
@@ -399,7 +401,7 @@ class Write:
         if isinstance(error, Overloaded):
             may_replace = self._tally.verdict is QuorumVerdict.LOST and not self.done.done()
         else:
-            may_replace = not isinstance(error, PlacementAhead)
+            may_replace = not isinstance(error, UnknownEpoch)
         replaced = may_replace and self._ask_stand_in(primary, failed)
         # If this node failed as a stand-in for a large collection, it can still keep a hint,
         # because such a hint needs no chunks.
@@ -422,9 +424,9 @@ class Write:
         self._ctx.counters.stand_ins_asked += 1
         self._waiting[node] = primary
         self._asked_s[node] = self._ctx.stopwatch_s()
-        self._tally.asked(node, primary)
+        self._tally.record_stand_in_asked(node, primary)
         if self._trace_recorder is not None:
-            self._trace_recorder.asked(node, primary)
+            self._trace_recorder.record_request(node, primary)
         self._ask(node, primary)
         return True
 
@@ -460,7 +462,9 @@ class Write:
 
     def _send_hint(self, primary: NodeId, request: ReplicaPut | StoreCollectionHint) -> None:
         self._ctx.counters.hints_kept_by_coordinator += 1
-        note = _ignore if self._trace_recorder is None else self._trace_recorder.hints(primary)
+        note = (
+            _ignore if self._trace_recorder is None else self._trace_recorder.record_hint(primary)
+        )
 
         def kept(node: NodeId, reply: Done | DynamoError) -> None:
             note(node, reply)
@@ -499,7 +503,7 @@ def _too_few_nodes(tally: Tally) -> QuorumError:
     return QuorumError(what, needed=needed, got=got, definite=True)
 
 
-def no_space_on(nodes: Iterable[NodeId], *, evicts: bool) -> str:
+def no_space_error(nodes: Iterable[NodeId], *, evicts: bool) -> str:
     """The error message for nodes that lack disk space. `evicts`: the bucket has eviction on."""
     remedy = "let more keys be evicted (TTLs, or allkeys-random)"
     return (

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from dynamo.errors import NoRoom
+from dynamo.errors import NoDiskSpace
 from dynamo.storage.disk.lmdb_store import CheckpointPosition, LmdbStore
 from dynamo.storage.disk.log.memtable import Memtable, Row, merge_rows
 from dynamo.storage.tables import KeyRange, Table
@@ -127,7 +127,7 @@ def drain(store: LmdbStore, memtables: Sequence[Memtable]) -> None:
 def _write_in_halves(store: LmdbStore, table: Table, rows: list[Row]) -> None:
     try:
         store.write({table: rows})
-    except NoRoom:
+    except NoDiskSpace:
         if len(rows) == 1:
             raise
         _write_in_halves(store, table, rows[: len(rows) // 2])

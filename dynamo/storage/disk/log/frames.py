@@ -69,7 +69,7 @@ def empty_file(salt: bytes) -> bytes:
     return (_MAGIC + salt).ljust(2 * BLOCK_BYTES, b"\0")
 
 
-def frame(salt: bytes, generation: int, offset: int, end_before: int, body: bytes) -> bytes:
+def encode_frame(salt: bytes, generation: int, offset: int, end_before: int, body: bytes) -> bytes:
     """The frame to write at `offset`."""
     fields = _FIELDS.pack(salt, generation, offset, end_before, len(body), _checksum(body))
     padding = bytes(-(_HEAD_BYTES + len(body)) % BLOCK_BYTES)

@@ -11,14 +11,14 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from dynamo.errors import Corrupted, NoRoom
-from dynamo.storage.disk.files import FULL_FSYNC, NO_SPACE_CODES, flush, sync_directory
+from dynamo.errors import Corrupted, NoDiskSpace
+from dynamo.storage.disk.files import FULL_FSYNC, NO_SPACE_CODES, fsync_path, sync_directory
 from dynamo.storage.disk.lmdb_store import CheckpointPosition
 from dynamo.storage.disk.log.frames import (
     BLOCK_BYTES,
     LogSegment,
     empty_file,
-    frame,
+    encode_frame,
     read_generation,
 )
 
@@ -79,7 +79,7 @@ def create_log(store: Path, salt: bytes) -> None:
         with (store / name).open("wb") as file:
             file.write(empty_file(salt))
             file.flush()
-            flush(file.fileno())
+            fsync_path(file.fileno())
     sync_directory(store)
 
 
@@ -128,10 +128,10 @@ class LogWriter:
                 "the log ends in an incomplete frame, as a crash leaves it; the frame is dropped",
                 extra={"file": found.path, "offset": self.end},
             )
-        with suppress(NoRoom):  # a node starts on a full disk
+        with suppress(NoDiskSpace):  # a node starts on a full disk
             _write(self._files[self.position.generation % 2], found.content[last : self.end], last)
         for file in self._files:
-            flush(file)
+            fsync_path(file)
 
     def append(self, body: bytes, *, use_spare: bool = False) -> None:
         """Write a frame, durably. After an error, the next frame takes its place.
@@ -141,7 +141,7 @@ class LogWriter:
         """
         generation, salt = self.position
         turn = generation % 2
-        data = frame(salt, generation, self.end, self._end_before, body)
+        data = encode_frame(salt, generation, self.end, self._end_before, body)
         end = self.end + len(data)
         self._grow(turn, end + (BLOCK_BYTES if use_spare else _SPARE_BYTES))
         if not use_spare:  # the disk may be full before the other file gets its first frame
@@ -149,7 +149,7 @@ class LogWriter:
         self.has_failed_frame = True
         _write(self._files[turn], data, self.end)
         if self._needs_flush:
-            flush(self._files[turn])
+            fsync_path(self._files[turn])
         self.end, self.has_failed_frame = end, False
 
     def rotate(self) -> None:
@@ -170,5 +170,5 @@ def _write(file: int, data: bytes, offset: int) -> None:
             done += os.pwrite(file, memoryview(data)[done:], offset + done)
     except OSError as error:
         if error.errno in NO_SPACE_CODES:
-            raise NoRoom(f"no room on the disk: {error.strerror}") from error
+            raise NoDiskSpace(f"no room on the disk: {error.strerror}") from error
         raise

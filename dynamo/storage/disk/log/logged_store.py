@@ -28,7 +28,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from dynamo.errors import CommitFailed, NoRoom, StorageError
+from dynamo.errors import CommitFailed, NoDiskSpace, StorageError
 from dynamo.storage.commits import may_use_reserve
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.lmdb_store import Changes, CheckpointPosition, LmdbStore
@@ -106,13 +106,13 @@ class LoggedStore:
                 self._fail(error)
         return [self.failure] * len(batches)
 
-    def rest(self) -> None:
+    def do_idle_step(self) -> None:
         """While idle, take the next step towards an empty log. Never raises."""
         if self._log is None or self.is_settled:
             return
         try:
             if not self._is_stuck:
-                with suppress(NoRoom):
+                with suppress(NoDiskSpace):
                     if self._await_checkpoint(self._log, -1) and self.overlay.memtables[0].keys:
                         self._rotate(self._log)
                     elif self.is_settled and self._store.space.has_large_reservation:
@@ -146,7 +146,7 @@ class LoggedStore:
             try:
                 self._write_logged(self._log, batches)
                 return [None] * len(batches)
-            except NoRoom:
+            except NoDiskSpace:
                 self._close_log(self._log)
         elif self._log is not None and time.monotonic() >= self._retry_at_s:
             self._close_log(self._log)
@@ -174,31 +174,31 @@ class LoggedStore:
             return [*self._write_directly(batches[:half]), *self._write_directly(batches[half:])]
         try:
             self._store.write(_changes_of(batches), use_reserve=False)
-        except NoRoom as error:
+        except NoDiskSpace as error:
             if len(batches) > 1:
                 return [error for batch in batches for error in self._write_directly([batch])]
             return [error if self._adds_data(batches[0]) else self._write_into_reserve(batches[0])]
         return [None] * len(batches)
 
-    def _write_into_reserve(self, batch: Batch) -> NoRoom | None:
+    def _write_into_reserve(self, batch: Batch) -> NoDiskSpace | None:
         changes = _changes_of([batch])
-        with suppress(NoRoom):
+        with suppress(NoDiskSpace):
             self._store.write(changes)
             return None
-        reserve.release(self._path)
+        reserve.delete_reserve_file(self._path)
         try:
             # Commit two empty transactions: LMDB reuses a freed page only after later commits.
             for _ in range(2):
                 self._store.write({}, self._store.position)
             self._store.write(changes)
-        except NoRoom as error:
+        except NoDiskSpace as error:
             return error
         finally:
-            reserve.keep(self._path, self._store.space.partitions)
+            reserve.write_reserve_file(self._path, self._store.space.partitions)
         return None
 
     def _write_stuck(self, log: LogWriter, batches: Sequence[Batch]) -> Errors:
-        refusal = NoRoom("no room on the disk: the store cannot take what its log holds")
+        refusal = NoDiskSpace("no room on the disk: the store cannot take what its log holds")
         has_free_space = self._fill_fraction(log) < _STUCK_FILL_MAX
         errors: Errors = [
             None if has_free_space and not self._adds_data(batch) else refusal for batch in batches
@@ -207,7 +207,7 @@ class LoggedStore:
         try:
             if any(taken):
                 log.append(encode_body(taken), use_spare=True)
-        except NoRoom as error:
+        except NoDiskSpace as error:
             refusal, errors = error, [error] * len(batches)
         refusal.may_be_logged = log.has_failed_frame
         return errors
@@ -244,7 +244,7 @@ class LoggedStore:
     def _join_checkpoint(self) -> None:
         checkpoint, self._checkpoint = self._checkpoint, None
         if checkpoint is not None:
-            with suppress(NoRoom):
+            with suppress(NoDiskSpace):
                 checkpoint.wait(1)
                 self.overlay.memtables = self.overlay.memtables[:1]
 
@@ -277,7 +277,7 @@ class LoggedStore:
             create_log(self._path, position.salt)
             self._log = LogWriter(self._path, position, sync=self._sync)
             self._store.write({}, position)
-        except (OSError, NoRoom):  # nothing depends on the files yet
+        except (OSError, NoDiskSpace):  # nothing depends on the files yet
             self._forget_log()
         else:
             self.overlay.memtables = (Memtable(),)
@@ -288,7 +288,7 @@ class LoggedStore:
         try:
             drain(self._store, self.overlay.memtables)
             self._store.write({}, CheckpointPosition(log.position.generation + 1))
-        except NoRoom:
+        except NoDiskSpace:
             self._is_stuck = True
         else:
             self._forget_log()

@@ -106,12 +106,12 @@ class Memtable:
         values = self.values[table]
         return ((key, values[key]) for key in self._orders[table].keys_from(start))
 
-    def changes(self, table: Table, start: bytes, stop: bytes | None) -> bool:
+    def has_changes_in(self, table: Table, start: bytes, stop: bytes | None) -> bool:
         """Whether it has a change of a key from `start` to before `stop` (None: to the end)."""
         first = next(self._orders[table].keys_from(start), None)
         return first is not None and (stop is None or first < stop)
 
-    def free_some(self) -> bool:
+    def free_one_run(self) -> bool:
         """Free one run of keys of a discarded memtable. Returns False if none was left."""
         for table, values in self.values.items():
             if keys := self._orders[table].pop():

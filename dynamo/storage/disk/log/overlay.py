@@ -43,13 +43,13 @@ class MemtableOverlay:
             if key in values:
                 return values[key]
         if self.steps:
-            self.steps.require(table, (key,))
+            self.steps.require_cached(table, (key,))
         return self._store.get(table, key)
 
     def get_all(self, table: Table, keys: Sequence[bytes]) -> list[bytes | None]:
         """As `Engine.get_all`."""
         if self.steps:
-            self.steps.require(table, keys)
+            self.steps.require_cached(table, keys)
         memtables = self.memtables
         if not memtables:
             return self._store.get_all(table, keys, {}, {})
@@ -89,13 +89,15 @@ class MemtableOverlay:
     def may_hold(self, table: Table, ranges: Sequence[tuple[bytes, bytes]]) -> list[bool]:
         """As `Engine.may_hold`. A key that a memtable deletes counts too."""
         if self.steps:
-            self.steps.require_ranges(*[KeyRange(table, *one, 1, values=False) for one in ranges])
+            self.steps.require_ranges_cached(
+                *[KeyRange(table, *one, 1, values=False) for one in ranges]
+            )
         memtables = self.memtables
-        found = self._store.holds(table, ranges)
+        found = self._store.has_keys_in_ranges(table, ranges)
         for memtable in memtables:
             if memtable.values[table]:
                 found = [
-                    holds or memtable.changes(table, *between)
+                    holds or memtable.has_changes_in(table, *between)
                     for holds, between in zip(found, ranges, strict=True)
                 ]
         return found
@@ -116,8 +118,8 @@ class MemtableOverlay:
         if limit <= 0:
             return found
         if self.steps:
-            self.steps.require_ranges(KeyRange(table, start, stop, limit, bytes_max, values))
-        memtables = [one for one in self.memtables if one.changes(table, start, stop)]
+            self.steps.require_ranges_cached(KeyRange(table, start, stop, limit, bytes_max, values))
+        memtables = [one for one in self.memtables if one.has_changes_in(table, start, stop)]
         with self._store.rows(table, start, stop, values=values) as stored:
             if not memtables and bytes_max is None:
                 return [*islice(stored, limit)]
@@ -141,10 +143,10 @@ class MemtableOverlay:
             memtables = self.memtables
             for memtable in reversed(memtables):
                 changes |= memtable.values[table]
-            self._counts[table] = self._store.count(table, changes)
+            self._counts[table] = self._store.count_after_changes(table, changes)
         return self._counts[table]
 
-    def load_counted(self, batches: Sequence[Batch]) -> None:
+    def load_pages_for_counts(self, batches: Sequence[Batch]) -> None:
         """Read the pages that `make_visible` will look into. For the writer's thread."""
         keys = {
             table: [one.key for batch in batches for one in batch if one.table is table]
@@ -164,7 +166,7 @@ class MemtableOverlay:
                 self._counts.clear()
         self.memtables[0].apply(batches)
 
-    def take_removed(self) -> list[Memtable]:
+    def take_removed_memtables(self) -> list[Memtable]:
         """The memtables that were removed since the last call."""
         if self._visible_memtables is self.memtables:
             return []
@@ -185,4 +187,4 @@ class MemtableOverlay:
             changed = [*filter(values.__contains__, keys)]
             held += sum(values[key] is not None for key in changed)
             keys.difference_update(changed)
-        return held + (self._store.count_held(table, keys) if keys else 0)
+        return held + (self._store.count_existing(table, keys) if keys else 0)

@@ -2,50 +2,57 @@
 
 import pytest
 
-from dynamo.client.network.endpoints import SEEN_S, Endpoints
+from dynamo.client.network.endpoints import SEEN_S, EndpointSelector
 from dynamo.errors import ConfigError
 
 A, B, C = "http://a:1", "http://b:2", "http://c:3"
 
 
 def test_endpoints_take_turns() -> None:
-    endpoints = Endpoints([A, B, C], rest_s=2)
-    assert [endpoints.order() for _ in range(4)] == [[A, B, C], [B, C, A], [C, A, B], [A, B, C]]
+    endpoints = EndpointSelector([A, B, C], rest_s=2)
+    assert [endpoints.ordered_urls() for _ in range(4)] == [
+        [A, B, C],
+        [B, C, A],
+        [C, A, B],
+        [A, B, C],
+    ]
 
 
 def test_one_that_failed_is_tried_last_until_it_answers() -> None:
-    endpoints = Endpoints([A, B, C], rest_s=2)
-    endpoints.record(A, 10.0, answered=False)
-    assert [endpoints.order() for _ in range(3)] == [[B, C, A], [B, C, A], [C, B, A]]
-    endpoints.record(A, 100.0, answered=True)
-    assert endpoints.order() == [A, B, C]
+    endpoints = EndpointSelector([A, B, C], rest_s=2)
+    endpoints.record_outcome(A, 10.0, answered=False)
+    assert [endpoints.ordered_urls() for _ in range(3)] == [[B, C, A], [B, C, A], [C, B, A]]
+    endpoints.record_outcome(A, 100.0, answered=True)
+    assert endpoints.ordered_urls() == [A, B, C]
 
 
 def test_when_all_have_failed_the_first_to_fail_is_tried_first() -> None:
-    endpoints = Endpoints([A, B, C], rest_s=2)
+    endpoints = EndpointSelector([A, B, C], rest_s=2)
     for second, url in enumerate((C, A, B)):
-        endpoints.record(url, float(second), answered=False)
-    assert endpoints.order() == [C, A, B]
+        endpoints.record_outcome(url, float(second), answered=False)
+    assert endpoints.ordered_urls() == [C, A, B]
 
 
 def test_a_failed_endpoint_is_pinged_after_its_pause() -> None:
-    endpoints = Endpoints([A, B], rest_s=2)
-    endpoints.record(A, 10.0, answered=False)
-    endpoints.record(B, 10.0, answered=True)
+    endpoints = EndpointSelector([A, B], rest_s=2)
+    endpoints.record_outcome(A, 10.0, answered=False)
+    endpoints.record_outcome(B, 10.0, answered=True)
     assert endpoints.due_for_ping(11.9) == []
     assert endpoints.due_for_ping(12.0) == [A]
 
 
 def test_an_observation_is_current_for_a_moment() -> None:
-    endpoints = Endpoints([A, B, C], rest_s=2)
-    endpoints.record(A, 10.0, answered=True)
-    endpoints.record(B, 10.0, answered=False)
+    endpoints = EndpointSelector([A, B, C], rest_s=2)
+    endpoints.record_outcome(A, 10.0, answered=True)
+    endpoints.record_outcome(B, 10.0, answered=False)
     assert [endpoints.answered_recently(url, 10.0) for url in (A, B, C)] == [True, False, None]
     assert [endpoints.answered_recently(url, 10.0 + SEEN_S) for url in (A, B)] == [None, None]
 
 
 def test_a_trailing_slash_is_no_path() -> None:
-    assert Endpoints(["http://127.0.0.1:8098/"], rest_s=1).order() == ["http://127.0.0.1:8098"]
+    assert EndpointSelector(["http://127.0.0.1:8098/"], rest_s=1).ordered_urls() == [
+        "http://127.0.0.1:8098"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -66,14 +73,14 @@ def test_a_trailing_slash_is_no_path() -> None:
 )
 def test_an_invalid_endpoint_is_refused(url: str) -> None:
     with pytest.raises(ConfigError):
-        Endpoints([url], rest_s=1)
+        EndpointSelector([url], rest_s=1)
 
 
 def test_no_endpoint_at_all_is_refused() -> None:
     with pytest.raises(ConfigError):
-        Endpoints([], rest_s=1)
+        EndpointSelector([], rest_s=1)
 
 
 def test_a_single_url_instead_of_a_list_is_refused() -> None:
     with pytest.raises(ConfigError):
-        Endpoints("http://a:1", rest_s=1)
+        EndpointSelector("http://a:1", rest_s=1)

@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.loop import VirtualLoop, simulate
 from dynamo.client.errors import Lost, Unavailable, Unreachable
-from dynamo.client.network.endpoints import Endpoints
+from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.requests import Attempt, ClientRequest
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
@@ -56,13 +56,13 @@ class Cluster:
     failover: Failover = field(init=False)
 
     def __post_init__(self) -> None:
-        endpoints = Endpoints(list(self.nodes), rest_s=self.rest_s)
+        endpoints = EndpointSelector(list(self.nodes), rest_s=self.rest_s)
         self.failover = Failover(endpoints, lambda url: self.nodes[url].ping())
 
     async def ask(self, request: ClientRequest) -> tuple[str, float]:
         """Who answered, and after how many seconds."""
         start_s = asyncio.get_running_loop().time()
-        url = await self.failover.first(
+        url = await self.failover.first_answer(
             request,
             start_s + self.timeout_s,
             lambda attempt: self.nodes[attempt.url].answer(attempt),

@@ -100,7 +100,7 @@ async def test_all_members_are_used_if_that_is_wanted_and_may_fail(cluster):
 
 
 async def test_a_login_goes_to_no_member_that_would_get_it_in_clear(cluster, monkeypatch):
-    monkeypatch.setattr(credentials, "is_here", lambda host: host == "127.0.0.1")
+    monkeypatch.setattr(credentials, "is_this_machine", lambda host: host == "127.0.0.1")
     cluster.advertised["c"] = cluster.advertised["c"].replace("127.0.0.1", "localhost")
     async with Client(cluster.urls("a"), all_members=True, user="u", password="p") as client:
         await cluster.until_direct(client, among="ab")

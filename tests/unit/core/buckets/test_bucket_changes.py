@@ -43,26 +43,29 @@ def stored_before(properties, number, by=N1):
 
 
 def test_simultaneous_changes_of_different_properties_are_all_kept():
-    was = no_changes(N1).change({"n_val": 4}, N1)
-    one, other = was.change({"r": 1}, N1), was.change({"w": 2, "n_val": 5}, N2)
+    was = no_changes(N1).with_properties({"n_val": 4}, N1)
+    one, other = was.with_properties({"r": 1}, N1), was.with_properties({"w": 2, "n_val": 5}, N2)
     assert joined(one, other) == {"n_val": 5, "r": 1, "w": 2}
 
 
 def test_the_later_change_of_a_property_wins():
-    first = no_changes(N3).change({"r": 3}, N3)
-    second = first.change({"r": 1}, N1)
+    first = no_changes(N3).with_properties({"r": 3}, N3)
+    second = first.with_properties({"r": 1}, N1)
     assert joined(second, first) == {"r": 1}
 
 
 def test_a_reset_drops_earlier_changes_only():
-    was = no_changes(N1).change({"r": 1, "w": 1}, N1)
-    reset = was.cleared(N2)
+    was = no_changes(N1).with_properties({"r": 1, "w": 1}, N1)
+    reset = was.after_reset(N2)
     assert joined(was, reset) == {}
-    assert joined(was, reset.change({"w": 2}, N1)) == {"w": 2}
+    assert joined(was, reset.with_properties({"w": 2}, N1)) == {"w": 2}
 
 
 def test_two_nodes_that_reuse_a_revision_after_a_lost_disk_agree():
-    one, other = no_changes(N1).change({"r": 1}, N1), no_changes(N1).change({"r": 2, "w": 1}, N1)
+    one, other = (
+        no_changes(N1).with_properties({"r": 1}, N1),
+        no_changes(N1).with_properties({"r": 2, "w": 1}, N1),
+    )
     assert joined(one, other) == joined(other, one) == {"r": 2, "w": 1}
 
 
@@ -81,7 +84,7 @@ def _facts(draw):
     changes = BucketChanges(reset=draw(_REVISIONS)._replace(number=0), settings={})
     for by in draw(st.lists(st.sampled_from([N1, N2]), max_size=4)):
         given_ = draw(st.none() | _VALUES)
-        changes = changes.cleared(by) if given_ is None else changes.change(given_, by)
+        changes = changes.after_reset(by) if given_ is None else changes.with_properties(given_, by)
     return encode_changes(BUCKET, changes)
 
 
@@ -103,7 +106,11 @@ def test_facts_of_format_2_are_read():
     changes = decode_changes(stored)
     assert changes.properties() == {"n_val": 5, "foo": {"bar": [1]}}
     assert changes.latest_revision == Revision(7, N1)
-    assert changes.change({"r": 1}, N2).properties() == {"n_val": 5, "foo": {"bar": [1]}, "r": 1}
+    assert changes.with_properties({"r": 1}, N2).properties() == {
+        "n_val": 5,
+        "foo": {"bar": [1]},
+        "r": 1,
+    }
 
 
 def test_properties_replaced_in_format_2_do_not_come_back():
@@ -118,7 +125,8 @@ def test_properties_replaced_in_format_2_do_not_come_back():
 def test_joined_changes_are_bounded_and_equal_on_all_nodes():
     large = {by: {by: "x" * (BODY_BYTES_MAX - 100)} for by in map(NodeId, "abcdefgh")}
     facts = [
-        encode_changes(BUCKET, no_changes(by).change(given, by)) for by, given in large.items()
+        encode_changes(BUCKET, no_changes(by).with_properties(given, by))
+        for by, given in large.items()
     ]
     held = list(facts)
     rng = random.Random(1)
@@ -132,7 +140,7 @@ def test_joined_changes_are_bounded_and_equal_on_all_nodes():
 
 def test_the_size_of_changes_does_not_depend_on_node_names():
     sizes = {
-        no_changes(by).change({"r": 1}, by).change({"w": 1}, by).size_bytes
+        no_changes(by).with_properties({"r": 1}, by).with_properties({"w": 1}, by).size_bytes
         for by in (N1, NodeId("n" * 64))
     }
     assert len(sizes) == 1

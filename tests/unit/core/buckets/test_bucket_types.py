@@ -28,21 +28,21 @@ GOOD = encode_type(made(n_val=5), N1, None)
 
 def test_a_type_survives_its_encoding() -> None:
     assert decode_type(GOOD) == made(n_val=5)
-    active = made(n_val=5).activated()
+    active = made(n_val=5).as_active()
     assert decode_type(encode_type(active, N2, GOOD)) == active
 
 
 def test_a_type_has_the_defaults_of_types_where_it_says_nothing() -> None:
-    everything = made(n_val=5).everything
+    everything = made(n_val=5).all_properties
     assert everything == {**TYPE_DEFAULTS, "n_val": 5, "active": False, "claimant": N1}
-    assert made(datatype="hll").everything["hll_precision"] == 14
-    assert made(datatype="hll", hll_precision=9).everything["hll_precision"] == 9
+    assert made(datatype="hll").all_properties["hll_precision"] == 14
+    assert made(datatype="hll", hll_precision=9).all_properties["hll_precision"] == 9
 
 
 def test_the_last_creation_wins_until_the_type_is_active() -> None:
     first = encode_type(made(n_val=1), N1, None)
     anew = encode_type(made(n_val=2), N1, first)
-    active = encode_type(made(n_val=1).activated(), N1, first)
+    active = encode_type(made(n_val=1).as_active(), N1, first)
     later = first
     for _ in range(5):
         later = encode_type(made(n_val=3), N2, later)

@@ -12,13 +12,13 @@ DATABASE = Bucket(b"redis", b"0")
 
 def test_it_is_strict_has_the_default_n_val_and_can_be_loosened():
     registry = PropertyRegistry({}, {"n_val": 2, "r": 1})
-    assert registry.of(DATABASE) is None
+    assert registry.properties_of(DATABASE) is None
     registry.add_built_in()
-    quorum = registry.of(DATABASE).read_quorum()
+    quorum = registry.properties_of(DATABASE).read_quorum()
     assert (quorum.n, quorum.r, quorum.sloppy) == (2, 2, False)
-    registry.apply(registry.decode(registry.changed(DATABASE, {"sloppy_quorum": True}, N1)))
-    assert registry.of(DATABASE).sloppy_quorum
-    assert not registry.of(Bucket(b"redis", b"1")).sloppy_quorum
+    registry.apply(registry.decode(registry.change_fact(DATABASE, {"sloppy_quorum": True}, N1)))
+    assert registry.properties_of(DATABASE).sloppy_quorum
+    assert not registry.properties_of(Bucket(b"redis", b"1")).sloppy_quorum
     with pytest.raises(BadRequest, match="built-in"):
         registry.creation_fact(b"redis", {}, N1)
 
@@ -27,14 +27,22 @@ def test_it_is_strict_has_the_default_n_val_and_can_be_loosened():
 def test_it_is_listed_only_by_a_node_that_serves_redis_clients(shows):
     registry = PropertyRegistry({}, {}, shows_built_in=shows)
     registry.add_built_in()
-    assert (b"redis" in registry.types()) is (Bucket(b"redis", b"") in registry.in_use()) is shows
+    assert (
+        (b"redis" in registry.activity_by_type())
+        is (Bucket(b"redis", b"") in registry.properties_in_use())
+        is shows
+    )
 
 
 def test_a_type_of_the_settings_stays_as_it_is():
     registry = PropertyRegistry({"redis": {"n_val": 5}}, {})
-    before = registry.of(DATABASE), registry.n_vals(), registry.types()
+    before = registry.properties_of(DATABASE), registry.n_vals(), registry.activity_by_type()
     registry.add_built_in()
-    assert (registry.of(DATABASE), registry.n_vals(), registry.types()) == before
+    assert (
+        registry.properties_of(DATABASE),
+        registry.n_vals(),
+        registry.activity_by_type(),
+    ) == before
 
 
 @pytest.mark.parametrize("is_active", [False, True])
@@ -44,9 +52,13 @@ def test_a_created_type_stays_as_it_is_in_whichever_order_facts_come(is_active):
     old.apply(old.decode(fact))
     if is_active:
         old.apply(old.decode(fact := old.activation_fact(b"redis", N1)))
-    before = old.of(DATABASE), old.n_vals(), old.types()
+    before = old.properties_of(DATABASE), old.n_vals(), old.activity_by_type()
     old.add_built_in()
     early.add_built_in()
     early.apply(early.decode(fact))
     for registry in (old, early):
-        assert (registry.of(DATABASE), registry.n_vals(), registry.types()) == before
+        assert (
+            registry.properties_of(DATABASE),
+            registry.n_vals(),
+            registry.activity_by_type(),
+        ) == before

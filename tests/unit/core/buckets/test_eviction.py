@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.core.buckets.eviction import Eviction, eviction_of
+from dynamo.core.buckets.eviction import EvictionPolicy, eviction_of
 from dynamo.core.buckets.property_rules import (
     DEFAULTS,
     change_errors,
@@ -11,7 +11,7 @@ from dynamo.core.buckets.property_rules import (
 )
 
 
-@pytest.mark.parametrize("policy", Eviction)
+@pytest.mark.parametrize("policy", EvictionPolicy)
 def test_a_policy_can_be_set(policy):
     given = {"eviction": policy.value}
     assert not creation_errors(given)
@@ -25,4 +25,4 @@ def test_any_other_value_is_refused_and_evicts_nothing_if_it_was_stored_before(w
     assert "allkeys-random" in creation_errors(given)["eviction"]
     assert "eviction" in change_errors(DEFAULTS, given, typed=False)
     assert coerce_properties(given) == (given, {})
-    assert eviction_of(given) is Eviction.NONE
+    assert eviction_of(given) is EvictionPolicy.NONE

@@ -34,13 +34,13 @@ def registry(
 
 
 def of(kept: PropertyRegistry, bucket: Bucket) -> Properties:
-    properties = kept.of(bucket)
+    properties = kept.properties_of(bucket)
     assert properties is not None
     return properties
 
 
 def change(kept: PropertyRegistry, bucket: Bucket, changes: dict[str, object]) -> Fact:
-    fact = kept.changed(bucket, changes, N1)
+    fact = kept.change_fact(bucket, changes, N1)
     kept.apply(kept.decode(fact))
     return fact
 
@@ -77,11 +77,11 @@ def test_properties_choose_how_conflicts_are_treated(
 
 
 def test_an_unknown_type_has_no_properties() -> None:
-    assert registry().of(Bucket(b"nosuch", b"b")) is None
+    assert registry().properties_of(Bucket(b"nosuch", b"b")) is None
 
 
 def test_a_type_that_is_not_active_is_unknown() -> None:
-    assert registry({"t": {"active": False}}).of(TYPED) is None
+    assert registry({"t": {"active": False}}).properties_of(TYPED) is None
 
 
 def test_settings_define_types_and_defaults() -> None:
@@ -123,11 +123,11 @@ def test_changes_keep_other_properties() -> None:
 def test_a_reset_bucket_has_the_properties_of_its_type() -> None:
     kept = registry({"t": {"n_val": 4}})
     change(kept, TYPED, {"n_val": 5})
-    fact = kept.reset(TYPED, N1)
+    fact = kept.reset_fact(TYPED, N1)
     assert fact is not None
     kept.apply(kept.decode(fact))
     assert of(kept, TYPED).n_val == 4
-    assert kept.reset(TYPED, N1) is None
+    assert kept.reset_fact(TYPED, N1) is None
 
 
 def test_a_change_of_a_type_applies_to_buckets_that_did_not_set_the_property() -> None:
@@ -151,7 +151,7 @@ def test_all_properties_can_be_written_back() -> None:
     kept = registry({"t": {}, "c": {"datatype": "counter"}})
     for bucket in (PLAIN, TYPED, TYPE, Bucket(b"c", b"b")):
         shown = {"name": "b", **of(kept, bucket).everything}
-        assert kept.refused(bucket, shown) == {}
+        assert kept.validate_changes(bucket, shown) == {}
         change(kept, bucket, shown)
         assert of(kept, bucket).everything == {k: v for k, v in shown.items() if k != "name"}
 
@@ -171,7 +171,7 @@ def test_all_properties_can_be_written_back() -> None:
     ],
 )
 def test_an_invalid_value_has_riaks_error(name: str, value: object, reason: str) -> None:
-    assert registry().refused(PLAIN, {name: value, "n_val_too": 1}) == {name: reason}
+    assert registry().validate_changes(PLAIN, {name: value, "n_val_too": 1}) == {name: reason}
 
 
 @pytest.mark.parametrize(
@@ -189,7 +189,7 @@ def test_an_invalid_value_has_riaks_error(name: str, value: object, reason: str)
     ],
 )
 def test_a_bucket_without_a_type_accepts_nearly_anything(name: str, value: object) -> None:
-    assert registry().refused(PLAIN, {name: value}) == {}
+    assert registry().validate_changes(PLAIN, {name: value}) == {}
 
 
 @pytest.mark.parametrize(
@@ -208,32 +208,32 @@ def test_a_type_refuses_changes_of_properties_fixed_at_creation(
     changes: dict[str, object], names: set[str]
 ) -> None:
     kept = registry()
-    assert set(kept.refused(TYPE, changes)) == names
-    assert set(kept.refused(TYPED, changes)) == names
+    assert set(kept.validate_changes(TYPE, changes)) == names
+    assert set(kept.validate_changes(TYPED, changes)) == names
 
 
 def test_a_data_type_cannot_change_and_keeps_siblings() -> None:
     kept = registry({"t": {"datatype": "hll", "hll_precision": 14}})
-    assert set(kept.refused(TYPED, {"datatype": "set"})) == {"datatype"}
-    assert set(kept.refused(TYPED, {"allow_mult": False})) == {"allow_mult"}
-    assert set(kept.refused(TYPED, {"hll_precision": 15})) == {"hll_precision"}
-    assert kept.refused(TYPED, {"hll_precision": 13, "datatype": "hll"}) == {}
+    assert set(kept.validate_changes(TYPED, {"datatype": "set"})) == {"datatype"}
+    assert set(kept.validate_changes(TYPED, {"allow_mult": False})) == {"allow_mult"}
+    assert set(kept.validate_changes(TYPED, {"hll_precision": 15})) == {"hll_precision"}
+    assert kept.validate_changes(TYPED, {"hll_precision": 13, "datatype": "hll"}) == {}
 
 
 def test_changes_to_an_unknown_type_are_refused() -> None:
-    assert registry().refused(Bucket(b"nosuch", b"b"), {"n_val": 3}) == {"": "no_type"}
+    assert registry().validate_changes(Bucket(b"nosuch", b"b"), {"n_val": 3}) == {"": "no_type"}
 
 
 def test_refused_changes_make_no_fact() -> None:
     with pytest.raises(BadRequest):
-        registry().changed(PLAIN, {"n_val": 0}, N1)
+        registry().change_fact(PLAIN, {"n_val": 0}, N1)
 
 
 def test_changes_that_are_too_large_or_not_json_are_refused() -> None:
     with pytest.raises(BadRequest):
-        registry().changed(PLAIN, {"foo": "x" * BODY_BYTES_MAX}, N1)
+        registry().change_fact(PLAIN, {"foo": "x" * BODY_BYTES_MAX}, N1)
     with pytest.raises(BadRequest):
-        registry().changed(PLAIN, {"foo": float("inf")}, N1)
+        registry().change_fact(PLAIN, {"foo": float("inf")}, N1)
 
 
 def test_the_number_of_changed_buckets_is_bounded() -> None:
@@ -242,8 +242,8 @@ def test_the_number_of_changed_buckets_is_bounded() -> None:
         fact = Fact(b"p\7default%d" % i, b"\0\0\0\0\0\1n1", b'{"n_val":4}')
         kept.apply(kept.decode(fact))
     with pytest.raises(BadRequest):
-        kept.changed(PLAIN, {"n_val": 4}, N1)
-    assert kept.changed(Bucket(b"default", b"7"), {"n_val": 5}, N1)
+        kept.change_fact(PLAIN, {"n_val": 4}, N1)
+    assert kept.change_fact(Bucket(b"default", b"7"), {"n_val": 5}, N1)
 
 
 def full(*, types: bool = False) -> PropertyRegistry:
@@ -269,10 +269,10 @@ def full(*, types: bool = False) -> PropertyRegistry:
 def test_the_total_size_of_properties_and_types_is_bounded() -> None:
     kept = full()
     with pytest.raises(BadRequest):
-        kept.changed(PLAIN, {"n_val": 4}, N1)
+        kept.change_fact(PLAIN, {"n_val": 4}, N1)
     with pytest.raises(BadRequest):
         kept.creation_fact(b"new", {"n_val": 4}, N1)
-    reset = kept.reset(Bucket(b"default", b"0"), N1)
+    reset = kept.reset_fact(Bucket(b"default", b"0"), N1)
     assert reset is not None
     kept.apply(kept.decode(reset))
     change(kept, PLAIN, {"n_val": 4})
@@ -293,7 +293,7 @@ def test_a_full_registry_accepts_facts_from_other_nodes() -> None:
     kept.apply(kept.decode(heard))
     assert of(kept, PLAIN).n_val == 5
     with pytest.raises(BadRequest):
-        kept.changed(TYPED, {"n_val": 4}, N1)
+        kept.change_fact(TYPED, {"n_val": 4}, N1)
 
 
 # -- facts ---------------------------------------------------------------------------------------
@@ -302,7 +302,7 @@ def test_a_full_registry_accepts_facts_from_other_nodes() -> None:
 def test_the_name_of_a_fact_tells_type_and_bucket_apart() -> None:
     kept = registry({"t": {}, "tb": {}})
     names = {
-        kept.changed(bucket, {"n_val": 4}, N1).name
+        kept.change_fact(bucket, {"n_val": 4}, N1).name
         for bucket in (TYPED, TYPE, PLAIN, Bucket(b"tb", b""), Bucket(b"t", b"\x01t"))
     }
     assert len(names) == 5
@@ -327,7 +327,7 @@ def test_books_with_the_same_facts_are_equal(
     books = {N1: registry(), N2: registry(), NodeId("n3"): registry()}
     facts = []
     for node, bucket, changes in steps:
-        fact = books[node].changed(bucket, changes, node)
+        fact = books[node].change_fact(bucket, changes, node)
         books[node].apply(books[node].decode(fact))
         facts.append(fact)
     for kept in books.values():
@@ -335,7 +335,7 @@ def test_books_with_the_same_facts_are_equal(
         known = FactRegistry(joins={PROPERTIES: join_changes})
         for fact in facts:
             if known.merge(fact):
-                kept.apply(kept.decode(known.joined(fact)))
+                kept.apply(kept.decode(known.join_with_known(fact)))
     for bucket in (PLAIN, TYPED, TYPE):
         everything = [of(kept, bucket).everything for kept in books.values()]
         assert len({json.dumps(each, sort_keys=True) for each in everything}) == 1
@@ -347,12 +347,12 @@ def test_books_with_the_same_facts_are_equal(
 def test_a_fact_about_a_type_that_is_not_in_the_settings_changes_nothing_here() -> None:
     kept = registry({})
     for bucket in (TYPED, TYPE):
-        kept.apply(kept.decode(registry().changed(bucket, {"n_val": 4}, N1)))
-    assert kept.of(TYPED) is None
+        kept.apply(kept.decode(registry().change_fact(bucket, {"n_val": 4}, N1)))
+    assert kept.properties_of(TYPED) is None
 
 
 def reset(kept: PropertyRegistry, bucket: Bucket) -> None:
-    fact = kept.reset(bucket, N1)
+    fact = kept.reset_fact(bucket, N1)
     assert fact is not None
     kept.apply(kept.decode(fact))
 
@@ -361,9 +361,9 @@ def test_reset_buckets_free_space_for_others() -> None:
     kept = registry()
     for i in range(CHANGED_BUCKETS_MAX + 100):
         bucket = Bucket(PLAIN.bucket_type, b"%d" % i)
-        kept.apply(kept.decode(kept.changed(bucket, {"n_val": 4}, N1)))
+        kept.apply(kept.decode(kept.change_fact(bucket, {"n_val": 4}, N1)))
         reset(kept, bucket)
-    kept.apply(kept.decode(kept.changed(PLAIN, {"n_val": 4}, N1)))
+    kept.apply(kept.decode(kept.change_fact(PLAIN, {"n_val": 4}, N1)))
     assert of(kept, PLAIN).n_val == 4
 
 
@@ -374,12 +374,12 @@ def test_the_number_of_remembered_buckets_is_bounded(
     kept = registry()
     for name in (b"1", b"2", b"3"):
         bucket = Bucket(PLAIN.bucket_type, name)
-        kept.apply(kept.decode(kept.changed(bucket, {"n_val": 4}, N1)))
+        kept.apply(kept.decode(kept.change_fact(bucket, {"n_val": 4}, N1)))
         reset(kept, bucket)
     with pytest.raises(BadRequest):
-        kept.changed(PLAIN, {"n_val": 4}, N1)
-    kept.changed(Bucket(PLAIN.bucket_type, b"2"), {"n_val": 4}, N1)
-    kept.changed(TYPE, {"n_val": 4}, N1)
+        kept.change_fact(PLAIN, {"n_val": 4}, N1)
+    kept.change_fact(Bucket(PLAIN.bucket_type, b"2"), {"n_val": 4}, N1)
+    kept.change_fact(TYPE, {"n_val": 4}, N1)
 
 
 def test_properties_written_back_unchanged_are_no_change() -> None:
@@ -398,12 +398,12 @@ def test_properties_written_back_unchanged_are_no_change() -> None:
 
 def test_a_bucket_that_contradicts_its_changed_type_can_still_be_changed() -> None:
     kept = registry()
-    kept.apply(kept.decode(kept.changed(TYPED, {"dvv_enabled": True}, N1)))
+    kept.apply(kept.decode(kept.change_fact(TYPED, {"dvv_enabled": True}, N1)))
     whole = {"last_write_wins": True, "dvv_enabled": False}
-    kept.apply(kept.decode(kept.changed(TYPE, whole, N1)))
-    kept.apply(kept.decode(kept.changed(TYPED, {"n_val": 4}, N1)))
+    kept.apply(kept.decode(kept.change_fact(TYPE, whole, N1)))
+    kept.apply(kept.decode(kept.change_fact(TYPED, {"n_val": 4}, N1)))
     assert of(kept, TYPED).n_val == 4
-    assert kept.refused(TYPED, {"dvv_enabled": True})
+    assert kept.validate_changes(TYPED, {"dvv_enabled": True})
 
 
 @pytest.mark.parametrize("deep", [1, 16, DEPTH_MAX, DEPTH_MAX + 1, 500, 960])
@@ -413,13 +413,13 @@ def test_the_nesting_of_values_is_limited(deep: int) -> None:
         value = [value] if level % 2 else {"a": value}
     kept = registry()
     if deep > DEPTH_MAX:
-        assert kept.refused(PLAIN, {"deep": value}) == {"deep": "nested more than 32 deep"}
+        assert kept.validate_changes(PLAIN, {"deep": value}) == {"deep": "nested more than 32 deep"}
         said = b'{"deep":%b1%b}' % (b"[" * deep, b"]" * deep)
         fact = Fact(b"p\7defaultb", b"\0\0\0\0\0\1n1", said)
         with pytest.raises(CodecError):
             kept.decode(fact)
     else:
-        kept.apply(kept.decode(kept.changed(PLAIN, {"deep": value}, N1)))
+        kept.apply(kept.decode(kept.change_fact(PLAIN, {"deep": value}, N1)))
         assert of(kept, PLAIN).everything["deep"] == value
 
 

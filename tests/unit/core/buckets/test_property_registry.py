@@ -36,7 +36,7 @@ def activated(**given: object) -> PropertyRegistry:
 
 
 def n_val(registry: PropertyRegistry, bucket: Bucket) -> int | None:
-    properties = registry.of(bucket)
+    properties = registry.properties_of(bucket)
     return None if properties is None else properties.n_val
 
 
@@ -45,17 +45,17 @@ def n_val(registry: PropertyRegistry, bucket: Bucket) -> int | None:
 
 def test_a_created_type_is_known_but_not_active() -> None:
     registry = created(n_val=5)
-    assert (registry.of(TYPE), registry.of(BUCKET)) == (None, None)
-    known = registry.known(BUCKET)
+    assert (registry.properties_of(TYPE), registry.properties_of(BUCKET)) == (None, None)
+    known = registry.known_properties_of(BUCKET)
     assert known is not None
     assert (known.n_val, known.everything["active"]) == (5, False)
-    assert registry.types() == {b"default": True, CARTS: False}
-    assert registry.refused(BUCKET, {"n_val": 2}) == {"": "no_type"}
+    assert registry.activity_by_type() == {b"default": True, CARTS: False}
+    assert registry.validate_changes(BUCKET, {"n_val": 2}) == {"": "no_type"}
 
 
 def test_an_activated_type_has_the_properties_of_its_creation() -> None:
     registry = activated(n_val=5, allow_mult="false")
-    properties = registry.of(BUCKET)
+    properties = registry.properties_of(BUCKET)
     assert properties is not None
     assert properties.everything == {
         **TYPE_DEFAULTS,
@@ -64,14 +64,14 @@ def test_an_activated_type_has_the_properties_of_its_creation() -> None:
         "active": True,
         "claimant": N1,
     }
-    assert registry.known(BUCKET) is properties
-    assert registry.types() == {b"default": True, CARTS: True}
+    assert registry.known_properties_of(BUCKET) is properties
+    assert registry.activity_by_type() == {b"default": True, CARTS: True}
 
 
 def test_a_type_can_be_created_anew_until_it_is_active() -> None:
     registry = created(n_val=5)
     taken(registry, registry.creation_fact(CARTS, {"r": 1}, N2))
-    known = registry.known(TYPE)
+    known = registry.known_properties_of(TYPE)
     assert known is not None
     assert (known.n_val, known.r, known.everything["claimant"]) == (3, 1, N2)
     taken(registry, registry.activation_fact(CARTS, N1))
@@ -81,9 +81,9 @@ def test_a_type_can_be_created_anew_until_it_is_active() -> None:
 
 def test_changes_of_an_active_type_apply_to_its_buckets() -> None:
     registry = activated(n_val=5)
-    taken(registry, registry.changed(BUCKET, {"r": 1}, N1))
-    taken(registry, registry.changed(TYPE, {"n_val": 4, "r": 2}, N1))
-    properties = registry.of(BUCKET)
+    taken(registry, registry.change_fact(BUCKET, {"r": 1}, N1))
+    taken(registry, registry.change_fact(TYPE, {"n_val": 4, "r": 2}, N1))
+    properties = registry.properties_of(BUCKET)
     assert properties is not None
     assert (properties.n_val, properties.r) == (4, 1)
     assert n_val(registry, Bucket(CARTS, b"other")) == 4
@@ -91,14 +91,14 @@ def test_changes_of_an_active_type_apply_to_its_buckets() -> None:
 
 def test_changes_that_arrive_before_their_type_apply_later() -> None:
     told = activated(n_val=5)
-    change = taken(told, told.changed(TYPE, {"r": 1}, N1))
-    of_bucket = taken(told, told.changed(BUCKET, {"w": 1}, N1))
+    change = taken(told, told.change_fact(TYPE, {"r": 1}, N1))
+    of_bucket = taken(told, told.change_fact(BUCKET, {"w": 1}, N1))
     registry = PropertyRegistry({}, {})
     taken(registry, of_bucket)
     taken(registry, change)
-    assert registry.of(BUCKET) is None
+    assert registry.properties_of(BUCKET) is None
     taken(registry, told.activation_fact(CARTS, N1))
-    properties = registry.of(BUCKET)
+    properties = registry.properties_of(BUCKET)
     assert properties is not None
     assert (properties.n_val, properties.r, properties.w) == (5, 1, 1)
 
@@ -106,7 +106,7 @@ def test_changes_that_arrive_before_their_type_apply_later() -> None:
 def test_a_type_in_the_settings_takes_precedence() -> None:
     registry = PropertyRegistry({"carts": {"n_val": 2}}, {}, claimant=N2)
     taken(registry, activated(n_val=5).activation_fact(CARTS, N1))
-    properties = registry.of(TYPE)
+    properties = registry.properties_of(TYPE)
     assert properties is not None
     assert (properties.n_val, properties.everything["claimant"]) == (2, N2)
     assert not registry.is_created(CARTS)
@@ -146,12 +146,12 @@ def test_a_type_with_invalid_properties_is_refused_with_an_error_for_each(
 
 def test_a_consistent_type_is_strict_and_stays_so() -> None:
     registry, bucket = PropertyRegistry({"t": {"consistent": True}}, {}), Bucket(b"t", b"b")
-    properties = registry.of(bucket)
+    properties = registry.properties_of(bucket)
     assert properties.consistent
     assert (properties.allow_mult, properties.sloppy_quorum) == (False, False)
     for name, value in {"consistent": False, "sloppy_quorum": True, "r": 1}.items():
-        assert registry.refused(bucket, {name: value}).keys() == {name}
-    assert registry.refused(bucket, {"n_val": 5, "ttl_s": 60}) == {}
+        assert registry.validate_changes(bucket, {name: value}).keys() == {name}
+    assert registry.validate_changes(bucket, {"n_val": 5, "ttl_s": 60}) == {}
     with pytest.raises(ConfigError):
         PropertyRegistry({}, {"consistent": True})
 
@@ -167,12 +167,12 @@ def test_a_type_in_the_settings_cannot_be_created_or_activated() -> None:
     with pytest.raises(BadRequest):
         registry.creation_fact(CARTS, {}, N1)
     with pytest.raises(BadRequest):
-        registry.awaits_activation(CARTS)
+        registry.inactive_type_fact(CARTS)
 
 
 def test_an_unknown_type_cannot_be_activated() -> None:
     with pytest.raises(BadRequest):
-        PropertyRegistry({}, {}).awaits_activation(b"\xffo")
+        PropertyRegistry({}, {}).inactive_type_fact(b"\xffo")
 
 
 def test_the_number_of_types_is_bounded_but_not_how_often_one_is_created() -> None:
@@ -188,12 +188,16 @@ def test_the_number_of_types_is_bounded_but_not_how_often_one_is_created() -> No
 def test_properties_fixed_at_creation_cannot_be_set_without_a_type(name: str) -> None:
     registry = PropertyRegistry({}, {})
     plain = Bucket(b"default", b"b")
-    assert registry.refused(plain, {name: True}) == {name: f"cannot update {name} property"}
-    assert registry.refused(plain, {name: "false"}) == {}
+    assert registry.validate_changes(plain, {name: True}) == {
+        name: f"cannot update {name} property"
+    }
+    assert registry.validate_changes(plain, {name: "false"}) == {}
 
 
 def test_all_errors_are_reported_together() -> None:
-    reasons = activated().refused(BUCKET, {"n_val": "x", "last_write_wins": True, "claimant": "n"})
+    reasons = activated().validate_changes(
+        BUCKET, {"n_val": "x", "last_write_wins": True, "claimant": "n"}
+    )
     assert set(reasons) == {"n_val", "dvv_enabled", "claimant"}
 
 
@@ -227,14 +231,14 @@ def test_books_with_the_same_facts_have_the_same_types(
             elif step == "activate" and registry.is_created(CARTS):
                 facts.append(taken(registry, registry.activation_fact(CARTS, node)))
                 was_active = True
-            elif step == "change" and registry.of(TYPE) is not None:
-                facts.append(taken(registry, registry.changed(TYPE, given_, node)))
+            elif step == "change" and registry.properties_of(TYPE) is not None:
+                facts.append(taken(registry, registry.change_fact(TYPE, given_, node)))
             elif step == "hear":
                 for fact in FactRegistry(facts):
                     registry.apply(registry.decode(fact))
         except BadRequest:
             assert step == "create"
-            assert registry.of(TYPE) is not None
+            assert registry.properties_of(TYPE) is not None
     shown = set()
     for registry in (*books.values(), PropertyRegistry({}, {})):
         shuffled.shuffle(facts)
@@ -242,9 +246,9 @@ def test_books_with_the_same_facts_have_the_same_types(
         for fact in facts:
             if known.merge(fact):
                 taken(registry, fact)
-        properties = registry.known(TYPE)
+        properties = registry.known_properties_of(TYPE)
         shown.add(None if properties is None else str(sorted(properties.everything.items())))
-        assert (registry.of(BUCKET) is not None) == was_active
+        assert (registry.properties_of(BUCKET) is not None) == was_active
     assert len(shown) == 1
 
 

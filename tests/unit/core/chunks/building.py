@@ -1,8 +1,8 @@
 """Builds the states of large collections, for tests of what stores and carries them."""
 
-from dynamo.core.chunks.edits import edited
-from dynamo.core.chunks.heads import CHUNKED, Tries, head_body, roots_in
-from dynamo.core.chunks.workspace import ChunksInMemory, Forest
+from dynamo.core.chunks.edits import edit_trie
+from dynamo.core.chunks.heads import CHUNKED, TrieRoots, encode_head_body, roots_of_siblings
+from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.encoding.codec import encode_value
@@ -15,12 +15,12 @@ def chunked_hash(fields, *, after=EMPTY, actor=b"builder1", leaf_bytes=64):
 
     Equal fields give equal chunks.
     """
-    forest = Forest(ChunksInMemory(), leaf_bytes)
+    workspace = ChunkWorkspace(ChunksInMemory(), leaf_bytes)
     items = {name: pack(ContentNode((Text(actor, 1, 0, text),))) for name, text in fields.items()}
-    body = head_body(
-        [Tries(edited(forest, None, items))], pack([Content(Kind.HASH, ContentNode())])
+    body = encode_head_body(
+        [TrieRoots(edit_trie(workspace, None, items))], pack([Content(Kind.HASH, ContentNode())])
     )
     seen = {**after.version_vector(), actor: after.version_vector().get(actor, 0) + 1}
     value = Value(body=body, content_type=CHUNKED, datatype_state=pack((seen, None)))
     state = after.write(actor, encode_value(value), after.version_vector(), 0)
-    return state, forest.made_under(roots_in(state))
+    return state, workspace.new_chunks_under(roots_of_siblings(state))

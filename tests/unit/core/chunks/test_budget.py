@@ -5,10 +5,10 @@ import sys
 import pytest
 
 from dynamo.core.chunks import budget
-from dynamo.core.chunks import workspace as forests
-from dynamo.core.chunks.edits import edited
-from dynamo.core.chunks.heads import roots_in
-from dynamo.core.chunks.workspace import ChunksInMemory, Forest
+from dynamo.core.chunks import workspace as workspace_module
+from dynamo.core.chunks.edits import edit_trie
+from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace
 from dynamo.core.datatypes import join, updates
 from dynamo.core.datatypes import operations as op
 from dynamo.core.datatypes.content import Kind
@@ -41,18 +41,18 @@ class Key(ChunksInMemory):
     def apply(self, *operations, actor=b"replica0", may_pause=True):
         def attempt():
             self.loaded, update = set(), op.Update(operations)
-            moment = updates.Moment(1, 1, 0, 3, is_ordered=True, forest=forest)
+            moment = updates.UpdateContext(1, 1, 0, 3, is_ordered=True, workspace=workspace)
             return updates.state_after_update(self.state, actor, 0, update, moment, 40_000)
 
-        forest = self.forest = Forest(self)
-        forest.pauses_commands = may_pause
-        self.state, results, *_ = finished(forest, attempt)
-        self |= forest.made_under(roots_in(self.state))
+        workspace = self.workspace = ChunkWorkspace(self)
+        workspace.pauses_commands = may_pause
+        self.state, results, *_ = finished(workspace, attempt)
+        self |= workspace.new_chunks_under(roots_of_siblings(self.state))
         return results
 
     @property
     def root(self):
-        return join.content_of(join.values_of(self.state), 1, Forest(self)).root
+        return join.content_of(join.values_of(self.state), 1, ChunkWorkspace(self)).root
 
 
 @pytest.fixture(autouse=True)
@@ -65,7 +65,7 @@ def ten_members(monkeypatch):
     [
         (LIST, [op.Pop(Kind.LIST, 5000)]),
         (LIST, [op.KeepElements(op.Ranks(1, -1))] * 50),
-        (LIST, [op.Look(InRange(None))]),
+        (LIST, [op.ReadKey(InRange(None))]),
         (HASH, [op.Remove(Kind.HASH, NAMES[:20])]),
         (SET, [op.Pop(Kind.SET, 50)]),
         (ZSET, [op.Trim(op.Ranks(0, 15))]),
@@ -79,7 +79,7 @@ def test_no_member_beyond_the_budget_is_loaded(filling, operations):
 
 
 def test_the_commands_of_an_update_share_its_work(monkeypatch):
-    key, draw = Key(ENTRANTS), op.Look(AtRandom(None, 100, repeats=True, seed=1))
+    key, draw = Key(ENTRANTS), op.ReadKey(AtRandom(None, 100, repeats=True, seed=1))
     monkeypatch.setattr(budget, "STEPS_MAX", 5000)
     key.apply(draw)
     with pytest.raises(BadRequest, match="too much work"):
@@ -119,19 +119,19 @@ def test_many_single_pushes_cost_as_much_as_one_of_many(monkeypatch, at_end):
 
 def test_a_repeated_search_loads_no_large_match_again():
     key, query = Key(LIST), EqualTo(None, TEXT, is_reversed=True)
-    [result] = key.apply(op.Look(query))
-    assert (result.answer_to(query).ranks, key.loaded) == ((*range(100),)[::-1], set())
+    [result] = key.apply(op.ReadKey(query))
+    assert (result.selected_members(query).ranks, key.loaded) == ((*range(100),)[::-1], set())
 
 
 def test_a_small_member_does_not_copy_its_large_neighbour():
     key = Key(SET)
     key.apply(op.Add(Kind.SET, NAMES))
-    assert max(len(data) for data, _ in key.forest.made.values()) < len(TEXT)
+    assert max(len(data) for data, _ in key.workspace.made.values()) < len(TEXT)
 
 
 def test_a_read_goes_on_although_each_member_fills_a_slice(monkeypatch):
-    reading = selector.Selector(Key(LIST).root, Kind.LIST, InRange(None, count=3))
-    monkeypatch.setattr(forests, "SLICE_STEPS", 1)
+    reading = selector.MemberSelector(Key(LIST).root, Kind.LIST, InRange(None, count=3))
+    monkeypatch.setattr(workspace_module, "SLICE_STEPS", 1)
     assert [reading.advance(pauses=True) for _ in range(3)] == [False, False, True]
 
 
@@ -143,7 +143,7 @@ def test_no_line_runs_for_each_digit_of_a_long_common_beginning():
     lines, earlier = [], sys.gettrace()
     sys.settrace(trace)
     try:
-        edited(Forest(ChunksInMemory()), None, {TEXT + b"1": b"", TEXT + b"2": b""})
+        edit_trie(ChunkWorkspace(ChunksInMemory()), None, {TEXT + b"1": b"", TEXT + b"2": b""})
     finally:
         sys.settrace(earlier)
     assert len(lines) < len(TEXT)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dynamo.core.chunks.workspace import ChunksInMemory, Forest, Unfinished
+from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace, WorkSliceExceeded
 from dynamo.core.datatypes import join, updates
 from dynamo.core.datatypes import operations as op
 from dynamo.core.datatypes.content import Kind
@@ -18,17 +18,17 @@ def adding(numbers):
 
 
 def test_it_does_not_continue_from_the_members_of_a_key_that_has_expired_meanwhile():
-    forest = Forest(ChunksInMemory())
+    workspace = ChunkWorkspace(ChunksInMemory())
 
     def after(state, now_ms, *operations):
-        moment = updates.Moment(now_ms, now_ms, 0, 3, is_ordered=True, forest=forest)
+        moment = updates.UpdateContext(now_ms, now_ms, 0, 3, is_ordered=True, workspace=workspace)
         update = op.Update(operations)
         return updates.state_after_update(state, ACTOR, 0, update, moment, 2**20).state
 
-    old = finished(forest, lambda: after(EMPTY, 0, adding(range(500, 3000)), op.Touch(100)))
-    with pytest.raises(Unfinished) as paused:
+    old = finished(workspace, lambda: after(EMPTY, 0, adding(range(500, 3000)), op.Touch(100)))
+    with pytest.raises(WorkSliceExceeded) as paused:
         after(old, 99, adding(range(500)))
     list(paused.value.slices)
-    new = finished(forest, lambda: after(old, 101, adding(range(500))))
-    root = join.content_of(join.values_of(new), 101, forest).root
+    new = finished(workspace, lambda: after(old, 101, adding(range(500))))
+    root = join.content_of(join.values_of(new), 101, workspace).root
     assert (len(root.children), first_dot(root)) == (500, (ACTOR, 2))

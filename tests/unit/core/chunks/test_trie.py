@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 
 from dynamo.core.chunks import edits, trie
 from dynamo.core.chunks.chunk import children_of, decode_chunk
-from dynamo.core.chunks.edits import edited
-from dynamo.core.chunks.heads import CHUNKED, roots_of
-from dynamo.core.chunks.workspace import ChunksInMemory, Forest
+from dynamo.core.chunks.edits import edit_trie
+from dynamo.core.chunks.heads import CHUNKED, roots_of_encoded
+from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
@@ -23,40 +23,43 @@ CHANGES = st.dictionaries(KEYS, st.sampled_from([None, None, b"", b"a", b"b" * 3
 
 @given(st.lists(CHANGES, max_size=5), KEYS)
 def test_a_trie_is_a_sorted_dictionary_with_one_shape(batches, probe):
-    forest, root, items = Forest(ChunksInMemory(), 20), None, {}
+    workspace, root, items = ChunkWorkspace(ChunksInMemory(), 20), None, {}
     for changes in batches:
         old_root, old = root, items
-        root = edited(forest, root, changes)
+        root = edit_trie(workspace, root, changes)
         items = {key: value for key, value in (old | changes).items() if value is not None}
-        assert root == edited(forest, None, items)
-        assert list(trie.items_from(forest, root, 2)) == sorted(items.items())[2:]
-        assert trie.value_at(forest, root, probe) == items.get(probe)
-        assert trie.count_below(forest, root, probe) == sum(key < probe for key in items)
+        assert root == edit_trie(workspace, None, items)
+        assert list(trie.items_from(workspace, root, 2)) == sorted(items.items())[2:]
+        assert trie.value_at(workspace, root, probe) == items.get(probe)
+        assert trie.count_below(workspace, root, probe) == sum(key < probe for key in items)
         differing = sorted({key for key, _ in old.items() ^ items.items()})
-        assert list(trie.differing_keys(forest, old_root, root)) == differing
-    for chunk_id, (data, _) in forest.made.items() if root else ():
-        is_reached = trie.reaches(
-            ChunksInMemory(forest.made_under([root.id])), root.id, chunk_id, decode_chunk(data).path
+        assert list(trie.differing_keys(workspace, old_root, root)) == differing
+    for chunk_id, (data, _) in workspace.made.items() if root else ():
+        is_reached = trie.contains_chunk(
+            ChunksInMemory(workspace.new_chunks_under([root.id])),
+            root.id,
+            chunk_id,
+            decode_chunk(data).path,
         )
-        assert is_reached == (chunk_id in forest.made_under([root.id]))
+        assert is_reached == (chunk_id in workspace.new_chunks_under([root.id]))
 
 
 @given(st.sets(KEYS), st.sets(KEYS))
 def test_removing_keys_in_groups_gives_the_same_trie(held, removed):
-    forest = Forest(ChunksInMemory(), 20)
-    root = edited(forest, None, dict.fromkeys(held, b"a"))
+    workspace = ChunkWorkspace(ChunksInMemory(), 20)
+    root = edit_trie(workspace, None, dict.fromkeys(held, b"a"))
     with patch.object(edits, "REMOVAL_BYTES", 3):
-        root = edited(forest, root, dict.fromkeys(removed))
-    assert root == edited(forest, None, dict.fromkeys(held - removed, b"a"))
+        root = edit_trie(workspace, root, dict.fromkeys(removed))
+    assert root == edit_trie(workspace, None, dict.fromkeys(held - removed, b"a"))
 
 
 def test_removing_huge_keys_does_not_hold_all_their_paths():
-    forest = Forest(ChunksInMemory())
+    workspace = ChunkWorkspace(ChunksInMemory())
     keys = [bytes([at]) * 2**20 for at in range(16)]
-    root = edited(forest, None, dict.fromkeys(keys, b""))
+    root = edit_trie(workspace, None, dict.fromkeys(keys, b""))
     tracemalloc.start()
     try:
-        assert edited(forest, root, dict.fromkeys(keys)) is None
+        assert edit_trie(workspace, root, dict.fromkeys(keys)) is None
         assert tracemalloc.get_traced_memory()[1] < 16 * 2**20
     finally:
         tracemalloc.stop()
@@ -64,13 +67,16 @@ def test_removing_huge_keys_does_not_hold_all_their_paths():
 
 @pytest.mark.slow
 def test_keys_that_are_prefixes_of_each_other_need_no_deep_stack():
-    forest, items = Forest(ChunksInMemory(), 20), {b"a" * length: b"" for length in range(1100)}
-    assert dict(trie.items_from(forest, edited(forest, None, items))) == items
+    workspace, items = (
+        ChunkWorkspace(ChunksInMemory(), 20),
+        {b"a" * length: b"" for length in range(1100)},
+    )
+    assert dict(trie.items_from(workspace, edit_trie(workspace, None, items))) == items
 
 
 def test_the_roots_of_a_state_reach_all_its_chunks():
     state, chunks = chunked_hash({b"%d" % at: b"text" for at in range(100)})
-    reached = roots_of(encode_siblings(state))
+    reached = roots_of_encoded(encode_siblings(state))
     for chunk_id in reached:
         reached += children_of(chunks[chunk_id])
     assert len(chunks) > 16
@@ -79,4 +85,6 @@ def test_the_roots_of_a_state_reach_all_its_chunks():
 
 def test_a_plain_object_with_the_content_type_of_a_head_has_no_roots():
     value = Value(body=b"x", content_type=CHUNKED, expires_at_ms=5)
-    assert roots_of(encode_siblings(EMPTY.write(b"a" * 8, encode_value(value), {}, 0))) == []
+    assert (
+        roots_of_encoded(encode_siblings(EMPTY.write(b"a" * 8, encode_value(value), {}, 0))) == []
+    )

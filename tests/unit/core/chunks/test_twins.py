@@ -5,8 +5,8 @@ from random import Random
 
 import pytest
 
-from dynamo.core.chunks.edits import edited
-from dynamo.core.chunks.workspace import ChunksInMemory, Forest
+from dynamo.core.chunks.edits import edit_trie
+from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Touch
 from tests.planted import collection_bugs as bugs
@@ -45,9 +45,11 @@ def test_a_wrong_rule_is_found(bug, rule):
 
 def test_removals_leave_the_chunks_that_the_rest_would_have_had():
     def is_the_same():
-        forest, keys = Forest(ChunksInMemory(), 20), [b"%d" % at for at in range(9)]
-        whole, rest = (edited(forest, None, dict.fromkeys(some, b"")) for some in (keys, keys[:2]))
-        return edited(forest, whole, dict.fromkeys(keys[2:])) == rest
+        workspace, keys = ChunkWorkspace(ChunksInMemory(), 20), [b"%d" % at for at in range(9)]
+        whole, rest = (
+            edit_trie(workspace, None, dict.fromkeys(some, b"")) for some in (keys, keys[:2])
+        )
+        return edit_trie(workspace, whole, dict.fromkeys(keys[2:])) == rest
 
     assert is_the_same()
     with bugs.never_merges_leaves():

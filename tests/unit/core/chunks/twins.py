@@ -8,15 +8,15 @@ import itertools
 from contextlib import ExitStack
 from unittest.mock import patch
 
-from dynamo.core.chunks import workspace as forests
-from dynamo.core.chunks.heads import roots_in
-from dynamo.core.chunks.workspace import ChunksInMemory, Forest, Unfinished
+from dynamo.core.chunks import workspace as workspace_module
+from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace, WorkSliceExceeded
 from dynamo.core.datatypes import bulk, editor, join, updates
 from dynamo.core.datatypes import operations as op
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.members import rewrite
 from dynamo.core.datatypes.members.queries import InRange
-from dynamo.core.datatypes.members.selector import select
+from dynamo.core.datatypes.members.selector import select_members
 from dynamo.core.encoding.codec import encode_siblings
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.versioning.siblings import EMPTY
@@ -26,20 +26,20 @@ NAMES = [b"m%d" % at for at in range(12)]
 UNDONE = op.Script(b"", (), (), ())
 
 
-def finished(forest, attempt):
+def finished(workspace, attempt):
     """The result of `attempt`, which is repeated as a node repeats it."""
     for _ in range(200):
-        forest.begin_attempt()
+        workspace.begin_attempt()
         try:
             return attempt()
-        except Unfinished as unfinished:
+        except WorkSliceExceeded as unfinished:
             list(unfinished.slices)
-            forest.has_paused = False  # or this twin alone would store its join
+            workspace.has_paused = False  # or this twin alone would store its join
     raise Broken("long work never ends")
 
 
 def undone_script(_script, draft, _work):
-    undo = draft.saved()
+    undo = draft.take_snapshot()
     if draft.content is not None:
         draft.apply(op.Remove(draft.content.kind, tuple(NAMES[:5])))
     undo()
@@ -60,7 +60,7 @@ def draw(rng, kind, now_ms, expires):
         Kind.MAP: [
             op.Add(kind, names, names[:1]),
             op.AddInteger(kind, number, (names[0], b"n")),
-            rng.choice((op.Keep(kind), op.Remove(kind, names, names[:1]))),
+            rng.choice((op.KeepEmpty(kind), op.Remove(kind, names, names[:1]))),
         ],
         Kind.ZSET: [
             op.AddScores(scores),
@@ -83,7 +83,7 @@ class Twins:
         self.rng, self.now_ms, self.floors = rng, 1000, itertools.count()
         self.chunks = ChunksInMemory()
         self.states, self.flying = [(EMPTY, EMPTY)] * 3, []
-        self.forests = [Forest(self.chunks, rng.choice((20, 20, 60))) for _ in range(3)]
+        self.workspaces = [ChunkWorkspace(self.chunks, rng.choice((20, 20, 60))) for _ in range(3)]
         self.skews_ms = [rng.choice((0, 0, 30, 1500)) for _ in range(3)]
         self.kinds = rng.sample([Kind.SET, Kind.HASH, Kind.MAP, Kind.ZSET], rng.choice((1, 1, 2)))
         self.level, self.expires = rng.choice((3, 4)), rng.random() < 0.5
@@ -108,19 +108,23 @@ class Twins:
         self.compare(at)
 
     def update(self, at, update):
-        now_ms, floor, forest = self.now_ms + self.skews_ms[at], next(self.floors), self.forests[at]
+        now_ms, floor, workspace = (
+            self.now_ms + self.skews_ms[at],
+            next(self.floors),
+            self.workspaces[at],
+        )
         settled_ms = self.rng.choice((0, 0, now_ms))
-        moment = updates.Moment(now_ms, now_ms, settled_ms, self.level, self.deletes_win)
+        moment = updates.UpdateContext(now_ms, now_ms, settled_ms, self.level, self.deletes_win)
 
-        def after(state, forest):
-            actor, its = b"replica%d" % at, moment._replace(forest=forest)
+        def after(state, workspace):
+            actor, its = b"replica%d" % at, moment._replace(workspace=workspace)
             return updates.state_after_update(
                 state, actor, floor, update, its, 2**20, undone_script
             )
 
         plain = after(self.states[at][0], None)
-        chunked = finished(forest, lambda: after(self.states[at][1], forest))
-        self.chunks.update(forest.made_under(roots_in(chunked.state)))
+        chunked = finished(workspace, lambda: after(self.states[at][1], workspace))
+        self.chunks.update(workspace.new_chunks_under(roots_of_siblings(chunked.state)))
         if [one.number for one in plain.results] != [one.number for one in chunked.results]:
             raise Broken("the results differ")
         self.states[at] = plain.state, chunked.state
@@ -128,10 +132,10 @@ class Twins:
         self.confirms += filter(None, [plain.confirm])
 
     def compare(self, at):
-        forest, now_ms = self.forests[at], self.now_ms
+        workspace, now_ms = self.workspaces[at], self.now_ms
         plain, chunked = map(join.values_of, self.states[at])
         expected = join.content_of(plain, now_ms)
-        found = finished(forest, lambda: join.content_of(chunked, now_ms, forest))
+        found = finished(workspace, lambda: join.content_of(chunked, now_ms, workspace))
         ours, theirs = (
             one and (one.kind, one.expires_at_ms, entries_of(one.root)) for one in (expected, found)
         )
@@ -142,14 +146,16 @@ class Twins:
         if is_dead(encode_siblings(self.states[at][1]), now_ms):
             raise Broken("without its chunks, a key that is alive counts as dead")
         if found.kind is Kind.ZSET:
-            members = select(found.root, found.kind, InRange(None)).members
-            if [(one.score, name) for name, one in members] != expected.root.ranking:
+            members = select_members(found.root, found.kind, InRange(None)).members
+            if [(one.score, name) for name, one in members] != expected.root.members_by_score:
                 raise Broken("the ranks differ")
 
 
 def run(rng):
     with ExitStack() as patches:
-        patches.enter_context(patch.object(forests, "SLICE_STEPS", rng.choice((100, 4000))))
+        patches.enter_context(
+            patch.object(workspace_module, "SLICE_STEPS", rng.choice((100, 4000)))
+        )
         for module in rewrite, editor:
             patches.enter_context(patch.object(module, "BATCH_MEMBERS", 2))
         patches.enter_context(patch.object(rewrite, "_BATCHES_PER_FLUSH", 2))

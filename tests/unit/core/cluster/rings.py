@@ -2,14 +2,15 @@
 
 from dataclasses import replace
 
-from dynamo.core.cluster.placement import Seat, first_placement
+from dynamo.core.cluster.placement import PlacementMember, first_placement
 from dynamo.core.cluster.ring import Ring
 
 
 def ring_in_order(nodes, partitions):
     """A ring in which every partition prefers the nodes in this order."""
     return Ring(
-        partitions, first_placement(dict.fromkeys(nodes, Seat()), [tuple(nodes)] * partitions)
+        partitions,
+        first_placement(dict.fromkeys(nodes, PlacementMember()), [tuple(nodes)] * partitions),
     )
 
 
@@ -19,7 +20,7 @@ def moving(ring, nodes):
     placement = replace(
         ring.placement,
         epoch=epoch,
-        members=dict.fromkeys(nodes, Seat()) | ring.placement.members,
+        members=dict.fromkeys(nodes, PlacementMember()) | ring.placement.members,
         targets=dict.fromkeys(range(partitions), tuple(nodes)),
         changed=[epoch] * partitions,
     )

@@ -14,8 +14,8 @@ from dynamo.core.cluster.facts import (
     FactRegistry,
     decode_fact,
     encode_fact,
-    first_piece,
-    is_piece,
+    encode_first_batch,
+    fits_one_batch,
 )
 from dynamo.errors import CodecError, ProtocolError
 
@@ -77,12 +77,12 @@ def exchange(one: FactRegistry, other: FactRegistry, bytes_max: int) -> int:
     """Complete an exchange between two registries. Returns the number of pieces."""
     trade = FactExchange(one, *other.digest(), bytes_max=bytes_max)
     pieces = 0
-    while any(piece := trade.next_piece()):
+    while any(piece := trade.next_batch()):
         given, wanted = piece
         for encoded in given:
             other.merge(decode_fact(encoded))
         known = (other.get(name) for name in wanted)
-        answer = first_piece((fact for fact in known if fact is not None), bytes_max)
+        answer = encode_first_batch((fact for fact in known if fact is not None), bytes_max)
         facts = [decode_fact(encoded) for encoded in answer]
         for fact in facts:
             one.merge(fact)
@@ -110,7 +110,7 @@ def test_an_interrupted_exchange_is_continued_by_the_next() -> None:
     facts = [Fact(b"p%d" % number, b"1", bytes(100)) for number in range(50)]
     one, other = FactRegistry(facts[:25]), FactRegistry(facts[25:])
     trade = FactExchange(one, *other.digest(), bytes_max=1000)
-    for encoded in trade.next_piece()[0]:
+    for encoded in trade.next_batch()[0]:
         other.merge(decode_fact(encoded))
     assert 25 < len(other) < 50
     exchange(one, other, 1000)
@@ -122,31 +122,31 @@ def test_facts_that_arrived_from_other_nodes_are_not_asked_for() -> None:
     one = FactRegistry()
     trade = FactExchange(one, *FactRegistry(facts).digest())
     one.merge(facts[1])
-    assert trade.next_piece() == ([], [b"p0", b"p2"])
+    assert trade.next_batch() == ([], [b"p0", b"p2"])
 
 
 def test_member_records_are_sent_first() -> None:
     facts = [Fact(name, b"1", b"x") for name in (b"tt", b"pb", b"ma", b"pa", b"mb")]
-    given, _ = FactExchange(FactRegistry(facts), [], []).next_piece()
+    given, _ = FactExchange(FactRegistry(facts), [], []).next_batch()
     assert [decode_fact(encoded).name[:1] for encoded in given] == [b"m", b"m", b"p", b"p", b"t"]
 
 
 def test_a_peer_that_does_not_send_announced_facts_ends_the_exchange() -> None:
     trade = FactExchange(FactRegistry(), [b"p1", b"p2"], [b"12345678"] * 2)
-    assert trade.next_piece() == ([], [b"p1", b"p2"])
+    assert trade.next_batch() == ([], [b"p1", b"p2"])
     with pytest.raises(ProtocolError):
         trade.record_received([b"p3"])
 
 
 def test_a_piece_is_bounded_but_has_at_least_one_fact() -> None:
     small = [Fact(b"p%d" % number, b"1", b"") for number in range(PIECE_FACTS_MAX + 1)]
-    assert len(first_piece(small)) == PIECE_FACTS_MAX
+    assert len(encode_first_batch(small)) == PIECE_FACTS_MAX
     large = [Fact(b"p%d" % number, b"1", bytes(200_000)) for number in range(9)]
-    assert len(first_piece(large)) == PIECE_BYTES_MAX // 200_000
-    assert len(first_piece(large, bytes_max=10)) == 1
-    assert is_piece(first_piece(large))
-    assert not is_piece([encode_fact(fact) for fact in large])
-    assert not is_piece([encode_fact(fact) for fact in small])
+    assert len(encode_first_batch(large)) == PIECE_BYTES_MAX // 200_000
+    assert len(encode_first_batch(large, bytes_max=10)) == 1
+    assert fits_one_batch(encode_first_batch(large))
+    assert not fits_one_batch([encode_fact(fact) for fact in large])
+    assert not fits_one_batch([encode_fact(fact) for fact in small])
 
 
 @given(_FACTS, _FACTS)
@@ -157,7 +157,7 @@ def test_hashes_differ_where_books_do(mine: list[Fact], theirs: list[Fact]) -> N
 
 def test_equal_registries_exchange_nothing() -> None:
     registry = FactRegistry([Fact(b"ma", b"1", b"x")])
-    assert FactExchange(registry, *registry.digest()).next_piece() == ([], [])
+    assert FactExchange(registry, *registry.digest()).next_batch() == ([], [])
 
 
 @given(st.builds(Fact, name=st.binary(min_size=2), version=st.binary(), body=st.binary()))

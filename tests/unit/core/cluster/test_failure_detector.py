@@ -3,38 +3,38 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.cluster.failure_detector import Detector, Opinion
+from dynamo.core.cluster.failure_detector import FailureDetector, PeerStatus
 from dynamo.core.ids import NodeId
 
 PEER = NodeId("n2")
 
 
-def _detector() -> Detector:
-    return Detector(expected_s=0.5, suspect_phi=8.0, pause_s=1.0)
+def _detector() -> FailureDetector:
+    return FailureDetector(expected_s=0.5, suspect_phi=8.0, pause_s=1.0)
 
 
-def _beating(detector: Detector, *, until_s: float, interval_s: float = 0.5) -> None:
+def _beating(detector: FailureDetector, *, until_s: float, interval_s: float = 0.5) -> None:
     now_s = 0.0
     while now_s <= until_s:
-        detector.heartbeat(PEER, now_s)
+        detector.on_heartbeat(PEER, now_s)
         now_s += interval_s
 
 
 def test_node_never_heard_of_is_suspect() -> None:
-    assert _detector().opinion(PEER, 5.0) is Opinion.SUSPECT
+    assert _detector().peer_status(PEER, 5.0) is PeerStatus.SUSPECT
 
 
 def test_node_that_answers_is_up() -> None:
     detector = _detector()
     _beating(detector, until_s=10.0)
-    assert detector.opinion(PEER, 10.4) is Opinion.UP
+    assert detector.peer_status(PEER, 10.4) is PeerStatus.UP
 
 
 def test_silent_node_is_suspected_within_three_seconds() -> None:
     detector = _detector()
     _beating(detector, until_s=10.0)
-    assert detector.opinion(PEER, 11.2) is Opinion.UP, "a pause of a second is forgiven"
-    assert detector.opinion(PEER, 12.9) is Opinion.SUSPECT
+    assert detector.peer_status(PEER, 11.2) is PeerStatus.UP, "a pause of a second is forgiven"
+    assert detector.peer_status(PEER, 12.9) is PeerStatus.SUSPECT
 
 
 def test_slow_heartbeats_make_the_detector_patient_within_bounds() -> None:
@@ -44,35 +44,35 @@ def test_slow_heartbeats_make_the_detector_patient_within_bounds() -> None:
     assert regular.phi(PEER, 62.0) > slow.phi(PEER, 62.0)
     very_slow = _detector()
     _beating(very_slow, until_s=60.0, interval_s=1.5)
-    assert very_slow.opinion(PEER, 63.0) is Opinion.SUSPECT
+    assert very_slow.peer_status(PEER, 63.0) is PeerStatus.SUSPECT
 
 
 def test_a_lost_connection_causes_suspicion_until_the_next_sign_of_life() -> None:
     detector = _detector()
     _beating(detector, until_s=10.0)
-    detector.lost(PEER, 10.1)
-    assert detector.opinion(PEER, 10.1) is Opinion.SUSPECT
-    detector.heard(PEER, 10.2)
-    assert detector.opinion(PEER, 10.2) is Opinion.UP
+    detector.on_connection_lost(PEER, 10.1)
+    assert detector.peer_status(PEER, 10.1) is PeerStatus.SUSPECT
+    detector.on_sign_of_life(PEER, 10.2)
+    assert detector.peer_status(PEER, 10.2) is PeerStatus.UP
 
 
 def test_a_long_suspicion_is_reported_as_down_and_ends_like_any_other() -> None:
     detector = _detector()
     _beating(detector, until_s=10.0)
-    assert detector.opinion(PEER, 13.0) is Opinion.SUSPECT
-    assert detector.opinion(PEER, 42.9) is Opinion.SUSPECT
-    assert detector.opinion(PEER, 43.0) is Opinion.DOWN
-    detector.heartbeat(PEER, 50.0)
-    assert detector.opinion(PEER, 50.5) is Opinion.UP
+    assert detector.peer_status(PEER, 13.0) is PeerStatus.SUSPECT
+    assert detector.peer_status(PEER, 42.9) is PeerStatus.SUSPECT
+    assert detector.peer_status(PEER, 43.0) is PeerStatus.DOWN
+    detector.on_heartbeat(PEER, 50.0)
+    assert detector.peer_status(PEER, 50.5) is PeerStatus.UP
 
 
 def test_an_absence_does_not_count_as_an_interval() -> None:
     detector = _detector()
     _beating(detector, until_s=10.0)
-    assert detector.opinion(PEER, 70.0) is Opinion.SUSPECT
-    detector.heartbeat(PEER, 70.0)
-    detector.heartbeat(PEER, 70.5)
-    assert detector.opinion(PEER, 73.4) is Opinion.SUSPECT
+    assert detector.peer_status(PEER, 70.0) is PeerStatus.SUSPECT
+    detector.on_heartbeat(PEER, 70.0)
+    detector.on_heartbeat(PEER, 70.5)
+    assert detector.peer_status(PEER, 73.4) is PeerStatus.SUSPECT
 
 
 def test_an_absence_that_ends_with_a_reply_does_not_count_either() -> None:
@@ -80,29 +80,29 @@ def test_an_absence_that_ends_with_a_reply_does_not_count_either() -> None:
         detector = _detector()
         _beating(detector, until_s=10.0)
         if lost:
-            detector.lost(PEER, 10.1)
-        assert detector.opinion(PEER, 70.0) is not Opinion.UP
-        detector.heard(PEER, 70.0)
-        detector.heartbeat(PEER, 70.1)
-        assert detector.opinion(PEER, 73.0) is Opinion.SUSPECT
+            detector.on_connection_lost(PEER, 10.1)
+        assert detector.peer_status(PEER, 70.0) is not PeerStatus.UP
+        detector.on_sign_of_life(PEER, 70.0)
+        detector.on_heartbeat(PEER, 70.1)
+        assert detector.peer_status(PEER, 73.0) is PeerStatus.SUSPECT
 
 
 def test_a_paused_node_does_not_suspect_its_peers() -> None:
     detector = _detector()
     _beating(detector, until_s=10.0)
-    detector.paused(10.0)
-    assert detector.opinion(PEER, 20.4) is Opinion.UP
-    assert detector.opinion(PEER, 23.0) is Opinion.SUSPECT, "but it goes on watching"
+    detector.on_local_pause(10.0)
+    assert detector.peer_status(PEER, 20.4) is PeerStatus.UP
+    assert detector.peer_status(PEER, 23.0) is PeerStatus.SUSPECT, "but it goes on watching"
 
 
 @given(st.lists(st.floats(0.01, 3.0), max_size=200), st.floats(0, 60), st.floats(0, 60))
 def test_phi_grows_with_silence(intervals: list[float], first_s: float, more_s: float) -> None:
     detector = _detector()
     now_s = 0.0
-    detector.heartbeat(PEER, now_s)
+    detector.on_heartbeat(PEER, now_s)
     for interval_s in intervals:
         now_s += interval_s
-        detector.heartbeat(PEER, now_s)
+        detector.on_heartbeat(PEER, now_s)
     earlier = detector.phi(PEER, now_s + first_s)
     later = detector.phi(PEER, now_s + first_s + more_s)
     assert 0 <= earlier <= later

@@ -15,8 +15,8 @@ from dynamo.core.cluster.lineage import (
     STARTS_MAX,
     Lineage,
     LineagePoint,
-    forget_start,
-    is_of_original,
+    is_start_of_original,
+    without_start_number,
 )
 
 _numbers = count(1)
@@ -29,7 +29,7 @@ def drawn(size: int = START_BYTES) -> bytes:
 
 def started(lineage: Lineage, times: int = 1) -> Lineage:
     for _ in range(times):
-        lineage = lineage.started(drawn())
+        lineage = lineage.after_start(drawn())
     return lineage
 
 
@@ -43,10 +43,10 @@ def test_a_copy_and_its_original_do_not_know_each_others_starts(
 ) -> None:
     at_copying = started(new(), before)
     one, other = started(at_copying, original), started(at_copying, copy)
-    assert one.lacks(other.last_start)
-    assert other.lacks(one.last_start)
-    assert not one.lacks(at_copying.last_start)
-    assert not other.lacks(at_copying.last_start)
+    assert one.lacks_start(other.last_start)
+    assert other.lacks_start(one.last_start)
+    assert not one.lacks_start(at_copying.last_start)
+    assert not other.lacks_start(at_copying.last_start)
 
 
 @given(st.lists(st.booleans(), max_size=12), st.data())
@@ -68,28 +68,28 @@ def test_a_directory_is_not_behind_after_an_earlier_release_has_dropped_its_coun
 
 
 def test_unknown_starts_and_those_of_other_directories_are_ignored() -> None:
-    assert not new().lacks(new().last_start)
-    assert not new().lacks(b"")
+    assert not new().lacks_start(new().last_start)
+    assert not new().lacks_start(b"")
 
 
 def test_a_detached_copy_recognizes_nodes_of_the_original_cluster() -> None:
     original = started(new(), 3)
-    copy = started(original.detached(drawn(ID_BYTES)))
-    assert is_of_original(original.last_start, copy.originals)
-    assert is_of_original(started(original).last_start, copy.originals)
-    assert not is_of_original(copy.last_start, copy.originals)
-    assert not copy.lacks(original.last_start)
+    copy = started(original.after_detach(drawn(ID_BYTES)))
+    assert is_start_of_original(original.last_start, copy.originals)
+    assert is_start_of_original(started(original).last_start, copy.originals)
+    assert not is_start_of_original(copy.last_start, copy.originals)
+    assert not copy.lacks_start(original.last_start)
     # Nodes that know it by a start on a copy belong to the copies, not to the original.
-    known = forget_start(original.last_start)
-    assert not is_of_original(known, copy.originals)
-    assert not copy.lacks(known)
-    assert original.lacks(known)
+    known = without_start_number(original.last_start)
+    assert not is_start_of_original(known, copy.originals)
+    assert not copy.lacks_start(known)
+    assert original.lacks_start(known)
     assert not original.is_behind(LineagePoint(known)), "it would stop for a copy"
     assert original.is_behind(started(original).last_point)
-    assert started(OF_FORMAT_2).lacks(forget_start(b""))
-    of_copy = started(copy.detached(drawn(ID_BYTES)))
-    assert is_of_original(original.last_start, of_copy.originals)
-    assert is_of_original(copy.last_start, of_copy.originals)
+    assert started(OF_FORMAT_2).lacks_start(without_start_number(b""))
+    of_copy = started(copy.after_detach(drawn(ID_BYTES)))
+    assert is_start_of_original(original.last_start, of_copy.originals)
+    assert is_start_of_original(copy.last_start, of_copy.originals)
 
 
 def test_the_lineage_of_a_directory_is_bounded() -> None:
@@ -98,8 +98,8 @@ def test_the_lineage_of_a_directory_is_bounded() -> None:
     )
     anew = started(full)
     assert len(anew.starts) == 1
-    assert not anew.lacks(full.last_start), "the node would be refused for its age"
+    assert not anew.lacks_start(full.last_start), "the node would be refused for its age"
     copy = full
     for _ in range(2 * ORIGINALS_MAX):
-        copy = copy.detached(drawn(ID_BYTES))
+        copy = copy.after_detach(drawn(ID_BYTES))
     assert len(copy.originals) == ORIGINALS_MAX

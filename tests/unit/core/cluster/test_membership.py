@@ -52,7 +52,7 @@ def test_the_later_incarnation_wins_in_any_state() -> None:
 def test_removal_wins_over_every_incarnation(incarnation: int) -> None:
     other = replace(RECORD, incarnation=incarnation).to_fact()
     registry = FactRegistry([other])
-    assert registry.merge(RECORD.removed().to_fact())
+    assert registry.merge(RECORD.as_removed().to_fact())
     assert not registry.merge(other), "gossip must not revive a removed node"
 
 
@@ -75,9 +75,9 @@ def test_membership_separates_holders_joiners_and_removed_nodes() -> None:
         ("d", MemberState.REMOVED),
     ]:
         membership.apply(replace(RECORD, node_id=NodeId(node), state=state))
-    assert [record.node_id for record in membership.holders()] == ["b", "c"]
-    assert [record.node_id for record in membership.present()] == ["a", "b", "c"]
-    assert [record.node_id for record in membership.all()] == ["a", "b", "c", "d"]
+    assert [record.node_id for record in membership.partition_holders()] == ["b", "c"]
+    assert [record.node_id for record in membership.present_members()] == ["a", "b", "c"]
+    assert [record.node_id for record in membership.all_members()] == ["a", "b", "c", "d"]
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ def test_a_record_below_the_limit_can_be_superseded() -> None:
     answer = replace(RECORD, incarnation=INCARNATION_HEARD_MAX)
     assert can_be_superseded(last.to_fact())
     assert not can_be_superseded(answer.to_fact())
-    assert can_be_superseded(answer.removed().to_fact()), "nobody rises above a removal"
+    assert can_be_superseded(answer.as_removed().to_fact()), "nobody rises above a removal"
     assert decode_member(answer.to_fact()) == answer
 
 

@@ -6,11 +6,11 @@ from hypothesis import strategies as st
 
 from dynamo.core.cluster.peer_admission import (
     MembershipStatement,
-    Relation,
+    PeerRelation,
     encode_names,
     has_caught_up,
     is_replaced,
-    must_yield,
+    must_stop_after_split,
     relation_of,
 )
 
@@ -24,23 +24,27 @@ def standing(removed="", reached="", **fields):
 @pytest.mark.parametrize(
     ("one", "other", "relation"),
     [
-        (standing(), standing(), Relation.PEERS),
-        (standing(level=2), standing(born_ms=None), Relation.PEERS),
-        (standing(), standing(born_ms=None, level=2), Relation.STRANGERS),
-        (standing(), standing(born_ms=2, you_are_removed=True), Relation.STRANGERS),
+        (standing(), standing(), PeerRelation.PEERS),
+        (standing(level=2), standing(born_ms=None), PeerRelation.PEERS),
+        (standing(), standing(born_ms=None, level=2), PeerRelation.STRANGERS),
+        (standing(), standing(born_ms=2, you_are_removed=True), PeerRelation.STRANGERS),
         (
             standing(disk=b"a", your_disk=b"b"),
             standing(disk=b"x", your_disk=b"y"),
-            Relation.STRANGERS,
+            PeerRelation.STRANGERS,
         ),
-        (standing(disk=b"a", your_disk=b"b"), standing(disk=b"x", your_disk=b"a"), Relation.PEERS),
-        (standing("x", "a"), standing("y", "b"), Relation.PEERS),
-        (standing("x", "ay"), standing("xy", "b"), Relation.PEERS),
-        (standing("x", "ay"), standing("y", "b"), Relation.RIVALS),
+        (
+            standing(disk=b"a", your_disk=b"b"),
+            standing(disk=b"x", your_disk=b"a"),
+            PeerRelation.PEERS,
+        ),
+        (standing("x", "a"), standing("y", "b"), PeerRelation.PEERS),
+        (standing("x", "ay"), standing("xy", "b"), PeerRelation.PEERS),
+        (standing("x", "ay"), standing("y", "b"), PeerRelation.RIVALS),
         (
             standing("b", "a", you_are_removed=True),
             standing("a", "b", you_are_removed=True),
-            Relation.RIVALS,
+            PeerRelation.RIVALS,
         ),
     ],
 )
@@ -50,13 +54,13 @@ def test_both_ends_reach_the_same_verdict(one, other, relation):
 
 def test_a_removal_on_one_side_only_counts():
     removed, remover = standing("x", "a"), standing("ax", "b", you_are_removed=True)
-    assert relation_of(removed, remover) is Relation.REMOVED
-    assert relation_of(remover, removed) is Relation.REMOVER
+    assert relation_of(removed, remover) is PeerRelation.REMOVED
+    assert relation_of(remover, removed) is PeerRelation.REMOVER
 
 
 def test_a_removed_node_is_not_believed_that_its_remover_is_removed_too():
     mine = standing("b", "a", you_are_removed=True)
-    assert relation_of(mine, standing("ab", "b", you_are_removed=True)) is Relation.REMOVER
+    assert relation_of(mine, standing("ab", "b", you_are_removed=True)) is PeerRelation.REMOVER
 
 
 @pytest.mark.parametrize(
@@ -72,7 +76,11 @@ def test_only_a_later_placement_replaces_a_disk_that_was_listed(disk, listed, ep
 def test_one_of_two_rivals_yields_and_never_the_larger(size, other_size):
     one = standing(side_size=size, side_lowest="n1")
     other = standing(side_size=other_size, side_lowest="n2")
-    assert must_yield(one, other) == (size < other_size) != must_yield(other, one)
+    assert (
+        must_stop_after_split(one, other)
+        == (size < other_size)
+        != must_stop_after_split(other, one)
+    )
 
 
 def test_a_node_has_caught_up_when_it_knows_the_placement_and_all_removals():

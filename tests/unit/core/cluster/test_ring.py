@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.core.cluster.placement import Seat, SeatState
+from dynamo.core.cluster.placement import PlacementMember, PlacementRole
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import PARTITIONS_MAX, Ring, Route
 from dynamo.core.ids import Key, encode_key
@@ -85,9 +85,9 @@ def test_the_first_stand_in_is_of_a_zone_without_a_replica():
         assert len({ring.placement.members[node].zone for node in nodes}) == 4
 
 
-@pytest.mark.parametrize("state", [SeatState.WAITS, SeatState.LEAVES, SeatState.GONE])
+@pytest.mark.parametrize("state", [PlacementRole.WAITS, PlacementRole.LEAVES, PlacementRole.GONE])
 def test_only_members_that_stay_stand_in(state):
-    members = {**FOUR.placement.members, "e": Seat(state=state), "f": Seat()}
+    members = {**FOUR.placement.members, "e": PlacementMember(state=state), "f": PlacementMember()}
     ring = Ring(4, replace(FOUR.placement, members=members))
     assert ring.preference_list(0, 4).stand_ins == ("f",)
 
@@ -98,25 +98,27 @@ def test_preference_lists_are_cached():
 
 def test_a_ring_without_a_placement_places_nothing():
     ring = Ring(8)
-    assert ring.preference_list(5, 3).slots_among("a") == ring.owners() == ring.nodes == ()
-    assert ring.loads(3) == ring.shared("a", 3) == {}
+    assert ring.preference_list(5, 3).sloppy_slots_among("a") == ring.owners() == ring.nodes == ()
+    assert ring.partition_counts(3) == ring.common_partitions("a", 3) == {}
 
 
 @given(rings, st.integers(1, 3))
 def test_loads_owners_and_shared_partitions_are_what_the_preference_lists_say(ring, n):
     lists = [ring.preference_list(partition, n).primaries for partition in range(32)]
-    assert ring.loads(n) == Counter(node for nodes in lists for node in nodes)
+    assert ring.partition_counts(n) == Counter(node for nodes in lists for node in nodes)
     assert ring.owners() == tuple(nodes[0] for nodes in lists)
     for other in ring.nodes[1:]:
         common = [partition for partition in range(32) if {"n1", other} <= {*lists[partition]}]
-        assert ring.shared("n1", n).get(other, []) == common
+        assert ring.common_partitions("n1", n).get(other, []) == common
 
 
 @given(rings | st.just(moving(FOUR, "abe")), st.integers(1, 6))
 def test_a_node_serves_the_partitions_of_which_it_is_a_primary(ring, n):
     lists = [ring.preference_list(partition, n).primaries for partition in range(ring.partitions)]
     for node in ring.nodes:
-        assert ring.served(node, n) == {at for at, nodes in enumerate(lists) if node in nodes}
+        assert ring.partitions_of(node, n) == {
+            at for at, nodes in enumerate(lists) if node in nodes
+        }
 
 
 # -- moves -------------------------------------------------------------------------------------
@@ -150,7 +152,7 @@ def test_a_raised_n_val_counts_in_the_old_set_until_its_partition_has_moved():
 
 def test_newcomers_and_stand_ins_coordinate_no_writes_from_their_own_copy():
     preference = moving(FOUR, "abe").preference_list(0, 3)
-    route = Route(preference.slots_among("bcde"), preference, 2)
+    route = Route(preference.sloppy_slots_among("bcde"), preference, 2)
     assert [*filter(route.is_coordinator, "abcde")] == ["b", "c"]
 
 
@@ -177,7 +179,7 @@ def test_newcomers_and_stand_ins_coordinate_no_writes_from_their_own_copy():
 def test_stand_ins_replace_unreachable_primaries_in_order(
     n: int, up: str, slots: list[tuple[str, str | None]]
 ) -> None:
-    assert [*FOUR.preference_list(0, n).slots_among(up)] == slots
+    assert [*FOUR.preference_list(0, n).sloppy_slots_among(up)] == slots
 
 
 @given(rings, st.integers(1, 5), st.sets(st.sampled_from([*seats(8)])))
@@ -186,7 +188,7 @@ def test_slots_are_the_first_n_reachable_nodes(ring, n, reachable):
     for partition in range(32):
         preference = ring.preference_list(partition, n)
         order = [*preference.primaries, *preference.stand_ins]
-        slots = preference.slots_among(reachable)
+        slots = preference.sloppy_slots_among(reachable)
         first = [node for node in order if node in reachable][: len(preference.primaries)]
         assert {slot.node for slot in slots} == set(first)
         assert len(slots) == len(first)

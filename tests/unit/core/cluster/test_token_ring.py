@@ -45,14 +45,14 @@ def test_the_replicas_are_those_of_the_old_ring_in_any_order_of_the_records(memb
 
 
 def test_a_node_that_is_removed_now_keeps_its_replica_slots_until_they_have_moved():
-    records = [record("a", tokens=(0,)), record("b", tokens=(1,)).removed()]
+    records = [record("a", tokens=(0,)), record("b", tokens=(1,)).as_removed()]
     assert placement_of_tokens(records, 2).replicas == [("a", "b"), ("b", "a")]
 
 
 def test_a_large_cluster_lists_as_many_replicas_as_a_bucket_can_have():
     records = [record(f"n{token}", tokens=(token,)) for token in range(N_MAX + 1)]
     placement = decode_placement(placement_of_tokens(records, 128).to_fact())
-    assert (placement.is_of_tokens, placement.n_max) == (True, N_MAX)
+    assert (placement.is_from_token_ring, placement.n_max) == (True, N_MAX)
 
 
 def test_members_without_tokens_make_no_placement():

@@ -4,12 +4,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.commands.patterns import Pattern
-from dynamo.core.support.work_units import Steps
+from dynamo.core.commands.patterns import GlobPattern
+from dynamo.core.support.work_units import WorkCounter
 
 
 def matcher(text):
-    return lambda name: Pattern(text, Steps()).select([name])
+    return lambda name: GlobPattern(text, WorkCounter()).select([name])
 
 
 @given(

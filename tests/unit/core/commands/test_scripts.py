@@ -8,7 +8,7 @@ from dynamo.core.commands.scripts import run_script
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
 from dynamo.core.datatypes.operations import Add, AddInteger, Script, SetText, Touch, Update
-from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS, Moment, state_after_update
+from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS, UpdateContext, state_after_update
 from dynamo.core.users.permissions import Permission
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.lua.sandbox import Sandbox
@@ -21,7 +21,7 @@ def update(state, actor, operation, read_at_ms, now_ms=None):
     def run(*arguments):
         return run_script(Sandbox(), *arguments)
 
-    moment = Moment(now_ms or read_at_ms, read_at_ms, 0, 3)
+    moment = UpdateContext(now_ms or read_at_ms, read_at_ms, 0, 3)
     return state_after_update(state, actor * 8, 0, Update((operation,)), moment, 2**20, run)
 
 
@@ -87,6 +87,6 @@ def test_a_script_that_fails_keeps_what_had_expired(first, undone, last, kept):
     expired = update(update(EMPTY, b"a", first, 10).state, b"a", Touch(100), 20).state
     extended = update(expired, b"b", Touch(9000), 50).state
     failing = script(undone, "incrby k no-number")
-    moment, run = Moment(200, 200, 0, 3), partial(run_script, Sandbox())
+    moment, run = UpdateContext(200, 200, 0, 3), partial(run_script, Sandbox())
     after = state_after_update(expired, b"a" * 8, 5, Update((failing, last)), moment, 2**20, run)
     assert shown(after.state, extended) == kept

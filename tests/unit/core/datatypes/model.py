@@ -15,7 +15,7 @@ from collections import defaultdict
 from typing import NamedTuple
 
 from dynamo.core.datatypes import join, updates
-from dynamo.core.datatypes.content import FloatRun, Kind, Presence, Run, Score, Text
+from dynamo.core.datatypes.content import ActorScoreTotal, ActorTotal, Kind, Presence, Score, Text
 from dynamo.core.datatypes.operations import (
     Add,
     AddInteger,
@@ -126,7 +126,7 @@ class Replica:
     def run(self, operation, now_ms, context=None, *, settled_ms=0, touch=()):
         """Returns the dot of the write; None if there was none."""
         before, update = self.state, Update((operation, *touch), context)
-        moment = updates.Moment(
+        moment = updates.UpdateContext(
             now_ms, now_ms, settled_ms, self.level, self.deletes_win, self.is_remote
         )
         after = updates.state_after_update(before, self.actor, self.floor, update, moment, 2**20)
@@ -142,11 +142,13 @@ def commands_in(content, by_dot):
     """The numbers of the commands whose effect is shown."""
     if content is None:
         return set()
-    entries = [entry for node in (content.root, *content.root.below()) for entry in node.entries]
-    total = sum(entry.total for entry in entries if type(entry) is Run)
+    entries = [
+        entry for node in (content.root, *content.root.descendants()) for entry in node.entries
+    ]
+    total = sum(entry.total for entry in entries if type(entry) is ActorTotal)
     total += sum(int(entry.text) for entry in entries if type(entry) is Text)
     total += sum(int(entry.score) for entry in entries if type(entry) is Score)
-    total += sum(int(sum(entry.parts)) for entry in entries if type(entry) is FloatRun)
+    total += sum(int(sum(entry.parts)) for entry in entries if type(entry) is ActorScoreTotal)
     digits = [total >> 2 * at & 3 for at in range(total.bit_length())]
     if max(digits, default=0) > 1:
         raise Broken("a command counts twice")

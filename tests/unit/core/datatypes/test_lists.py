@@ -7,13 +7,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.chunks.workspace import ChunksInMemory, Forest, Unfinished
+from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace, WorkSliceExceeded
 from dynamo.core.datatypes.content import ContentNode, Kind, Text
-from dynamo.core.datatypes.lists import between
+from dynamo.core.datatypes.lists import position_between
 from dynamo.core.datatypes.members import chunked
-from dynamo.core.datatypes.members.chunked import in_chunks
+from dynamo.core.datatypes.members.chunked import as_chunked
 from dynamo.core.datatypes.members.queries import EqualTo
-from dynamo.core.datatypes.members.searching import equal_elements
+from dynamo.core.datatypes.members.searching import find_equal_elements
 from dynamo.errors import BadRequest
 
 NEIGHBOURS = ((255).to_bytes(8), (256).to_bytes(8))
@@ -23,7 +23,7 @@ def inserted(indexes):
     names = [*NEIGHBOURS]
     for index in indexes:
         at = index % (len(names) - 1) + 1
-        names.insert(at, between(names[at - 1], names[at]))
+        names.insert(at, position_between(names[at - 1], names[at]))
     return names
 
 
@@ -48,28 +48,28 @@ def test_halving_one_gap_ends_with_a_refusal():
 
 
 def test_a_long_search_pauses_and_then_sees_what_has_changed():
-    forest, query = Forest(ChunksInMemory(), 64), EqualTo(Kind.LIST, b"1900")
+    workspace, query = ChunkWorkspace(ChunksInMemory(), 64), EqualTo(Kind.LIST, b"1900")
     children = {at.to_bytes(8): element(b"%d" % at) for at in range(2000)}
-    root = ContentNode((), in_chunks(children, Kind.LIST, forest))
-    forest.begin_attempt()
-    with pytest.raises(Unfinished) as paused:
-        equal_elements(root, query)
+    root = ContentNode((), as_chunked(children, Kind.LIST, workspace))
+    workspace.begin_attempt()
+    with pytest.raises(WorkSliceExceeded) as paused:
+        find_equal_elements(root, query)
     assert len([*paused.value.slices]) > 3
     del root.children[(0).to_bytes(8)]
     root.children[(7).to_bytes(8)] = element(b"1900")
-    forest.begin_attempt()
-    assert [one.rank for one in equal_elements(root, query)] == [6, 1899]
+    workspace.begin_attempt()
+    assert [one.rank for one in find_equal_elements(root, query)] == [6, 1899]
 
 
 @given(st.integers(1, 30), st.lists(st.tuples(st.sampled_from("++--f"), st.booleans())))
 def test_the_ends_of_a_large_list_are_found_without_making_chunks(length, changes):
     names = [(1000 + at).to_bytes(8) for at in range(length)]
-    forest = Forest(ChunksInMemory(), 20)
-    members = in_chunks({name: element(b"x") for name in names}, Kind.LIST, forest)
-    with patch.object(chunked, "edit_steps", wraps=chunked.edit_steps) as edits:
+    workspace = ChunkWorkspace(ChunksInMemory(), 20)
+    members = as_chunked({name: element(b"x") for name in names}, Kind.LIST, workspace)
+    with patch.object(chunked, "edit_trie_in_steps", wraps=chunked.edit_trie_in_steps) as edits:
         for change, at_end in changes[:100]:
             end = names[-at_end]
-            assert members.end_name(at_end=at_end) == end
+            assert members.end_element_name(at_end=at_end) == end
             assert not edits.called
             if change == "f":
                 members.flush()

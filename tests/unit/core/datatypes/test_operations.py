@@ -14,18 +14,18 @@ from dynamo.core.datatypes.operations import (
     Append,
     Assign,
     Delete,
-    Keep,
-    Look,
-    Observe,
+    GetAndDelete,
+    HllAdd,
+    KeepEmpty,
+    ReadKey,
     Refusal,
     Remove,
     Restore,
     SetText,
-    Take,
     Touch,
     Update,
 )
-from dynamo.core.datatypes.updates import MEMBERS_MAX, Moment, state_after_update
+from dynamo.core.datatypes.updates import MEMBERS_MAX, UpdateContext, state_after_update
 from dynamo.core.datatypes.versions import unpack_content
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.expiry.expiry_times import expired_dots
@@ -43,7 +43,7 @@ class Copy:
         self.actor, self.state = name * 8, state
 
     def run(self, *operations, bytes_max=2**20, now_ms=NOW_MS, level=3, **options):
-        update, moment = Update(operations, **options), Moment(now_ms, now_ms, 0, level)
+        update, moment = Update(operations, **options), UpdateContext(now_ms, now_ms, 0, level)
         self.updated = state_after_update(self.state, self.actor, 0, update, moment, bytes_max)
         self.state = self.updated.state
         return [result.refusal or result.number for result in self.updated.results]
@@ -81,13 +81,13 @@ class Copy:
         ),
         ([AddInteger(STRING, 3), Delete(), Delete(), AddInteger(STRING, 1)], [3, 1, 0, 1], b"1"),
         (
-            [Add(SET, (b"a",)), Take(), SetText(b"", returns_old=True)],
+            [Add(SET, (b"a",)), GetAndDelete(), SetText(b"", returns_old=True)],
             [1, *[Refusal.WRONG_KIND] * 2],
             [b"a"],
         ),
         ([Add(SET, (b"a",)), SetText(b"")], [1, 1], b""),
         ([Add(SET, (b"a", b"a")), Remove(SET, (b"a", b"a", b"z"))], [1, 1], None),
-        ([Add(SET, (b"a",)), Keep(SET), Remove(SET, (b"a",))], [1, 0, 1], []),
+        ([Add(SET, (b"a",)), KeepEmpty(SET), Remove(SET, (b"a",))], [1, 0, 1], []),
         (
             [Add(SET, (b"a",)), Remove(SET, (b"a", b"z"), must_exist=True)],
             [1, Refusal.NOT_PRESENT],
@@ -116,7 +116,7 @@ def test_operations_of_one_update_answer_as_they_do_one_by_one(operations, resul
 
 def test_a_claim_that_is_never_confirmed_is_shown_and_yields_to_any_concurrent_assignment():
     def after(actor, update, now_ms):
-        moment = updates.Moment(now_ms, now_ms, 0, 3)
+        moment = updates.UpdateContext(now_ms, now_ms, 0, 3)
         return updates.state_after_update(EMPTY, actor * 8, 0, update, moment, 2**20)
 
     filled = after(b"a", Update((SetText(b"imported", "missing", 9000),), confirms=False), 2000)
@@ -140,7 +140,7 @@ def test_an_expiry_stays_until_the_key_is_touched_or_replaced():
 
 def test_a_look_shows_the_key_between_two_operations():
     copy = Copy()
-    copy.run(Look(), Add(SET, (b"a",)), Look(), Add(SET, (b"b",)))
+    copy.run(ReadKey(), Add(SET, (b"a",)), ReadKey(), Add(SET, (b"b",)))
     assert [result.found and result.found.value for result in copy.updated.results[::2]] == [
         None,
         [b"a"],
@@ -195,7 +195,7 @@ def test_metadata_does_not_grow_with_the_number_of_updates():
         copy, other = rng.sample(copies, 2)
         copy.state = copy.state.merge(other.state)
         copy.run(
-            Keep(MAP, (b"s_set",)),
+            KeepEmpty(MAP, (b"s_set",)),
             Remove(
                 MAP, tuple(b"%d" % old for old in range(max(number - 30, 0), number)), (b"s_set",)
             ),
@@ -223,24 +223,24 @@ def test_values_and_answers_beyond_the_limit_of_bytes_are_refused():
     with pytest.raises(BadRequest, match="value"):
         copy.run(SetText(bytes(200)), bytes_max=100)
     with pytest.raises(BadRequest, match="answers"):
-        copy.run(SetText(bytes(50)), Look(), Look(), bytes_max=100)
+        copy.run(SetText(bytes(50)), ReadKey(), ReadKey(), bytes_max=100)
 
 
 @pytest.mark.parametrize("count", [0, 1, 5, 300, 3000, 30_000])
 def test_a_sketch_estimates_within_three_standard_errors(count):
-    registers = hyperloglog.added(b"", (b"%d" % number for number in range(count)), 10)
-    assert abs(hyperloglog.estimate(registers) - count) <= 3 * 1.04 / 2**5 * count
+    registers = hyperloglog.add_members(b"", (b"%d" % number for number in range(count)), 10)
+    assert abs(hyperloglog.estimate_cardinality(registers) - count) <= 3 * 1.04 / 2**5 * count
 
 
 def test_concurrent_sketches_of_any_precision_join_to_the_sketch_of_all_members():
     members = tuple(b"%d" % number for number in range(900))
     first, apart, whole = Copy(b"a"), Copy(b"c"), Copy()
-    first.run(Observe(members[:100], 12))
+    first.run(HllAdd(members[:100], 12))
     second = Copy(b"b", first.state)
-    first.run(Observe(members[:400], 12))
-    second.run(Observe(members[300:700], 8))
-    apart.run(Observe(members[600:], 10))
-    whole.run(Observe(members, 8))
+    first.run(HllAdd(members[:400], 12))
+    second.run(HllAdd(members[300:700], 8))
+    apart.run(HllAdd(members[600:], 10))
+    whole.run(HllAdd(members, 8))
     assert first.merged(second).merged(apart).value == whole.value
 
 

@@ -17,7 +17,7 @@ from dynamo.core.datatypes.operations import (
     Touch,
 )
 from dynamo.core.datatypes.updates import can_shrink
-from dynamo.core.datatypes.versions import Origins, Version, resets_of, to_value, to_version
+from dynamo.core.datatypes.versions import KeyCreations, Version, resets_of, to_value, to_version
 from dynamo.core.encoding.codec import encode_siblings
 from dynamo.core.objects.dead_keys import is_collectable, is_dead, tombstone_for
 from dynamo.core.versioning.siblings import EMPTY
@@ -165,4 +165,4 @@ def test_a_logout_ends_a_session_from_before_level_4():
 
 def test_an_end_beyond_all_times_is_malformed():
     with pytest.raises(CodecError):
-        to_version(to_value(Version({}, level=4, ended=Origins([], 2**64 - 1)), 0))
+        to_version(to_value(Version({}, level=4, ended=KeyCreations([], 2**64 - 1)), 0))

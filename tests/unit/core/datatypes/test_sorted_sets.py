@@ -6,7 +6,7 @@ import math
 import pytest
 
 from dynamo.core.datatypes import updates
-from dynamo.core.datatypes.as_objects import as_texts, to_json
+from dynamo.core.datatypes.as_objects import as_json_value, to_json
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddScores, Pop, Ranks, Remove, Scores, Touch, Trim
 from dynamo.core.datatypes.versions import pack, unpack_content
@@ -65,7 +65,7 @@ def test_one_update_ranks_a_large_key_only_so_often(monkeypatch):
 
 def test_json_has_the_members_by_rank_and_infinity_as_a_text():
     at, *_ = replicas_after(score(math.inf, b"a"), score(2, b"b"), score(0.1, b"c"))
-    assert to_json(as_texts(read(at.state, 1000).value)) == b'{"c":0.1,"b":2,"a":"inf"}'
+    assert to_json(as_json_value(read(at.state, 1000).value)) == b'{"c":0.1,"b":2,"a":"inf"}'
 
 
 @pytest.mark.parametrize("increments", [False, True])

@@ -13,7 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.core.chunks.heads import CHUNKED, roots_of
+from dynamo.core.chunks.heads import CHUNKED, roots_of_encoded
 from dynamo.core.encoding.codec import (
     CONTEXT_ACTORS_MAX,
     CONTEXT_COUNTER_MAX,
@@ -30,8 +30,8 @@ from dynamo.core.encoding.codec import (
     encoded_context_of,
     index_entries,
     is_plain,
+    recorded_death_ms,
     supersedes,
-    written_death_ms,
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.values import VALUE_ENTRIES_MAX, Conflicts, Value
@@ -251,7 +251,7 @@ def test_an_impossible_clock_is_refused(clock: bytes, values: int) -> None:
 
 def test_a_clock_may_claim_any_number_of_live_values_without_filling_memory() -> None:
     clock = clock_bytes((A, 2**32, 2**32 - 1))
-    assert decode_clock(clock).missing_from(DottedVersionVector(entries={})) == 2**32 - 1
+    assert decode_clock(clock).count_unseen_by(DottedVersionVector(entries={})) == 2**32 - 1
     with pytest.raises(CodecError):
         decode_siblings(len(clock).to_bytes(4) + clock + b"\0\0\0\0" * 2)
 
@@ -447,17 +447,17 @@ def test_the_written_death_agrees_with_decoding(state: Siblings) -> None:
     may_record_delete = any(one.datatype_state.startswith(LEVEL_4_MARKS) for one in values)
     if may_record_delete and instants and len(values) > 1:
         wanted = UNDECIDED
-    assert written_death_ms(encode_siblings(state)) == wanted
+    assert recorded_death_ms(encode_siblings(state)) == wanted
 
 
 @given(st.one_of(anything, damaged(valued_states.map(encode_siblings))))
 def test_the_written_death_never_raises(data: bytes) -> None:
-    assert isinstance(written_death_ms(data), int | None)
+    assert isinstance(recorded_death_ms(data), int | None)
 
 
 @given(states)
 def test_malformed_values_are_no_tombstones(state: Siblings) -> None:
-    if written_death_ms(encode_siblings(state)) == 0:
+    if recorded_death_ms(encode_siblings(state)) == 0:
         with contextlib.suppress(CodecError):
             assert all(decode_value(value).deleted for _, value in state.dots())
 
@@ -465,7 +465,11 @@ def test_malformed_values_are_no_tombstones(state: Siblings) -> None:
 @given(valued_states.map(encode_siblings) | damaged(single_states) | single_states)
 def test_a_plain_state_has_no_death_no_index_entries_and_no_chunks(data: bytes) -> None:
     if is_plain(data):
-        assert (written_death_ms(data), index_entries(data), roots_of(data)) == (None, [], [])
+        assert (recorded_death_ms(data), index_entries(data), roots_of_encoded(data)) == (
+            None,
+            [],
+            [],
+        )
 
 
 @pytest.mark.parametrize("usual", [Value(body=b"x", content_type="text/plain"), STAMPED_VALUE])
@@ -481,8 +485,8 @@ def test_a_usual_value_is_plain_until_it_needs_another_table(usual: Value) -> No
 
 
 def test_a_state_without_values_never_dies() -> None:
-    assert written_death_ms(b"") is None
-    assert written_death_ms(encode_siblings(EMPTY.supersede({A: 3}))) is None
+    assert recorded_death_ms(b"") is None
+    assert recorded_death_ms(encode_siblings(EMPTY.supersede({A: 3}))) is None
 
 
 def small_states():
@@ -533,4 +537,4 @@ def test_a_decoded_value_is_a_frozen_value():
 def test_concurrent_writes_must_be_decoded_for_their_death_only_if_one_dies(winner, wanted):
     x, y = (encode_value(one, policy=Conflicts.LATEST) for one in (Value(body=b"x"), winner))
     state = EMPTY.write(A, x, {}, 0).write(B, y, {}, 0)
-    assert written_death_ms(encode_siblings(state)) == wanted
+    assert recorded_death_ms(encode_siblings(state)) == wanted

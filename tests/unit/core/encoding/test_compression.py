@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from chaos.checkers.recordings.values import make_incompressible_text
-from dynamo.core.dumps.states import checked_states
+from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding import codec
 from dynamo.core.encoding.codec import (
     decode_value,
@@ -23,8 +23,8 @@ from dynamo.core.encoding.compression import (
     BODY_BYTES_MAX,
     BODY_BYTES_MIN,
     COMPRESSION_RATIO_MAX,
-    compressed,
-    decompressed,
+    compress_body,
+    decompress_body,
 )
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.objects.conflicts import apply_policy
@@ -63,9 +63,9 @@ def test_every_reader_sees_in_a_compressed_value_what_it_sees_in_the_plain_one(v
     assert (
         len(small) <= uncompressed_bytes(small) == len(plain) <= COMPRESSION_RATIO_MAX * len(small)
     )
-    for read in (codec.is_tombstone, codec.is_of_level_2, codec.split_value):
+    for read in (codec.is_tombstone, codec.needs_level_2, codec.split_value):
         assert read(small) == read(plain)
-    for read in (codec.written_death_ms, codec.index_entries, codec.is_plain):
+    for read in (codec.recorded_death_ms, codec.index_entries, codec.is_plain):
         assert read(encode_siblings(state_of(small))) == read(encode_siblings(state_of(plain)))
 
 
@@ -124,23 +124,23 @@ def test_a_write_that_gets_a_later_time_stays_compressed():
 def test_a_dumped_value_is_checked_and_restored_as_it_is(count):
     encoded = encode_siblings(state_of(*[SMALL] * count))
     with pytest.raises(BadRequest, match="level 5"):
-        checked_states([KEY], [encoded], 4)
+        validate_states([KEY], [encoded], 4)
     with pytest.raises(BadRequest, match="compressed"):
-        checked_states([KEY], [encode_siblings(state_of(*[with_body(b"?" * 99, 500)] * count))], 5)
-    [dumped] = checked_states([KEY], [encoded], 5)
-    _, state = dumped.restored(b"", Conflicts.SIBLINGS, 0, is_own=True, undelete=False)
+        validate_states([KEY], [encode_siblings(state_of(*[with_body(b"?" * 99, 500)] * count))], 5)
+    [dumped] = validate_states([KEY], [encoded], 5)
+    _, state = dumped.restore_encoded(b"", Conflicts.SIBLINGS, 0, is_own=True, undelete=False)
     assert [one for _, one in codec.decode_siblings(state).dots()] == [SMALL] * count
 
 
 def test_a_dumped_key_may_not_expand_beyond_a_page():
     large = encode_value(Value(body=bytes(BODY_BYTES_MAX)), compress=True)
     with pytest.raises(BadRequest, match="bytes"):
-        checked_states([KEY], [encode_siblings(state_of(*[large] * 1025))], 5)
+        validate_states([KEY], [encode_siblings(state_of(*[large] * 1025))], 5)
 
 
 def test_a_damaged_body_does_not_harm_the_next_one():
     """The decompressor is kept from one body to the next."""
-    stored = compressed(TEXT.body)
+    stored = compress_body(TEXT.body)
     with pytest.raises(CodecError):
-        decompressed(stored[:8] + bytes(len(stored) - 12) + stored[-4:])
-    assert decompressed(stored) == TEXT.body
+        decompress_body(stored[:8] + bytes(len(stored) - 12) + stored[-4:])
+    assert decompress_body(stored) == TEXT.body

@@ -25,7 +25,7 @@ def session_of(clock, primaries, keys=(b"k",)):
     session = SessionState()
     for key in keys:
         session.record_write(key, clock, primaries)
-    return SessionState.of(session.token())
+    return SessionState.from_token(session.to_token())
 
 
 @pytest.mark.parametrize("actors", [1, 4, 99])
@@ -33,7 +33,7 @@ def test_a_token_keeps_the_last_16_keys_within_2000_characters(actors):
     keys = [b"%d" % number for number in range(40)]
     session = session_of(written_by(*ACTORS[:actors], replacing=True), 2, keys)
     assert [key for key in keys if session.entry(key)] == keys[-KEYS_MAX:]
-    assert len(session.token()) <= 2000
+    assert len(session.to_token()) <= 2000
     assert isinstance(session.entry(keys[-1]).context, ShortContext) is (actors == 99)
 
 
@@ -50,31 +50,33 @@ def test_a_write_that_has_not_seen_the_session_entry_is_added_to_it():
 
 def test_a_read_of_the_same_state_keeps_the_higher_count_and_one_of_nothing_drops_the_key():
     session = session_of(written_by(A), 2)
-    session.read(b"k", written_by(A), 0)
+    session.record_read(b"k", written_by(A), 0)
     assert session.entry(b"k") == SessionEntry({A: 1}, 2)
-    session.read(b"k", written_by(), 2)
+    session.record_read(b"k", written_by(), 2)
     assert session.entry(b"k") is None
 
 
 def test_tokens_of_parallel_requests_are_merged():
-    tokens = [session_of(written_by(actor), 2).token() for actor in (A, B)]
-    assert SessionState.of(f"{tokens[0]}, new,{tokens[1]}").entry(b"k") == SessionEntry(
+    tokens = [session_of(written_by(actor), 2).to_token() for actor in (A, B)]
+    assert SessionState.from_token(f"{tokens[0]}, new,{tokens[1]}").entry(b"k") == SessionEntry(
         {A: 1, B: 1}, 2
     )
 
 
 def test_what_is_no_token_is_a_bad_request():
-    token, rng = session_of(written_by(A, B), 2, [b"k", b"l"]).token(), random.Random(1)
+    token, rng = session_of(written_by(A, B), 2, [b"k", b"l"]).to_token(), random.Random(1)
     for wrong in ["ä", "new,", token + "AAAA", *(token[:end] for end in range(len(token)))]:
         with pytest.raises(BadRequest):
-            SessionState.of(wrong)
+            SessionState.from_token(wrong)
     for at in range(len(token)):
         with contextlib.suppress(BadRequest):
-            SessionState.of(token[:at] + chr(rng.randrange(256)) + token[at + 1 :]).token()
+            SessionState.from_token(
+                token[:at] + chr(rng.randrange(256)) + token[at + 1 :]
+            ).to_token()
 
 
 def test_tokens_cannot_be_merged_into_one_of_any_size():
     actors = [Actor(number.to_bytes(8)) for number in range(1100)]
-    tokens = [session_of(written_by(*actors[at::11]), 2).token() for at in range(11)]
+    tokens = [session_of(written_by(*actors[at::11]), 2).to_token() for at in range(11)]
     with pytest.raises(BadRequest, match="1024"):
-        SessionState.of(",".join(tokens))
+        SessionState.from_token(",".join(tokens))

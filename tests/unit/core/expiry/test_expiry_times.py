@@ -6,7 +6,7 @@ import random
 import pytest
 
 from dynamo.core.encoding.codec import encode_siblings, encode_value
-from dynamo.core.expiry.expiry_times import expired_dots, values_of
+from dynamo.core.expiry.expiry_times import expired_dots, values_with_expiry
 from dynamo.core.ids import Actor
 from dynamo.core.objects import conflicts, touches, views
 from dynamo.core.objects.dead_keys import death_ms, is_dead
@@ -46,7 +46,7 @@ class Replica:
         )
 
     def touch(self, now_ms, at_ms, read=None):
-        touch = encode_value(touches.touch_until(at_ms))
+        touch = encode_value(touches.make_touch_marker(at_ms))
         self.state = touches.state_after_touch(
             self.state, self.actor, next(self.floors), touch, read or {}, self.policy, now_ms
         )
@@ -56,7 +56,7 @@ class Replica:
         return {value.body for _, value in view.values if not value.deleted}
 
     def bodies(self):
-        return {value.body for _, value in values_of(self.state) if not value.deleted}
+        return {value.body for _, value in values_with_expiry(self.state) if not value.deleted}
 
 
 def pair(policy=Conflicts.SIBLINGS):

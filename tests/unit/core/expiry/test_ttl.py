@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.property_rules import creation_errors
-from dynamo.core.cluster.cluster_time import ClockOffset, agreement
+from dynamo.core.cluster.cluster_time import ClockOffset, compute_clock_agreement
 from dynamo.core.expiry.ttl import TTL_S_MAX, Lifetime
 from dynamo.core.ids import Bucket
 
@@ -29,15 +29,18 @@ def test_a_ttl_of_0_never_expires_and_any_other_lasts_a_millisecond():
 @pytest.mark.parametrize("given", BAD)
 def test_an_invalid_property_is_refused_when_it_is_set(given):
     assert creation_errors(given).keys() == given.keys()
-    assert PropertyRegistry({}, {}).refused(Bucket(b"default", b"b"), given).keys() == given.keys()
+    assert (
+        PropertyRegistry({}, {}).validate_changes(Bucket(b"default", b"b"), given).keys()
+        == given.keys()
+    )
 
 
 def test_an_invalid_stored_property_is_ignored_and_can_be_written_back():
     registry = PropertyRegistry({"old": {"ttl_s": "soon"}}, {})
-    stored = registry.of((b"old", b"b"))
-    assert stored.lifetime == Lifetime(0, 0)
+    stored = registry.properties_of((b"old", b"b"))
+    assert stored.default_lifetime == Lifetime(0, 0)
     whole = {name: one for name, one in stored.everything.items() if name != "claimant"}
-    assert not registry.refused(Bucket(b"old", b"b"), {**whole, "r": 1})
+    assert not registry.validate_changes(Bucket(b"old", b"b"), {**whole, "r": 1})
 
 
 @pytest.mark.parametrize(
@@ -52,4 +55,7 @@ def test_an_invalid_stored_property_is_ignored_and_can_be_written_back():
     ],
 )
 def test_only_a_majority_of_the_votes_limits_the_own_clock(votes_ms, machines, agreed):
-    assert agreement([ClockOffset(one - 1, one + 1) for one in votes_ms], machines) == agreed
+    assert (
+        compute_clock_agreement([ClockOffset(one - 1, one + 1) for one in votes_ms], machines)
+        == agreed
+    )

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.encoding.codec import decode_value, encode_siblings, encode_value
 from dynamo.core.ids import Actor
-from dynamo.core.objects.conflicts import Liveness, liveness, state_after_write, visible_values
+from dynamo.core.objects.conflicts import Liveness, liveness_of, state_after_write, visible_values
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
@@ -176,7 +176,7 @@ def test_a_key_is_live_if_a_read_returns_a_value(
         state = state.write(actor, value(f"v{i}", at_ms, deleted=deleted), context, 0)
     is_live = any(not entry.deleted for _, entry in visible_values(state, conflicts))
     kinds = {decode_value(encoded).deleted for _, encoded in state.dots()}
-    said = liveness(encode_siblings(state), conflicts, 0)
+    said = liveness_of(encode_siblings(state), conflicts, 0)
     if conflicts is not Conflicts.SIBLINGS and len(kinds) == 2:
         assert said is Liveness.UNSETTLED
     else:
@@ -189,4 +189,4 @@ def test_a_state_without_values_is_not_live(conflicts: Conflicts) -> None:
     bare = state.supersede(state.context())
     assert bare.entries
     assert not bare.dots()
-    assert liveness(encode_siblings(bare), conflicts, 0) is Liveness.DEAD
+    assert liveness_of(encode_siblings(bare), conflicts, 0) is Liveness.DEAD

@@ -8,7 +8,7 @@ import pytest
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.objects.conflicts import state_after_write
 from dynamo.core.objects.hidden_writes import hidden_by_merge, hidden_by_write
-from dynamo.core.objects.touches import state_after_touch, touch_until
+from dynamo.core.objects.touches import make_touch_marker, state_after_touch
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
@@ -93,7 +93,7 @@ def test_expired_values_and_data_types_do_not_count(value):
 
 
 def test_a_touch_is_no_write():
-    touch = encoded(touch_until(5000))
+    touch = encoded(make_touch_marker(5000))
     touched = state_after_touch(FIRST, B, 0, touch, {}, Conflicts.LATEST, NOW_MS)
     assert by_merge(FIRST, touched) == by_merge(touched, SECOND) == []
     assert by_write(touched, FIRST.context()) == []

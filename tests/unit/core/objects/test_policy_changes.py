@@ -6,9 +6,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.encoding.codec import decode_value, encode_siblings, encode_value, with_times
-from dynamo.core.objects.conflicts import Liveness, hidden_by_the_dead, liveness, visible_values
+from dynamo.core.objects.conflicts import (
+    Liveness,
+    liveness_of,
+    values_hidden_by_dead_ones,
+    visible_values,
+)
 from dynamo.core.objects.dead_keys import death_ms, is_collectable, tombstone_for
-from dynamo.core.objects.touches import state_after_touch, touch_until
+from dynamo.core.objects.touches import make_touch_marker, state_after_touch
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Siblings
@@ -37,7 +42,7 @@ def shown(state, policy, now_ms=60):
 def test_a_beaten_value_ends_with_the_winner(older, then, end, now):
     state = concurrent((older, {}), (then, end))
     assert shown(state, now) == []
-    assert liveness(encode_siblings(state), now, 60) is Liveness.DEAD
+    assert liveness_of(encode_siblings(state), now, 60) is Liveness.DEAD
     assert death_ms(encode_siblings(state)) == end.get("expires_at_ms", 0)
 
 
@@ -53,9 +58,12 @@ def test_without_a_recorded_policy_the_bucket_decides():
     state = concurrent((None, {}), (None, DELETED))
     assert (shown(state, LATEST), shown(state, SIBLINGS)) == ([], [0])
     assert death_ms(encode_siblings(state)) is None
-    assert hidden_by_the_dead(state, SIBLINGS, 60) == {}
-    assert death_ms(encode_siblings(state.supersede(hidden_by_the_dead(state, LATEST, 60)))) == 0
-    assert hidden_by_the_dead(concurrent((None, {}), (None, EXPIRES)), LATEST, 40) == {}
+    assert values_hidden_by_dead_ones(state, SIBLINGS, 60) == {}
+    assert (
+        death_ms(encode_siblings(state.supersede(values_hidden_by_dead_ones(state, LATEST, 60))))
+        == 0
+    )
+    assert values_hidden_by_dead_ones(concurrent((None, {}), (None, EXPIRES)), LATEST, 40) == {}
 
 
 def test_siblings_show_a_conflict_of_live_values_and_a_write_after_the_delete():
@@ -66,7 +74,7 @@ def test_siblings_show_a_conflict_of_live_values_and_a_write_after_the_delete():
 def test_a_value_that_arrives_late_is_beaten_by_a_touched_or_evicted_one():
     both = concurrent((LATEST, {}), (LATEST, {}))
     newer = Siblings({b"actor__8": both.entries[b"actor__8"]})
-    touch = encode_value(touch_until(50))
+    touch = encode_value(make_touch_marker(50))
     touched = state_after_touch(newer, b"actor__8", 1, touch, {}, LATEST, 0)
     evicted = newer.write(b"actor__8", tombstone_for(newer), newer.version_vector(), 1)
     assert shown(touched.merge(both), SIBLINGS) == shown(evicted.merge(both), SIBLINGS) == []

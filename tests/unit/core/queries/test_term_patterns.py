@@ -19,7 +19,7 @@ LETTERS = "aabA1_ é日.-<&~[]{},\n\\*"
 
 
 def found(pattern, term):
-    return TermPattern(pattern).is_in(term)
+    return TermPattern(pattern).is_found_in(term)
 
 
 def test_what_re2_accepts_finds_the_same_terms():
@@ -40,7 +40,7 @@ def test_what_re2_accepts_finds_the_same_terms():
             continue
         terms = ["".join(rng.choices(LETTERS, k=rng.randint(0, 4))).encode() for _ in range(30)]
         differences += [
-            (pattern, term) for term in terms if ours.is_in(term) != bool(theirs.search(term))
+            (pattern, term) for term in terms if ours.is_found_in(term) != bool(theirs.search(term))
         ][:1]
     assert not differences, f"seed {SEARCH.seed}: {differences[:20]}"
 

@@ -35,8 +35,8 @@ def test_a_request_is_decided_as_soon_as_both_sets_allow(old, new, needed, order
     good, bad = set(), set()
     for node in (node for node in order if node in old | new):
         (bad if node in failing else good).add(node)
-        tell(write.failed if node in failing else write.succeeded, node)
-        tell(read.failed if node in failing else read.succeeded, node)
+        tell(write.record_failure if node in failing else write.record_success, node)
+        tell(read.record_failure if node in failing else read.record_success, node)
         assert write.verdict is read.verdict
         assert (read.verdict is QuorumVerdict.MET) == (
             min(len(old & good), len(new & good)) >= needed
@@ -53,7 +53,7 @@ def test_the_fewest_that_a_page_counts_meet_the_tally(old, new, w, pw, order):
     acks = min_acks(requirements_of(quorum, slots, (old, new), {}))
     count, among = acks.count, acks.required_nodes
     tally = asking(Tally, quorum, old, new)
-    tell(tally.succeeded, [node for node in order if node in among][:count])
+    tell(tally.record_success, [node for node in order if node in among][:count])
     assert tally.verdict is QuorumVerdict.MET or len(among) < count
 
 
@@ -77,17 +77,17 @@ def test_quorums_that_meet_do_so_in_a_set_of_any_size():
 def test_a_stand_in_counts_only_where_its_primary_does():
     slots = [("a", None), ("b", None), ("e", "c"), ("d", None)]
     tally = Tally(WriteQuorum(n=3, w=2), slots, (set("abc"), set("abd")))
-    tell(tally.succeeded, "a")
-    tally.succeeded("e")
+    tell(tally.record_success, "a")
+    tally.record_success("e")
     assert tally.verdict is QuorumVerdict.PENDING
-    tell(tally.failed, "bd")
+    tell(tally.record_failure, "bd")
     assert (tally.verdict, tally.shortfall()) == (QuorumVerdict.LOST, ("W", 2, 1))
 
 
 def test_an_empty_newcomer_is_an_answer_even_without_notfound_ok():
     tally = asking(ReadTally, ReadQuorum(n=3, r=2, notfound_ok=False))
-    tell(tally.succeeded, "ac")
-    tell(tally.missing, "d")
+    tell(tally.record_success, "ac")
+    tell(tally.record_not_found, "d")
     assert tally.verdict is QuorumVerdict.MET
 
 
@@ -103,7 +103,7 @@ def test_not_found_needs_a_quorum_of_both_sets(old, new, order, basic_quorum, da
         if tally.verdict is not QuorumVerdict.PENDING:
             break
     assert tally.verdict is not QuorumVerdict.PENDING
-    if tally.only_not_found:
+    if tally.has_only_not_found:
         assert not said["succeeded"]
         assert min(len(old & said["missing"]), len(new & said["missing"])) >= 2
     else:

@@ -6,11 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.cluster.placement import Seat
+from dynamo.core.cluster.placement import PlacementMember
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally, Tally
-from dynamo.core.rebalancing.transitions import found_cluster
+from dynamo.core.rebalancing.transitions import founding_placement
 
 MACHINES = {node: node[0] for node in ("a1", "a2", "b1", "b2", "c1")}
 SLOTS = [("a1", None), ("a2", None), ("b1", None)]
@@ -20,11 +20,11 @@ moving_or_not = pytest.mark.parametrize("sets", [(), [{"a1", "a2", "b1"}, {"a1",
 
 @given(data=st.data(), machines=st.lists(st.sampled_from("abcd"), min_size=1, max_size=9))
 def test_slots_are_on_as_many_machines_as_can_be_reached(data, machines):
-    seats = {f"n{i}": Seat(machine=machine) for i, machine in enumerate(machines)}
-    ring = Ring(8, found_cluster(seats, 8, {b"type": 3}, born_ms=1))
+    seats = {f"n{i}": PlacementMember(machine=machine) for i, machine in enumerate(machines)}
+    ring = Ring(8, founding_placement(seats, 8, {b"type": 3}, born_ms=1))
     up = data.draw(st.sets(st.sampled_from([*seats])))
     for partition in range(8):
-        slots = ring.slots(partition, 3, up)
+        slots = ring.sloppy_slots(partition, 3, up)
         used = {seats[node].machine for node, _ in slots}
         assert len({node for node, _ in slots}) == len(slots) == min(len(up), 3)
         if len({*machines}) >= 3:
@@ -32,10 +32,12 @@ def test_slots_are_on_as_many_machines_as_can_be_reached(data, machines):
 
 
 def test_the_stand_ins_for_a_dead_machine_are_spread_over_all_other_nodes():
-    seats = {f"{machine}{i}": Seat(machine=machine) for machine in "abc" for i in range(4)}
-    ring = Ring(256, found_cluster(seats, 256, {b"type": 3}, born_ms=1))
+    seats = {
+        f"{machine}{i}": PlacementMember(machine=machine) for machine in "abc" for i in range(4)
+    }
+    ring = Ring(256, founding_placement(seats, 256, {b"type": 3}, born_ms=1))
     up = {node for node in seats if node[0] != "c"}
-    slots = (slot for partition in range(256) for slot in ring.slots(partition, 3, up))
+    slots = (slot for partition in range(256) for slot in ring.sloppy_slots(partition, 3, up))
     loads = Counter(node for node, stands_in_for in slots if stands_in_for)
     assert max(loads.values()) < 1.5 * 256 / len(up)
 
@@ -47,10 +49,10 @@ def writing(sets, slots=SLOTS, machines=2):
 @moving_or_not
 def test_two_copies_on_one_machine_confirm_once(sets):
     tally = writing(sets)
-    tally.succeeded("a1")
-    tally.succeeded("a2")
+    tally.record_success("a1")
+    tally.record_success("a2")
     assert tally.verdict is QuorumVerdict.PENDING
-    tally.succeeded("b1")
+    tally.record_success("b1")
     assert tally.verdict is QuorumVerdict.MET
 
 
@@ -64,12 +66,12 @@ def test_a_write_that_can_ask_too_few_machines_is_lost_before_it_is_sent(sets):
 @moving_or_not
 def test_the_machine_of_the_last_stand_in_counts(sets):
     tally = writing(sets, [("a1", None), ("b1", None), ("b2", "a2")])
-    tally.failed("b1")
-    tally.asked("c1", "a2")
-    tally.failed("b2")
-    tally.succeeded("a1")
+    tally.record_failure("b1")
+    tally.record_stand_in_asked("c1", "a2")
+    tally.record_failure("b2")
+    tally.record_success("a1")
     assert tally.verdict is QuorumVerdict.PENDING
-    tally.succeeded("c1")
+    tally.record_success("c1")
     assert tally.verdict is QuorumVerdict.MET
 
 
@@ -81,9 +83,9 @@ def reading(sets, **quorum):
 def test_a_read_is_lost_with_the_answer_of_its_second_machine(sets):
     tally = reading(sets)
     for node, _ in SLOTS:
-        tally.succeeded(node)
+        tally.record_success(node)
     assert tally.verdict is QuorumVerdict.MET
-    tally.failed("b1")
+    tally.record_failure("b1")
     assert (tally.verdict, tally.shortfall()) == (QuorumVerdict.LOST, ("node_confirms", 2, 1))
 
 
@@ -92,8 +94,8 @@ def test_a_read_is_lost_with_the_answer_of_its_second_machine(sets):
 @pytest.mark.parametrize("last", ["missing", "failed"])
 def test_one_machine_alone_does_not_decide_that_a_key_is_missing(sets, notfound_ok, last):
     tally = reading(sets, notfound_ok=notfound_ok, basic_quorum=True)
-    tally.missing("a1")
-    tally.missing("a2")
+    tally.record_not_found("a1")
+    tally.record_not_found("a2")
     assert tally.verdict is QuorumVerdict.PENDING
     getattr(tally, last)("b1")
-    assert (tally.verdict is QuorumVerdict.MET or tally.only_not_found) == (last == "missing")
+    assert (tally.verdict is QuorumVerdict.MET or tally.has_only_not_found) == (last == "record_not_found")

@@ -28,35 +28,35 @@ def _read_tally(primaries, stand_ins=0, **quorum):
 def test_write_is_met_at_the_wth_copy_and_not_before() -> None:
     tally = _write_tally(3)
     assert tally.verdict is QuorumVerdict.PENDING
-    tally.succeeded("a")
+    tally.record_success("a")
     assert tally.verdict is QuorumVerdict.PENDING
-    tally.succeeded("b")
+    tally.record_success("b")
     assert tally.verdict is QuorumVerdict.MET
 
 
 def test_write_is_lost_as_soon_as_the_silent_nodes_are_too_few() -> None:
     tally = _write_tally(3, w=3)
-    tally.failed("a")
+    tally.record_failure("a")
     assert tally.verdict is QuorumVerdict.LOST
     assert tally.shortfall() == ("W", 3, 0)
 
 
 def test_a_stand_in_asked_before_the_failure_is_counted_keeps_a_write_alive() -> None:
     tally = _write_tally(3, w=3)
-    tally.asked("x", "a")
-    tally.failed("a")
+    tally.record_stand_in_asked("x", "a")
+    tally.record_failure("a")
     assert tally.verdict is QuorumVerdict.PENDING
     for node in "bcx":
-        tally.succeeded(node)
+        tally.record_success(node)
     assert tally.verdict is QuorumVerdict.MET
 
 
 def test_stand_in_does_not_count_as_primary() -> None:
     tally = _write_tally(2, stand_ins=1, pw=2, w=2)
-    tally.succeeded("x")
-    tally.succeeded("a")
+    tally.record_success("x")
+    tally.record_success("a")
     assert tally.verdict is QuorumVerdict.PENDING
-    tally.failed("b")
+    tally.record_failure("b")
     assert tally.verdict is QuorumVerdict.LOST
     assert tally.shortfall() == ("PW", 2, 1)
 
@@ -64,16 +64,16 @@ def test_stand_in_does_not_count_as_primary() -> None:
 @pytest.mark.parametrize("quorum", [{"w": 1, "dw": 2}, {"w": 1, "node_confirms": 2}, {"w": 2}])
 def test_write_needs_the_highest_of_its_requirements(quorum: dict[str, int]) -> None:
     tally = _write_tally(3, **quorum)
-    tally.succeeded("a")
+    tally.record_success("a")
     assert tally.verdict is QuorumVerdict.PENDING
-    tally.succeeded("b")
+    tally.record_success("b")
     assert tally.verdict is QuorumVerdict.MET
 
 
 def test_write_without_any_quorum_still_needs_one_copy() -> None:
     tally = _write_tally(3, w=0)
     assert tally.verdict is QuorumVerdict.PENDING
-    tally.succeeded("a")
+    tally.record_success("a")
     assert tally.verdict is QuorumVerdict.MET
 
 
@@ -96,69 +96,69 @@ def test_shortfall_of_a_write_before_anything_is_sent(
 
 def test_read_is_met_at_the_rth_answer() -> None:
     tally = _read_tally(3)
-    tally.succeeded("a")
+    tally.record_success("a")
     assert tally.verdict is QuorumVerdict.PENDING
-    tally.missing("b")
+    tally.record_not_found("b")
     assert tally.verdict is QuorumVerdict.MET
 
 
 def test_not_found_counts_only_with_notfound_ok() -> None:
     tally = _read_tally(3, notfound_ok=False)
-    tally.missing("a")
-    tally.missing("b")
+    tally.record_not_found("a")
+    tally.record_not_found("b")
     assert tally.verdict is QuorumVerdict.PENDING, "the third may have it"
-    tally.missing("c")
+    tally.record_not_found("c")
     assert tally.verdict is QuorumVerdict.LOST
-    assert tally.only_not_found
+    assert tally.has_only_not_found
 
 
 def test_basic_quorum_gives_up_at_a_majority_without_the_key() -> None:
     patient = _read_tally(3, r=1, notfound_ok=False)
     hasty = _read_tally(3, r=1, notfound_ok=False, basic_quorum=True)
     for tally in (patient, hasty):
-        tally.missing("a")
-        tally.missing("b")
+        tally.record_not_found("a")
+        tally.record_not_found("b")
     assert patient.verdict is QuorumVerdict.PENDING
     assert hasty.verdict is QuorumVerdict.LOST
 
 
 def test_failure_among_missing_answers_is_not_only_not_found() -> None:
     tally = _read_tally(3, notfound_ok=False)
-    tally.missing("a")
-    tally.failed("b")
+    tally.record_not_found("a")
+    tally.record_failure("b")
     assert tally.verdict is QuorumVerdict.LOST
-    assert not tally.only_not_found
+    assert not tally.has_only_not_found
 
 
 def test_empty_stand_ins_do_not_count_while_a_primary_is_silent() -> None:
     tally = _read_tally(1, stand_ins=2)
-    tally.missing("x")
-    tally.missing("y")
+    tally.record_not_found("x")
+    tally.record_not_found("y")
     assert tally.verdict is QuorumVerdict.PENDING
-    tally.succeeded("a")
+    tally.record_success("a")
     assert tally.verdict is QuorumVerdict.MET
 
 
 def test_empty_stand_ins_count_when_all_primaries_have_answered() -> None:
     tally = _read_tally(1, stand_ins=2)
-    tally.missing("x")
-    tally.missing("y")
-    tally.failed("a")
+    tally.record_not_found("x")
+    tally.record_not_found("y")
+    tally.record_failure("a")
     assert tally.verdict is QuorumVerdict.MET
 
 
 def test_stand_in_with_the_key_counts_at_once() -> None:
     tally = _read_tally(2, stand_ins=1)
-    tally.succeeded("x")
-    tally.succeeded("a")
+    tally.record_success("x")
+    tally.record_success("a")
     assert tally.verdict is QuorumVerdict.MET
 
 
 def test_retracted_answer_no_longer_counts() -> None:
     tally = _read_tally(2)
-    tally.succeeded("a")
-    tally.succeeded("b")
-    tally.failed("b")
+    tally.record_success("a")
+    tally.record_success("b")
+    tally.record_failure("b")
     assert tally.verdict is QuorumVerdict.LOST
     assert tally.shortfall() == ("R", 2, 1)
 
@@ -227,9 +227,9 @@ def test_write_tally_agrees_with_a_model(
         model.silent.discard(i)
         if stores:
             model.acked.add(i)
-            tally.succeeded(i)
+            tally.record_success(i)
         else:
-            tally.failed(i)
+            tally.record_failure(i)
         assert tally.verdict is model.verdict()
     assert tally.all_replied
     assert tally.verdict is not QuorumVerdict.PENDING
@@ -251,7 +251,7 @@ def test_read_of_primaries_only_is_met_by_good_answers_and_settles(
     final = tally.verdict
     for node, answer in enumerate(answers):
         getattr(tally, answer)(node)
-        good += answer == "succeeded" or (answer == "missing" and notfound_ok)
+        good += answer == "record_success" or (answer == "record_not_found" and notfound_ok)
         assert (tally.verdict is QuorumVerdict.MET) == (good >= max(r, pr))
         if final is QuorumVerdict.LOST and not basic_quorum:
             assert tally.verdict is QuorumVerdict.LOST, "lost is final"
@@ -261,8 +261,8 @@ def test_read_of_primaries_only_is_met_by_good_answers_and_settles(
 
 def test_lost_read_that_found_something_is_not_only_not_found() -> None:
     tally = _read_tally(3, notfound_ok=False)
-    tally.succeeded("a")
-    tally.missing("b")
-    tally.missing("c")
+    tally.record_success("a")
+    tally.record_not_found("b")
+    tally.record_not_found("c")
     assert tally.verdict is QuorumVerdict.LOST
-    assert not tally.only_not_found
+    assert not tally.has_only_not_found

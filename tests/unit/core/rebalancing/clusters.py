@@ -2,18 +2,18 @@
 
 from dataclasses import replace
 
-from dynamo.core.cluster.placement import Seat
+from dynamo.core.cluster.placement import PlacementMember
 from dynamo.core.cluster.replica_counts import NVals
 from dynamo.core.ids import Bucket, encode_bucket, type_prefix
 from dynamo.core.rebalancing import transitions
-from dynamo.core.rebalancing.move_progress import MoveProgress, Survey
+from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, MoveProgress
 
 TYPE = type_prefix(b"default")
 BUCKET = encode_bucket(Bucket(b"default", b"b"))
 N_IS_3 = NVals({TYPE: 3}, {TYPE: 3})
 
 COPY_BYTES = 1_000_000
-SEAT = Seat(voter=b"disk")
+SEAT = PlacementMember(voter=b"disk")
 
 
 def seats(size, zones=("",)):
@@ -23,7 +23,7 @@ def seats(size, zones=("",)):
 
 def born(size, zones=("",), partitions=32, n=3):
     """The placement of equal nodes that started together."""
-    return transitions.found_cluster(seats(size, zones), partitions, {TYPE: n}, born_ms=1)
+    return transitions.founding_placement(seats(size, zones), partitions, {TYPE: n}, born_ms=1)
 
 
 def finished(placement):
@@ -33,7 +33,9 @@ def finished(placement):
 
 def incoming(placement):
     """The node of each copy that is being made."""
-    return [node for partition in placement.targets for node in placement.newcomers(partition)]
+    return [
+        node for partition in placement.targets for node in placement.incoming_replicas(partition)
+    ]
 
 
 def held_by(placement, node):
@@ -43,7 +45,7 @@ def held_by(placement, node):
 
 def surveyed(placement, *, silent=(), removed=(), copied=(), **special):
     """The answers of the members. `special` has by node, member or not, what it says otherwise."""
-    removed = placement.gone.union(removed)
+    removed = placement.departed_members.union(removed)
     told = {}
     for node in sorted({*placement.members, *special} - {*silent, *removed}):
         usual = MoveProgress(
@@ -54,4 +56,4 @@ def surveyed(placement, *, silent=(), removed=(), copied=(), **special):
             room_bytes=10**12,
         )
         told[node] = replace(usual, **special.get(node, {}))
-    return Survey(placement, told, removed)
+    return ClusterMoveProgress(placement, told, removed)

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from dynamo.core.cluster.ring import PARTITIONS_MAX
-from dynamo.core.cluster.zones import sites_of
+from dynamo.core.cluster.zones import failure_domains_of
 from dynamo.core.rebalancing.assignment import MemberLoad, assign_partitions
 from dynamo.core.rebalancing.balance import SlotTable, fair_loads
 from tests.unit.core.rebalancing.sizes import IS_THOROUGH, seeds
@@ -107,8 +107,8 @@ def test_load_follows_weight_as_far_as_distinct_nodes_and_zones_allow(weights, z
 
 
 def test_the_most_partitions_are_dealt_evenly_with_the_work_of_a_thousand(monkeypatch):
-    takeovers, take = [], SlotTable.take
-    monkeypatch.setattr(SlotTable, "take", lambda *what: takeovers.append(take(*what)))
+    takeovers, take = [], SlotTable.replace_holder
+    monkeypatch.setattr(SlotTable, "replace_holder", lambda *what: takeovers.append(take(*what)))
     six = born(equal(6), PARTITIONS_MAX)
     seven = assign_partitions(six, equal(7), 3)
     assert len(takeovers) < 5000
@@ -122,7 +122,7 @@ def test_many_partitions_that_do_not_repeat_stay_where_they_are_too():
 
 
 def assert_fair(replicas, members):
-    sites = sites_of(members)
+    sites = failure_domains_of(members)
     weights = [members[node].weight for node in sites]
     fair = fair_loads(weights, [*sites.values()], len(replicas), len(replicas[0]))
     assert [loads(replicas)[node] for node in sites] == pytest.approx(fair, abs=1)
@@ -158,7 +158,7 @@ def test_after_any_change_zones_are_apart_loads_are_fair_and_a_second_deal_moves
 
 def assert_machines_apart(nodes, members):
     """No machine has a second copy before each has one, and so on; the first round is by zones."""
-    sites = sites_of(members)
+    sites = failure_domains_of(members)
     sizes = Counter(sites.values())
     taken = Counter()
     for node in nodes:

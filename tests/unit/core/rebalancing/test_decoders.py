@@ -7,16 +7,16 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from dynamo.core.cluster.placement import EPOCH_MAX, Seat, decode_placement
+from dynamo.core.cluster.placement import EPOCH_MAX, PlacementMember, decode_placement
 from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.ring import ring_of
 from dynamo.core.rebalancing.move_progress import (
+    ClusterMoveProgress,
     MoveProgress,
-    Survey,
     decode_progress,
     encode_progress,
 )
-from dynamo.core.rebalancing.paxos import Ballot, Promises, decode_promises, encode_promises
+from dynamo.core.rebalancing.paxos import AcceptorState, Ballot, decode_promises, encode_promises
 from dynamo.core.rebalancing.report import status_of
 from dynamo.core.rebalancing.transitions import begin_rebalance
 from dynamo.errors import CodecError
@@ -25,7 +25,7 @@ from tests.unit.core.rebalancing.sizes import seeds
 
 PLACEMENT = begin_rebalance(born(3, "ab", partitions=8), seats(4, "ab"))
 FACT = PLACEMENT.to_fact()
-PROMISES = Promises(7, Ballot(9, "n2"), Ballot(8, "n1"), b"value")
+PROMISES = AcceptorState(7, Ballot(9, "n2"), Ballot(8, "n1"), b"value")
 PROGRESS = MoveProgress(epoch=2, seat=SEAT, copied=frozenset([1, 5]), copy_s=0.5, obstacle="é")
 
 
@@ -37,7 +37,9 @@ def use_placement(fact):
 
 
 def use_progress(data):
-    status = status_of(Survey(PLACEMENT, dict.fromkeys(seats(5), decode_progress(data))))
+    status = status_of(
+        ClusterMoveProgress(PLACEMENT, dict.fromkeys(seats(5), decode_progress(data)))
+    )
     assert status.bytes_left >= 0
 
 
@@ -82,8 +84,8 @@ def test_promises_and_progress_survive_their_encoding():
         {"counts": {TYPE: ReplicaCount(0, 3)}},
         {"counts": {b"": ReplicaCount(3, 3)}},
         {"members": seats(4) | {"no name": SEAT}},
-        {"members": seats(4) | {"n1": Seat(weight=-1)}},
-        {"members": seats(4) | {"n1": Seat(state=9)}},
+        {"members": seats(4) | {"n1": PlacementMember(weight=-1)}},
+        {"members": seats(4) | {"n1": PlacementMember(state=9)}},
     ],
 )
 def test_a_placement_that_contradicts_itself_is_refused(wrong):

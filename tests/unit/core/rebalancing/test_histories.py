@@ -6,8 +6,8 @@ from dataclasses import astuple, replace
 
 import pytest
 
-from dynamo.core.cluster.placement import SeatState, decode_placement
-from dynamo.core.cluster.replica_counts import NVals, ReplicaCountOverrides, entry_of
+from dynamo.core.cluster.placement import PlacementRole, decode_placement
+from dynamo.core.cluster.replica_counts import NVals, ReplicaCountOverrides, bucket_entry_of
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Bucket, encode_bucket, type_prefix
 from dynamo.core.rebalancing import next_placement as due_module
@@ -35,9 +35,11 @@ def sets_of(placement, n_vals):
     overrides = ReplicaCountOverrides(placement.counts, n_vals, is_moving=bool(placement.resizing))
     sets = {}
     for bucket in BUCKETS:
-        if n := entry_of(n_vals.now, bucket):
+        if n := bucket_entry_of(n_vals.now, bucket):
             for partition in PARTITIONS:
-                preference = ring.preference_list(partition, n, overrides.of(bucket + b"k", n))
+                preference = ring.preference_list(
+                    partition, n, overrides.override_for(bucket + b"k", n)
+                )
                 sets[bucket, partition] = preference.sets or (frozenset(preference.primaries),) * 2
     return sets
 
@@ -69,7 +71,7 @@ class History:
         dismissed = {
             node: {"is_empty": True}
             for node, seat in self.now.members.items()
-            if seat.state is SeatState.LEAVES and node not in self.now.nodes
+            if seat.state is PlacementRole.LEAVES and node not in self.now.replica_nodes
         }
         return surveyed(self.now, removed=self.removed, **dismissed, **how)
 
@@ -83,7 +85,7 @@ class History:
         self.follow(self.survey(silent=silent, copied=copied, **strangers))
 
     def follow(self, survey):
-        overdue = self.now.joiners - survey.progress_by_node.keys()
+        overdue = self.now.joining_members - survey.progress_by_node.keys()
         after = due_placement(
             survey,
             self.n_vals[-1],
@@ -111,14 +113,14 @@ class History:
         survey = self.survey(silent=changes.dead or self.some([one], 0.5), **self.stranger())
         with contextlib.suppress(BadRequest):
             after = planned_placement(changes, survey)
-            self.decide(waves.in_waves(after, survey, self.wave_bytes_max), survey)
+            self.decide(waves.split_into_waves(after, survey, self.wave_bytes_max), survey)
 
     def give_up(self):
         if self.now.targets:
             self.decide(transitions.abort_moves(self.now), self.survey())
 
     def remove(self):
-        if len(alive := self.now.voters - self.removed - self.now.gone) > 1:
+        if len(alive := self.now.voters - self.removed - self.now.departed_members) > 1:
             self.removed.add(self.rng.choice(sorted(alive)))
 
     def set_n_val(self):
@@ -132,7 +134,9 @@ class History:
         before, self.now = self.now, after
         assert after.epoch == before.epoch + 1
         assert astuple(decode_placement(after.to_fact())) == astuple(after)
-        assert before.gone.isdisjoint(after.members.keys() - after.gone), "the dead stay dead"
+        assert before.departed_members.isdisjoint(after.members.keys() - after.departed_members), (
+            "the dead stay dead"
+        )
         assert (
             status_of(survey).copies_moving
             <= preview_of("", before, survey.progress_by_node).copies_moving
@@ -159,9 +163,12 @@ def test_every_history_keeps_the_rule_and_ends_with_all_copies_on_members_that_s
     history = History(seed)
     end, n_vals = history.run(), history.n_vals[-1]
     assert not end.targets
-    assert end.nodes <= end.staying - history.removed
-    assert {seat.state for seat in end.members.values()} <= {SeatState.STAYS, SeatState.WAITS}
-    assert {*map(len, end.replicas)} == {min(max(n_vals.now.values()), len(end.staying))}
+    assert end.replica_nodes <= end.staying_members - history.removed
+    assert {seat.state for seat in end.members.values()} <= {
+        PlacementRole.STAYS,
+        PlacementRole.WAITS,
+    }
+    assert {*map(len, end.replicas)} == {min(max(n_vals.now.values()), len(end.staying_members))}
     assert not ReplicaCountOverrides(end.counts, n_vals, is_moving=False).is_changing
 
 
@@ -170,7 +177,7 @@ def test_every_history_keeps_the_rule_and_ends_with_all_copies_on_members_that_s
     [
         ("finish_moves", lambda before, _: {"changed": before.changed}, "another stage"),
         ("begin_resize", lambda *_: {"resizing": frozenset()}, "share a set"),
-        ("begin_rebalance", lambda _, after: {"replicas": after.wanted}, "share a set"),
+        ("begin_rebalance", lambda _, after: {"replicas": after.target_replicas}, "share a set"),
     ],
 )
 def test_the_histories_find_a_step_that_breaks_the_rule(monkeypatch, step, flaw, broken):
@@ -187,8 +194,8 @@ def test_the_histories_find_a_step_that_breaks_the_rule(monkeypatch, step, flaw,
 
 def test_the_histories_find_a_wave_that_begins_without_a_new_stage(monkeypatch):
     def wrong(after, survey, bytes_max):
-        return replace(waves.in_waves(after, survey, bytes_max), changed=after.changed)
+        return replace(waves.split_into_waves(after, survey, bytes_max), changed=after.changed)
 
-    monkeypatch.setattr(due_module, "in_waves", wrong)
+    monkeypatch.setattr(due_module, "split_into_waves", wrong)
     with pytest.raises(AssertionError, match="another stage"):
         all(History(seed).run() for seed in range(10))

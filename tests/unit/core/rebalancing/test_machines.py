@@ -5,7 +5,7 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from dynamo.core.cluster.placement import SeatState, decode_placement
+from dynamo.core.cluster.placement import PlacementRole, decode_placement
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.changes import Changes, planned_placement
 from dynamo.core.rebalancing.move_progress import MoveProgress, decode_progress, encode_progress
@@ -25,7 +25,7 @@ from tests.unit.core.rebalancing.clusters import (
 
 def on_machines(count, machines):
     seats = {f"n{i + 1}": SEAT._replace(machine=f"m{i % machines + 1}") for i in range(count)}
-    return transitions.found_cluster(seats, 32, {TYPE: 3}, born_ms=1)
+    return transitions.founding_placement(seats, 32, {TYPE: 3}, born_ms=1)
 
 
 def next_of(survey):
@@ -33,11 +33,14 @@ def next_of(survey):
 
 
 def asking(**fields):
-    return {"seat": SEAT._replace(state=SeatState.WAITS, **fields)}
+    return {"seat": SEAT._replace(state=PlacementRole.WAITS, **fields)}
 
 
 def machines_of(placement):
-    return {len({placement.sites[node] for node in nodes}) for nodes in placement.wanted}
+    return {
+        len({placement.failure_domains[node] for node in nodes})
+        for nodes in placement.target_replicas
+    }
 
 
 def test_a_seat_without_a_machine_has_the_four_fields_of_release_0_1_0():
@@ -102,7 +105,7 @@ def test_a_node_that_becomes_a_gateway_keeps_a_share_if_that_is_given_up_or_othe
     moving = planned_placement(Changes(weight={"n1": 0}), surveyed(born(4)))
     assert held_by(finished(moving), "n1") == 0
     assert next_of(surveyed(transitions.abort_moves(moving))) is None
-    assert all("n1" in nodes for nodes in next_of(surveyed(moving, removed=["n2"])).wanted)
+    assert all("n1" in nodes for nodes in next_of(surveyed(moving, removed=["n2"])).target_replicas)
 
 
 def notes_of(placement, **new):

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.core.cluster.placement import SeatState
+from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.cluster.replica_counts import NVals
 from dynamo.core.rebalancing.changes import Changes, planned_placement
 from dynamo.core.rebalancing.next_placement import due_placement
@@ -37,17 +37,20 @@ def test_neither_a_node_that_is_down_nor_other_settings_move_anything():
 
 
 def test_new_nodes_are_taken_in_together_unless_they_wait_for_an_operator_or_their_disk():
-    asks, unready = SEAT._replace(state=SeatState.WAITS), SEAT._replace(voter=b"")
+    asks, unready = SEAT._replace(state=PlacementRole.WAITS), SEAT._replace(voter=b"")
     survey = surveyed(FOUR, n5={}, n6={}, n7={"seat": asks}, n8={"seat": unready})
     assert next_of(survey, may_admit=False) is None
-    assert next_of(survey).joiners == {"n5", "n6"}
+    assert next_of(survey).joining_members == {"n5", "n6"}
 
 
 def test_partitions_switch_when_they_are_copied_and_the_last_ones_without_delay():
     first, *others = GROWING.targets
     assert next_of(surveyed(GROWING, copied=[first]), may_switch_some=False) is None
     assert [*next_of(surveyed(GROWING, copied=[first])).targets] == others
-    assert next_of(surveyed(GROWING, copied=ALL), may_switch_some=False).replicas == GROWING.wanted
+    assert (
+        next_of(surveyed(GROWING, copied=ALL), may_switch_some=False).replicas
+        == GROWING.target_replicas
+    )
 
 
 @pytest.mark.parametrize("node", ["n1", "n5"])
@@ -59,7 +62,10 @@ def test_a_switch_needs_the_word_of_every_new_replica_about_this_stage(node, say
 
 def test_a_joiner_that_stays_away_is_given_up_and_nothing_moves():
     after = next_of(surveyed(GROWING, silent=["n5"]), overdue=["n5"])
-    assert (after.wanted, after.members["n5"].state) == (FOUR.replicas, SeatState.WAITS)
+    assert (after.target_replicas, after.members["n5"].state) == (
+        FOUR.replicas,
+        PlacementRole.WAITS,
+    )
     assert next_of(surveyed(after)) is None
 
 
@@ -73,12 +79,12 @@ def test_a_leaver_is_gone_when_it_says_in_this_epoch_that_it_is_empty():
     dismissed = finished(planned_placement(Changes(leave=["n4"]), surveyed(FOUR)))
     assert next_of(surveyed(dismissed)) is None
     assert next_of(surveyed(dismissed, n4={"is_empty": True, "epoch": 2})) is None
-    assert next_of(surveyed(dismissed, n4={"is_empty": True})).gone == {"n4"}
+    assert next_of(surveyed(dismissed, n4={"is_empty": True})).departed_members == {"n4"}
 
 
 def test_a_leaver_stays_if_a_removal_leaves_too_few_others():
     leaving = planned_placement(Changes(leave=["n4"]), surveyed(FOUR))
-    assert next_of(surveyed(leaving, removed=["n1"])).staying == {"n2", "n3", "n4"}
+    assert next_of(surveyed(leaving, removed=["n1"])).staying_members == {"n2", "n3", "n4"}
 
 
 def test_a_new_disk_is_listed_once_its_node_has_seen_that_it_had_another():
@@ -104,12 +110,12 @@ def test_an_n_val_is_followed_once_all_know_the_same_properties():
 
 def test_giving_up_does_not_keep_replicas_that_a_lowered_n_val_leaves_empty():
     lowering = next_of(surveyed(FOUR), NVals({TYPE: 2}, {TYPE: 3}))
-    assert abort_moves(lowering).wanted == [nodes[:2] for nodes in FOUR.replicas]
+    assert abort_moves(lowering).target_replicas == [nodes[:2] for nodes in FOUR.replicas]
 
 
 def test_the_ring_of_tokens_is_recorded_as_it_is_once_all_know_the_same_tokens():
     old = replace(born(5, n=5), born_ms=0, counts={})
     assert next_of(surveyed(old, n2={"facts": b"others"})) is None
     after = next_of(surveyed(old))
-    assert after.wanted == after.replicas == [nodes[:3] for nodes in old.replicas]
+    assert after.target_replicas == after.replicas == [nodes[:3] for nodes in old.replicas]
     assert next_of(surveyed(after)) is None

@@ -7,8 +7,8 @@ import pytest
 from dynamo.core.rebalancing.paxos import (
     NO_BALLOT,
     NUMBER_MAX,
+    AcceptorState,
     Ballot,
-    Promises,
     Proposal,
     VoteRequest,
     decode_promises,
@@ -24,7 +24,7 @@ def decide(proposal, voters):
         request = proposal.request
         for name in voters:
             voters[name], vote = voters[name].vote(request)
-            proposal.take(name, request, vote)
+            proposal.count_vote(name, request, vote)
         if proposal.request == request:
             return proposal.decided
 
@@ -33,15 +33,15 @@ def decide(proposal, voters):
 def test_a_majority_decides_and_strangers_do_not_make_one(size, majority):
     voters = "abcde"[:size]
     for reached, decided in (majority, b"value"), (majority - 1, None):
-        asked = dict.fromkeys("xyz" + voters[:reached], Promises())
+        asked = dict.fromkeys("xyz" + voters[:reached], AcceptorState())
         assert decide(Proposal(1, Ballot(1, "a"), b"value", voters), asked) == decided
 
 
 def test_a_proposer_that_was_outbid_tries_again_and_finishes_what_the_other_began():
-    voters = dict.fromkeys("abc", Promises(1, Ballot(7, "b"), Ballot(7, "b"), b"theirs"))
+    voters = dict.fromkeys("abc", AcceptorState(1, Ballot(7, "b"), Ballot(7, "b"), b"theirs"))
     first = Proposal(1, Ballot(1, "x"), b"mine", voters)
     assert decide(first, voters) is None
-    second = Proposal(1, Promises().next_ballot("x", first.outbid), b"mine", voters)
+    second = Proposal(1, AcceptorState().next_ballot("x", first.outbid), b"mine", voters)
     assert decide(second, voters) == b"theirs"
     assert decide(Proposal(2, Ballot(1, "x"), b"mine", voters), voters) == b"mine"
 
@@ -52,7 +52,7 @@ def test_a_proposer_that_was_outbid_tries_again_and_finishes_what_the_other_bega
 )
 def test_there_is_no_vote_on_an_earlier_epoch_or_an_invalid_ballot(epoch, number, by):
     with pytest.raises(ValueError, match="no vote"):
-        Promises(5).vote(VoteRequest(epoch, Ballot(number, by), None))
+        AcceptorState(5).vote(VoteRequest(epoch, Ballot(number, by), None))
 
 
 @pytest.mark.parametrize(
@@ -85,7 +85,7 @@ class Election:
         self.rng = random.Random(seed)
         self.voters = "abcde"[: self.rng.randint(2, 5)]
         self.unlucky = self.voters[: len(self.voters) // 2]
-        self.disks = dict.fromkeys(self.voters, encode_promises(Promises()))
+        self.disks = dict.fromkeys(self.voters, encode_promises(AcceptorState()))
         self.wiped = set()
         self.proposals = []
         self.messages = []
@@ -109,7 +109,7 @@ class Election:
 
     def wipe(self):
         voter = self.rng.choice(self.unlucky)
-        self.disks[voter] = encode_promises(Promises())
+        self.disks[voter] = encode_promises(AcceptorState())
         self.wiped.add(voter)
 
     def ask_all(self, proposal):
@@ -134,7 +134,7 @@ class Election:
 
     def count(self, proposal, voter, request, vote, remembers):
         before = proposal.request
-        proposal.take(voter, request, vote, remembers=remembers)
+        proposal.count_vote(voter, request, vote, remembers=remembers)
         if proposal.request != before:
             self.ask_all(proposal)
 

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from msgspec.structs import astuple
 
-from dynamo.core.cluster.placement import SeatState
+from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.rebalancing.changes import Changes, planned_placement
 from dynamo.core.rebalancing.report import ASSUMED_BYTES_PER_S, preview_of, status_of
 from dynamo.core.rebalancing.transitions import begin_rebalance, finish_moves
@@ -75,7 +75,7 @@ def test_a_removed_node_is_dead_at_once_and_nothing_waits_for_it():
 
 
 def test_a_node_that_will_be_taken_in_without_an_operator_is_joining_already():
-    status = status_of(surveyed(FOUR, n5={}, n6={"seat": SEAT._replace(state=SeatState.WAITS)}))
+    status = status_of(surveyed(FOUR, n5={}, n6={"seat": SEAT._replace(state=PlacementRole.WAITS)}))
     assert (status.waiting, states(status)) == (["n5", "n6"], {"n5": "joining"})
 
 

@@ -12,7 +12,7 @@ from dynamo.core.rebalancing.changes import Changes, planned_placement
 from dynamo.core.rebalancing.move_progress import ChunkProgress
 from dynamo.core.rebalancing.next_placement import due_placement
 from dynamo.core.rebalancing.report import status_of
-from dynamo.core.rebalancing.waves import WAVE_COPIES_MIN, in_waves
+from dynamo.core.rebalancing.waves import WAVE_COPIES_MIN, split_into_waves
 from tests.unit.core.rebalancing.clusters import COPY_BYTES, N_IS_3, TYPE, born, seats, surveyed
 
 WAVE_COPIES = 5
@@ -30,13 +30,15 @@ def following(placement, n_vals=N_IS_3, *, may_switch_some=True, **how):
 
 def growing(size=3, by=1, bytes_max=WAVE_COPIES * COPY_BYTES):
     before = born(size, partitions=64)
-    return in_waves(
+    return split_into_waves(
         transitions.begin_rebalance(before, seats(size + by)), surveyed(before), bytes_max
     )
 
 
 def joint_copies(placement):
-    return Counter(node for p in placement.joint for node in placement.newcomers(p))
+    return Counter(
+        node for p in placement.joint_replicas for node in placement.incoming_replicas(p)
+    )
 
 
 @pytest.mark.parametrize(
@@ -58,7 +60,7 @@ def test_requests_of_a_queued_partition_go_on_as_before():
     for partition in placement.queued:
         preference = ring.preference_list(partition, 3)
         assert (preference.primaries, preference.sets) == (before.replicas[partition], ())
-        assert ring.changed(partition) == before.changed[partition]
+        assert ring.last_change_epoch(partition) == before.changed[partition]
         assert not ring.is_moving(partition)
 
 
@@ -73,7 +75,7 @@ def test_the_epoch_that_ends_a_wave_begins_the_next():
         assert 0 < joint_copies(placement)["n4"] <= WAVE_COPIES
         placement = following(placement, copied=range(64), may_switch_some=False)
         assert decode_placement(placement.to_fact()).queued == placement.queued
-    assert (placement.replicas, placement.targets) == (first.wanted, {})
+    assert (placement.replicas, placement.targets) == (first.target_replicas, {})
 
 
 def test_no_epoch_is_due_while_a_wave_is_copied():
@@ -95,7 +97,7 @@ def _without(placement, node="n1"):
 def test_partitions_that_lose_a_replica_are_not_queued():
     placement = growing(5)
     survey = surveyed(placement, silent=["n1"])
-    after = in_waves(planned_placement(Changes(dead=["n1"]), survey), survey, 1)
+    after = split_into_waves(planned_placement(Changes(dead=["n1"]), survey), survey, 1)
     assert after.queued
     assert all("n1" not in after.replicas[partition] for partition in after.queued)
 
@@ -109,7 +111,9 @@ def test_giving_up_changes_the_stage_only_of_partitions_that_had_begun():
     placement = growing()
     after = transitions.abort_moves(placement)
     assert (after.targets, after.queued) == ({}, frozenset())
-    assert {p for p in range(64) if after.changed[p] == after.epoch} == placement.joint.keys()
+    assert {
+        p for p in range(64) if after.changed[p] == after.epoch
+    } == placement.joint_replicas.keys()
 
 
 def with_chunks(placement, sent=(), **said):
@@ -121,18 +125,22 @@ def with_chunks(placement, sent=(), **said):
 def test_a_partition_stays_queued_until_its_new_replicas_have_its_chunks():
     before = born(3)
     after = transitions.begin_rebalance(before, seats(4))
-    begun = in_waves(after, surveyed(before, **with_chunks(before, sent=after.targets)), 10**12)
+    begun = split_into_waves(
+        after, surveyed(before, **with_chunks(before, sent=after.targets)), 10**12
+    )
     assert begun.targets
-    assert not begun.joint
+    assert not begun.joint_replicas
     assert begun.changed == before.changed
     sent = [max(begun.targets)]
     assert following(begun, **with_chunks(begun)) is None
     assert following(begun, **with_chunks(begun, sent, epoch=before.epoch)) is None
-    assert [*following(begun, may_switch_some=False, **with_chunks(begun, sent)).joint] == sent
+    assert [
+        *following(begun, may_switch_some=False, **with_chunks(begun, sent)).joint_replicas
+    ] == sent
 
 
 def test_a_lost_replica_waits_for_no_chunks():
     before = born(4)
     after = following(before, removed=["n4"], **with_chunks(before))
     lost = {p for p, nodes in enumerate(before.replicas) if "n4" in nodes}
-    assert lost <= after.joint.keys()
+    assert lost <= after.joint_replicas.keys()

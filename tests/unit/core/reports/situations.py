@@ -3,7 +3,14 @@
 from collections import Counter
 
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.reports.node_health import Counts, Moving, NodeHealth, Quorums, Situation, Vitals
+from dynamo.core.reports.node_health import (
+    ClusterHealthInput,
+    Counts,
+    LocalHealthReport,
+    Moving,
+    NodeHealth,
+    Quorums,
+)
 
 NOW_MS = 1_795_000_000_000
 
@@ -40,12 +47,12 @@ def situation(
             opinion="down" if name in down else "up",
             partitions=sum(name in nodes for nodes in replicas_of(serving, ns[0])),
             away_since_ms=NOW_MS - 240_000 if name in down else None,
-            vitals=None if name in down else Vitals(**well | vitals.get(name, {})),
+            vitals=None if name in down else LocalHealthReport(**well | vitals.get(name, {})),
         )
         for name in names
     ]
     sets = {n: Counter(map(frozenset, replicas_of(serving, n))) for n in ns}
-    return Situation(
+    return ClusterHealthInput(
         me="n1",
         nodes=nodes,
         n_val=ns[0],

@@ -36,7 +36,7 @@ def test_many_long_and_unprintable_names_give_a_short_printable_sentence():
 def test_a_key_that_may_not_be_listed_is_also_not_in_the_sentence():
     counts = [count("open", "shown"), count("closed", "secret"), count("\ud800", "secret")]
     report = add_up_hidden_writes({"n1": counts}, 0)
-    shown = report.with_keys_if(lambda bucket: bucket != (b"default", b"closed"))
+    shown = report.with_permitted_keys(lambda bucket: bucket != (b"default", b"closed"))
     assert "'shown'" in shown.sentence
     assert "'closed'" in shown.sentence
     assert "secret" not in repr(shown)

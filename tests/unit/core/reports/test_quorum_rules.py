@@ -3,31 +3,31 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.cluster.placement import Seat, first_placement
+from dynamo.core.cluster.placement import PlacementMember, first_placement
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally, Tally
-from dynamo.core.reports.health_summary import Evidence
+from dynamo.core.reports.health_summary import HealthSummary
 from dynamo.core.reports.quorum_rules import QuorumOutlook
-from dynamo.core.reports.verdict import judge
+from dynamo.core.reports.verdict import judge_health
 from tests.unit.core.reports.situations import needing, replicas_of, situation
 
 USUAL = {needing(3, 2): ["type default"]}
 
 
 def test_one_of_three_down_cannot_wait_because_the_next_failure_stops_all_requests():
-    verdict = judge(situation(3, down=["n3"]))
+    verdict = judge_health(situation(3, down=["n3"]))
     assert (verdict.tone, verdict.presses, verdict.can_wait[:2]) == ("warn", True, "No")
     assert "all reads and writes" in verdict.next_failure
 
 
 def test_one_of_four_down_can_wait_because_a_stand_in_is_left():
-    verdict = judge(situation(4, down=["n3"]))
+    verdict = judge_health(situation(4, down=["n3"]))
     assert (verdict.presses, "still meet" in verdict.next_failure) == (False, True)
 
 
 def test_requests_that_must_fail_are_told_before_any_was_sent():
     quorums = USUAL | {needing(3, 3, 3): ["type strict"]}
-    verdict = judge(situation(4, down=["n3"], quorums=quorums))
+    verdict = judge_health(situation(4, down=["n3"], quorums=quorums))
     assert verdict.tone == "bad"
     assert "some reads and writes" in verdict.clients
     assert "strict" in verdict.clients
@@ -36,17 +36,17 @@ def test_requests_that_must_fail_are_told_before_any_was_sent():
 
 
 def test_a_node_that_refills_takes_writes_and_counts_for_no_read():
-    now = QuorumOutlook(Evidence(situation(3, down=["n3"], n2={"refills": True}))).now
+    now = QuorumOutlook(HealthSummary(situation(3, down=["n3"], n2={"refills": True}))).now
     assert ("all reads" in now, "writes" in now) == (True, False)
 
 
 def test_a_full_node_answers_reads_and_takes_no_write():
-    now = QuorumOutlook(Evidence(situation(3, down=["n3"], n2={"room_bytes": 0}))).now
+    now = QuorumOutlook(HealthSummary(situation(3, down=["n3"], n2={"room_bytes": 0}))).now
     assert ("all writes" in now, "reads" in now) == (True, False)
 
 
 def test_a_node_that_is_cut_off_one_way_is_named():
-    assert "at n2" in judge(situation(3, n2={"unreached": ["n1", "n3"]})).clients
+    assert "at n2" in judge_health(situation(3, n2={"unreached": ["n1", "n3"]})).clients
 
 
 def failing(names, down, refilling, quorums):
@@ -59,9 +59,9 @@ def failing(names, down, refilling, quorums):
         slots = [(node, None if node in live else "down") for node in asked]
         read, write = ReadTally(quorums.read, slots), Tally(quorums.write, slots)
         for node in asked:
-            answer = read.failed if node in refilling else read.succeeded
-            answer(node) if node in live else read.missing(node)
-            write.succeeded(node)
+            answer = read.record_failure if node in refilling else read.record_success
+            answer(node) if node in live else read.record_not_found(node)
+            write.record_success(node)
         found["reads"].append(read.verdict is not QuorumVerdict.MET)
         found["writes"].append(write.verdict is not QuorumVerdict.MET)
     return found
@@ -75,7 +75,7 @@ def test_the_outlook_agrees_with_the_tallies_of_requests(data, count, n, sloppy)
     quorums = needing(n, data.draw(st.integers(1, n)), data.draw(st.integers(0, n)), sloppy=sloppy)
     vitals = {node: {"refills": True} for node in refilling}
     now = situation(count, down=sorted(down), ns=(n,), quorums={quorums: ["t"]}, **vitals)
-    outlook = QuorumOutlook(Evidence(now))
+    outlook = QuorumOutlook(HealthSummary(now))
     present = failing(names, down, refilling, quorums)
     futures = [failing(names, down | {node}, refilling, quorums) for node in {*names} - down]
     for said, cases in ((outlook.now, [present]), (outlook.after_a_failure, futures)):
@@ -90,13 +90,13 @@ def on_machines(count, machines):
 
 
 def test_a_machine_that_is_down_is_named_and_the_next_failure_is_a_machines():
-    verdict = judge(situation(6, machines=on_machines(6, 3), down=["n3", "n6"]))
+    verdict = judge_health(situation(6, machines=on_machines(6, 3), down=["n3", "n6"]))
     assert "machine m3" in verdict.sentence
     assert "machine" in verdict.next_failure
 
 
 def test_three_replicas_on_one_machine_are_not_called_safe():
-    verdict = judge(situation(4, machines=on_machines(4, 1)))
+    verdict = judge_health(situation(4, machines=on_machines(4, 1)))
     assert verdict.tone == "warn"
     assert "all reads and writes" in verdict.next_failure
     assert "no live replica" in verdict.next_failure
@@ -106,18 +106,21 @@ def failing_on_machines(machines, down, quorums):
     """The same by the real preference lists and tallies."""
     replicas = replicas_of([*machines], quorums.read.n)[:8]
     ring = Ring(
-        8, first_placement({node: Seat(machine=name) for node, name in machines.items()}, replicas)
+        8,
+        first_placement(
+            {node: PlacementMember(machine=name) for node, name in machines.items()}, replicas
+        ),
     )
     found = {"reads": [], "writes": []}
     for partition in range(8):
         preference = ring.preference_list(partition, quorums.read.n)
-        slots = preference.slots_among(machines.keys() - down)
+        slots = preference.sloppy_slots_among(machines.keys() - down)
         slots = [slot for slot in slots if quorums.read.sloppy or not slot.stands_in_for]
         read = ReadTally(quorums.read, slots, (), preference.machines)
         write = Tally(quorums.write, slots, (), preference.machines)
         for kind, tally in ("reads", read), ("writes", write):
             for node, _ in slots:
-                tally.succeeded(node)
+                tally.record_success(node)
             found[kind].append(tally.verdict is not QuorumVerdict.MET)
     return found
 
@@ -129,7 +132,7 @@ def test_the_outlook_agrees_with_the_tallies_where_nodes_share_machines(data, co
     nodes, confirms = data.draw(st.integers(1, n)), data.draw(st.integers(0, n))
     quorums = needing(n, nodes, sloppy=sloppy, machines=confirms)
     now = situation(count, machines=machines, down=sorted(down), ns=(n,), quorums={quorums: ["t"]})
-    outlook = QuorumOutlook(Evidence(now))
+    outlook = QuorumOutlook(HealthSummary(now))
     mates = [{n for n in machines if machines[n] == machines[up]} for up in machines.keys() - down]
     for said, losses in ((outlook.now, [set()]), (outlook.after_a_failure, mates)):
         cases = [failing_on_machines(machines, down | lost, quorums) for lost in losses]

@@ -12,17 +12,17 @@ def keys(count: int) -> list[bytes]:
 def test_the_tally_has_the_number_and_the_oldest() -> None:
     waiting = TombstoneTally()
     assert (waiting.owned, waiting.oldest_ms) == (0, None)
-    waiting.found(2, 5)
-    waiting.found(1, 6)
+    waiting.add_uncollected(2, 5)
+    waiting.add_uncollected(1, 6)
     assert (waiting.owned, waiting.oldest_ms) == (3, 5)
 
 
 def test_reasons_are_ordered_by_frequency_with_some_keys_each() -> None:
     waiting = TombstoneTally()
-    waiting.wait(keys(1), "rare")
-    waiting.wait(keys(8), "frequent")
-    waiting.wait([], "never")
-    first, second = waiting.waits()
+    waiting.add_waiting(keys(1), "rare")
+    waiting.add_waiting(keys(8), "frequent")
+    waiting.add_waiting([], "never")
+    first, second = waiting.waiting_by_reason()
     assert (first.reason, first.count, len(first.keys)) == ("frequent", 8, SAMPLE_KEYS_MAX)
     assert (second.reason, second.count) == ("rare", 1)
     assert second.keys == [KeyName("default", "b", "0")]

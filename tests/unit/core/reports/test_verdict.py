@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from dynamo.core.reports.local_copies import KeptHints
 from dynamo.core.reports.node_health import Counts, Latencies, Moving
 from dynamo.core.reports.tombstones import ExpiredKeys
-from dynamo.core.reports.verdict import judge
+from dynamo.core.reports.verdict import judge_health
 from tests.unit.core.reports.situations import needing, replicas_of, situation
 
 HINTS = {"hints": [KeptHints(target="n3", hints=1209)]}
@@ -72,34 +72,34 @@ CASES = {
 
 @pytest.mark.parametrize(("now", "tone", "facts"), CASES.values(), ids=CASES)
 def test_the_sentence_has_the_urgency_and_the_facts(now, tone, facts):
-    verdict = judge(now)
+    verdict = judge_health(now)
     assert verdict.tone == tone
     assert [fact for fact in facts if fact not in verdict.sentence] == []
 
 
 @pytest.mark.parametrize("now", [case[0] for case in CASES.values()], ids=CASES)
 def test_what_is_bad_or_is_said_not_to_wait_presses(now):
-    verdict = judge(now)
+    verdict = judge_health(now)
     for finding in (verdict, *verdict.also):
         assert finding.presses == finding.can_wait.startswith(("No.", "No:"))
         assert (finding.tone, finding.presses) not in {("bad", False), ("ok", True)}
 
 
 def test_the_worst_finding_comes_first_and_hides_no_other():
-    verdict = judge(situation(down=["n3"], n2={"room_bytes": 0}))
+    verdict = judge_health(situation(down=["n3"], n2={"room_bytes": 0}))
     assert [finding.sentence[:2] for finding in (verdict, *verdict.also)] == ["n2", "n3"]
     assert "n3" in verdict.unknown
 
 
 def test_a_node_that_is_down_cannot_wait_if_the_disk_of_another_fills_up():
-    assert not judge(situation(down=["n3"])).presses
-    verdict = judge(situation(down=["n3"], n2={"room_bytes": 10**8}))
+    assert not judge_health(situation(down=["n3"])).presses
+    verdict = judge_health(situation(down=["n3"], n2={"room_bytes": 10**8}))
     assert (verdict.presses, "n3" in verdict.sentence, "n2" in verdict.can_wait) == (True,) * 3
 
 
 def test_a_lesser_trouble_does_not_say_that_a_single_copy_is_safe():
     now = situation(2, ns=(1,), joining=["n2"], moving=Moving(partitions=9))
-    assert "safe" not in judge(now).meaning
+    assert "safe" not in judge_health(now).meaning
 
 
 @given(
@@ -110,7 +110,7 @@ def test_a_lesser_trouble_does_not_say_that_a_single_copy_is_safe():
 def test_data_is_never_called_safe_if_a_loss_left_a_partition_one_replica(count, ns, down):
     names = [f"n{i + 1}" for i in range(count)]
     any_one = {needing(n, 1): ["type"] for n in ns}
-    verdict = judge(situation(count, down=sorted(down), ns=ns, quorums=any_one))
+    verdict = judge_health(situation(count, down=sorted(down), ns=ns, quorums=any_one))
     live = {n: [len(set(nodes) - down) for nodes in replicas_of(names, n)] for n in ns}
     assert verdict.live == [live[ns[0]].count(i) for i in range(ns[0] + 1)]
     assert (verdict.tone == "bad") == any(min(live[n]) < min(n, 2) for n in ns)
@@ -121,12 +121,14 @@ def test_data_is_never_called_safe_if_a_loss_left_a_partition_one_replica(count,
 @pytest.mark.parametrize("name", ["writes_unmet", "http_shed", "commits_failed", "hints_refused"])
 def test_failures_count_only_while_they_go_on(name):
     recent, well = Counts(node_puts=1000, **{name: 900}), Counts(node_puts=9)
-    failing = judge(situation(n2={"recent": recent, "current": replace(well, **{name: 900})}))
+    failing = judge_health(
+        situation(n2={"recent": recent, "current": replace(well, **{name: 900})})
+    )
     assert failing.presses
-    healed = judge(situation(n2={"recent": recent, "current": well}))
+    healed = judge_health(situation(n2={"recent": recent, "current": well}))
     assert (healed.tone, healed.troubles, healed.can_wait) == (
         "ok",
         {},
-        judge(situation()).can_wait,
+        judge_health(situation()).can_wait,
     )
     assert healed.clients.startswith("No")

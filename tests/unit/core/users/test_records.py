@@ -22,11 +22,11 @@ def registry_of(*facts):
     return registry
 
 
-MADE = UserRegistry().creation("app", b"1", UserChange(grant=[READ]), b"first")
+MADE = UserRegistry().creation_fact("app", b"1", UserChange(grant=[READ]), b"first")
 
 
 def changed(fact=MADE, password=None, **change):
-    return registry_of(fact).change("app", UserChange(**change), password)
+    return registry_of(fact).change_fact("app", UserChange(**change), password)
 
 
 def joined(one, other):
@@ -39,12 +39,12 @@ def facts(draw):
     record = UserRecord()
     for step in draw(st.lists(st.sampled_from("crsssv"), max_size=6)):
         if record.is_removed:
-            record = record.created(draw(st.sampled_from([b"1", b"2"])))
+            record = record.as_created(draw(st.sampled_from([b"1", b"2"])))
         elif step == "r":
-            record = record.removed()
+            record = record.as_removed()
         else:
             value = draw(st.sampled_from([None, b"x", b"y"]))
-            record = record.changed({(draw(st.sampled_from("ab")),): value})
+            record = record.with_values({(draw(st.sampled_from("ab")),): value})
     return user_fact("app", record)
 
 
@@ -70,9 +70,12 @@ def test_a_revocation_survives_any_other_change_at_the_same_time():
 
 
 def test_a_removal_wins_and_a_user_made_anew_has_no_old_rights():
-    removal, granted = registry_of(MADE).removal("app"), changed(changed(grant=[WRITE]), b"second")
+    removal, granted = (
+        registry_of(MADE).removal_fact("app"),
+        changed(changed(grant=[WRITE]), b"second"),
+    )
     assert joined(removal, granted) is None
-    user = joined(registry_of(removal).creation("app", b"0", UserChange(), b"third"), granted)
+    user = joined(registry_of(removal).creation_fact("app", b"0", UserChange(), b"third"), granted)
     assert (user.info.grants, user.passwords) == ([], [b"third"])
 
 
@@ -115,22 +118,22 @@ def test_a_change_that_would_not_do_what_it_says_is_refused(change):
 @pytest.mark.parametrize("name", ["app", "", "a:b", "a\n", "local-admin", "x" * 65])
 def test_a_name_must_be_free_and_fit_a_login(name):
     with pytest.raises(BadRequest):
-        registry_of(MADE).creation(name, b"1", UserChange(), b"p")
+        registry_of(MADE).creation_fact(name, b"1", UserChange(), b"p")
 
 
 @pytest.mark.parametrize("count", [1, 3, 1000])
 def test_a_rate_allows_its_count_at_once_and_then_as_many_in_each_period(count):
     rates = RateLimiter(1.0)
-    assert [rates.take("a", count, 5.0) for _ in range(count)] == [0.0] * count
-    assert rates.take("a", count, 5.0) == pytest.approx(1 / count)
-    assert not rates.take("b", count, 5.0)
-    allowed = sum(not rates.take("a", count, 5.0 + step / 5000) for step in range(1, 10_001))
+    assert [rates.try_acquire("a", count, 5.0) for _ in range(count)] == [0.0] * count
+    assert rates.try_acquire("a", count, 5.0) == pytest.approx(1 / count)
+    assert not rates.try_acquire("b", count, 5.0)
+    allowed = sum(not rates.try_acquire("a", count, 5.0 + step / 5000) for step in range(1, 10_001))
     assert allowed == 2 * count
 
 
 def test_rates_keep_a_bounded_number_of_subjects():
     rates = RateLimiter(1.0)
     for subject in range(SUBJECTS_MAX + 1):
-        rates.take(subject, 1, 0.0)
-    assert rates.take(SUBJECTS_MAX, 1, 0.0)
-    assert not rates.take(0, 1, 0.0)
+        rates.try_acquire(subject, 1, 0.0)
+    assert rates.try_acquire(SUBJECTS_MAX, 1, 0.0)
+    assert not rates.try_acquire(0, 1, 0.0)

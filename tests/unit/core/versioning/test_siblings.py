@@ -93,7 +93,7 @@ class ReplicasAndClients(RuleBasedStateMachine):
         mine, theirs = self.replica(number), self.replica(other)
         clock = decode_clock(clock_of(encode_siblings(theirs.state)))
         merged = mine.state.merge(theirs.state)
-        missing = clock.missing_from(mine.state.clock())
+        missing = clock.count_unseen_by(mine.state.clock())
         assert missing == len(theirs.history.events - mine.history.known)
         assert mine.state.clock().merge(clock) == merged.clock()
         assert clock.covers(mine.state.clock()) is (merged == theirs.state)
@@ -389,6 +389,6 @@ def test_a_clock_tells_what_to_fetch_to_drop_and_to_repair(
 ) -> None:
     mine = Siblings(entries={A: (3, (b"a3",))})
     clock = DottedVersionVector(entries=theirs)
-    assert clock.missing_from(mine.clock()) == missing
+    assert clock.count_unseen_by(mine.clock()) == missing
     assert clock.superseded_dots() == gone
     assert clock.covers(mine.clock()) is not behind

@@ -12,7 +12,7 @@ from dynamo.core.encoding.codec import (
     encode_value,
     stamp_of,
     stamps_in,
-    unstamped,
+    without_stamp,
 )
 from dynamo.core.objects.dead_keys import death_ms
 from dynamo.core.values import Value
@@ -25,7 +25,7 @@ SECOND = stamps.term_after(FIRST, 1)
 
 
 def of_set(instant_us, base=b"", cluster=OWN):
-    return stamps.stamp_after(base, stamps.set_ballot(cluster, instant_us), 5)
+    return stamps.stamp_after(base, stamps.ballot_of_plain_set(cluster, instant_us), 5)
 
 
 def of_update(base, term=FIRST, floor_us=0, serial=5):
@@ -52,7 +52,7 @@ def test_a_stamp_is_found_whatever_the_length_of_the_state(actors, counter):
     seen = {bytes([number]) * 8: counter + number for number in range(actors)}
     value = to_value(Version(seen, stamp=of_set(7)), 0)
     assert stamp_of(encode_value(value)) == to_version(value).stamp == of_set(7)
-    assert unstamped(encode_value(value)) == encode_value(to_value(Version(seen), 0))
+    assert without_stamp(encode_value(value)) == encode_value(to_value(Version(seen), 0))
 
 
 def test_the_body_of_a_plain_object_is_never_taken_for_a_stamp():

@@ -7,7 +7,7 @@ import zlib
 import pytest
 
 from dynamo.http.flow.compression import AT_ONCE_MAX, LOOP_BYTES_MAX, WAITING_MAX, Compressor
-from dynamo.http.reply import HTML, PLAIN, VARY, HttpReply, Stream, text
+from dynamo.http.reply import HTML, PLAIN, VARY, HttpReply, StreamedReply, text_reply
 from tests.unit.http.talk import PLAIN as SENT_AS_PLAIN
 
 GZIP = {"Accept-Encoding": "gzip"}
@@ -116,8 +116,8 @@ async def test_a_reader_of_a_stream_has_each_batch_before_the_next_is_made():
             yield batch
 
     compressor = Compressor()
-    stream = await compressor.compressed(Stream(PLAIN, batches()))
-    assert isinstance(stream, Stream)
+    stream = await compressor.compress_reply(StreamedReply(PLAIN, batches()))
+    assert isinstance(stream, StreamedReply)
     reader = zlib.decompressobj(16 + 15)
     read = []
     async for piece in stream.chunks:
@@ -139,8 +139,8 @@ async def test_a_stream_that_nobody_reads_on_ends_where_it_comes_from():
             ended = True
 
     compressor = Compressor()
-    stream = await compressor.compressed(Stream(PLAIN, batches()))
-    assert isinstance(stream, Stream)
+    stream = await compressor.compress_reply(StreamedReply(PLAIN, batches()))
+    assert isinstance(stream, StreamedReply)
     await anext(stream.chunks)
     await stream.chunks.aclose()
     assert ended
@@ -160,13 +160,13 @@ async def test_a_large_answer_is_sent_as_it_is_where_too_many_wait_for_a_thread(
         compressor._threads.submit(all_began.wait, 60)
     large = HttpReply(200, PLAIN, bytes(LOOP_BYTES_MAX + 1))
     answers = asyncio.gather(
-        *(compressor.compressed(large) for _ in range(WAITING_MAX + 3)),
-        compressor.compressed(text(200, "small")),
+        *(compressor.compress_reply(large) for _ in range(WAITING_MAX + 3)),
+        compressor.compress_reply(text_reply(200, "small")),
     )
     asyncio.get_running_loop().call_soon(all_began.set)
     replies = await answers
     assert [reply is large for reply in replies] == [False] * WAITING_MAX + [True] * 3 + [False]
-    assert await compressor.compressed(large) is not large
+    assert await compressor.compress_reply(large) is not large
     compressor.close()
 
 
@@ -178,10 +178,10 @@ async def test_a_head_says_once_what_the_answer_varies_by():
         (HTML + "Vary: Accept\r\n", "Vary: Accept, Accept-Encoding\r\n"),
         ("X-Riak-Meta-M: Vary: Accept\r\n" + VARY, VARY),
     ):
-        packed = await compressor.compressed(HttpReply(200, head, b"body"))
+        packed = await compressor.compress_reply(HttpReply(200, head, b"body"))
         lines = packed.head.splitlines(keepends=True)
         assert [line for line in lines if line.startswith("Vary")] == [vary]
         assert "Content-Encoding: gzip\r\n" in lines
         assert all(line in lines for line in head.splitlines(keepends=True) if line[0] == "X")
-    assert await compressor.compressed(text(200, "")) == text(200, "")
+    assert await compressor.compress_reply(text_reply(200, "")) == text_reply(200, "")
     compressor.close()

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager, contextmanager
 import pytest
 
 from dynamo.api import large_answers
-from dynamo.api.large_answers import LargeAnswers
+from dynamo.api.large_answers import LargeAnswerBudget
 from dynamo.core.support.metrics import values_by_name
 from dynamo.errors import Overloaded
 from dynamo.http.server import connection
@@ -31,7 +31,7 @@ def _deadlines(monkeypatch):
 async def holding(*, room_for):
     """A server with a large value, and room for so many answers with it."""
     async with running(object_bytes_max=2**25) as node, serving(node) as server:
-        server.dispatcher.large_answers = LargeAnswers(room_for * len(BODY))
+        server.dispatcher.large_answers = LargeAnswerBudget(room_for * len(BODY))
         async with connected(server) as talk:
             await talk.put(K, BODY)
             await talk.put(f"{K}small", b"small")
@@ -115,7 +115,7 @@ async def test_an_answer_with_gzip_counts_as_large_as_it_is_sent():
 
 
 async def test_an_answer_larger_than_the_bound_goes_alone():
-    room = LargeAnswers(100)
+    room = LargeAnswerBudget(100)
     assert room.reserve(300)
     assert not room.reserve(1)
     room.release(300)
@@ -124,9 +124,11 @@ async def test_an_answer_larger_than_the_bound_goes_alone():
 
 async def test_waits_that_end_in_the_same_moment_leave_nothing_reserved(monkeypatch):
     monkeypatch.setattr(large_answers, "WAIT_S_MAX", 0.0)  # both end in the next turn
-    answers = LargeAnswers(100)
+    answers = LargeAnswerBudget(100)
     assert answers.reserve(80)
-    ends = await asyncio.gather(answers.wait(90), answers.wait(20), return_exceptions=True)
+    ends = await asyncio.gather(
+        answers.wait_to_reserve(90), answers.wait_to_reserve(20), return_exceptions=True
+    )
     assert [type(end) for end in ends] == [Overloaded, Overloaded]
     answers.release(80)
     assert answers.reserved_bytes == 0
@@ -134,9 +136,9 @@ async def test_waits_that_end_in_the_same_moment_leave_nothing_reserved(monkeypa
 
 async def test_who_comes_later_does_not_overtake(monkeypatch):
     monkeypatch.setattr(large_answers, "WAIT_S_MAX", 0.01)
-    room = LargeAnswers(100)
+    room = LargeAnswerBudget(100)
     assert room.reserve(60)
-    waiting = asyncio.create_task(room.wait(60))
+    waiting = asyncio.create_task(room.wait_to_reserve(60))
     await asyncio.sleep(0)
     assert not room.reserve(40)
     with pytest.raises(Overloaded):
@@ -163,7 +165,7 @@ async def test_a_value_that_grew_while_its_read_waited_needs_room_for_all_of_it(
     node, others_bytes, status
 ):
     async with serving(node) as server, connected(server) as talk, connected(server) as writer:
-        room = server.dispatcher.large_answers = LargeAnswers(200_000)
+        room = server.dispatcher.large_answers = LargeAnswerBudget(200_000)
         await writer.put(K, bytes(100_000))
         assert room.reserve(150_000)
         answer = asyncio.create_task(talk.get(K))

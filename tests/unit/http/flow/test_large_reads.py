@@ -6,7 +6,7 @@ import gc
 import pytest
 
 from dynamo.api import large_reads
-from dynamo.api.large_reads import AT_ONCE_MAX, VALUE_BYTES, LargeReads
+from dynamo.api.large_reads import AT_ONCE_MAX, VALUE_BYTES, LargeReadLimiter
 from dynamo.core.ids import Bucket, Key
 from dynamo.node.requests.key_request import KeyRequest
 from tests.unit.http.nodes import HeldReads, running, until
@@ -56,7 +56,7 @@ async def test_who_gets_no_turn_is_told_so(monkeypatch):
 
 
 def test_so_many_keys_are_remembered_and_no_more():
-    reads = LargeReads()
+    reads = LargeReadLimiter()
     keys = [Key(b"default", b"b", b"%d" % i) for i in range(5000)]
     for key in keys:
         reads.remember_large(key)

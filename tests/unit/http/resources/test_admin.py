@@ -29,7 +29,7 @@ async def test_members_are_as_the_node_describes_them(node, talk):
 
 async def test_a_node_is_removed_only_if_it_is_down_or_by_force(node, talk):
     add_members(node, n2=(0,), n3=(1,))
-    node.view.reached("n2")
+    node.view.mark_reachable("n2")
     removed = await talk.ask("DELETE", "/admin/members/n3")
     assert (removed.status, removed.headers["content-type"]) == (204, "application/json")
     assert (await talk.ask("DELETE", "/admin/members/n2")).status == 400
@@ -97,7 +97,7 @@ async def test_a_node_says_what_it_holds_itself(node, talk):
 async def test_a_node_says_what_its_deleted_keys_wait_for(node, talk):
     await talk.put("/buckets/b/keys/%ffk")
     await talk.ask("DELETE", "/buckets/b/keys/%ffk")
-    await node.maintenance.tombstones.look()
+    await node.maintenance.tombstones.scan()
     told = await read(talk, "/admin/tombstones")
     assert (told["node"], told["held"], told["owned"]) == ("n1", 1, 1)
     assert told["oldest_ms"] == STARTED_AT_MS

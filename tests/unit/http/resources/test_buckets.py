@@ -254,7 +254,7 @@ async def test_a_list_that_disks_fail_says_which(node, talk, monkeypatch):
         yield [b"k"]
         raise error
 
-    monkeypatch.setattr(node.key_lister, "keys", failing)
+    monkeypatch.setattr(node.key_lister, "list_keys", failing)
     told = await talk.get("/buckets/b/keys?keys=true")
     assert json.loads(told.body)["reason"] == error.reason
     first, last = stream(await talk.get("/buckets/b/keys?keys=stream"))
@@ -262,9 +262,9 @@ async def test_a_list_that_disks_fail_says_which(node, talk, monkeypatch):
 
 
 async def test_a_list_has_the_time_it_asks_for(node, talk, monkeypatch):
-    keys, of_types = Mock(wraps=node.key_lister.keys), Mock(wraps=node.key_lister.buckets)
-    monkeypatch.setattr(node.key_lister, "keys", keys)
-    monkeypatch.setattr(node.key_lister, "buckets", of_types)
+    keys, of_types = Mock(wraps=node.key_lister.list_keys), Mock(wraps=node.key_lister.list_buckets)
+    monkeypatch.setattr(node.key_lister, "list_keys", keys)
+    monkeypatch.setattr(node.key_lister, "list_buckets", of_types)
     await talk.get("/buckets/b/keys?keys=true&timeout=1")
     await talk.get("/buckets/b/keys?keys=true")
     await talk.get("/buckets?buckets=true")
@@ -293,8 +293,8 @@ async def test_a_bad_timeout_is_refused_wherever_a_list_could_be(talk, path, sta
 
 
 async def test_a_list_is_asked_of_as_many_as_a_read_is(node, talk, monkeypatch):
-    keys = Mock(wraps=node.key_lister.keys)
-    monkeypatch.setattr(node.key_lister, "keys", keys)
+    keys = Mock(wraps=node.key_lister.list_keys)
+    monkeypatch.setattr(node.key_lister, "list_keys", keys)
     await change(talk, B, {"props": {"n_val": 5, "r": 4, "allow_mult": True}})
     await talk.get("/buckets/b/keys?keys=true")
     await talk.get("/types/strict/buckets/b/keys?keys=true")
@@ -329,7 +329,7 @@ async def test_lists_that_come_whole_share_a_bound(node, monkeypatch):
             await may_end.wait()
 
     monkeypatch.setattr(buckets, "ALL_LISTS_BYTES_MAX", 100)
-    monkeypatch.setattr(node.key_lister, "keys", pages)
+    monkeypatch.setattr(node.key_lister, "list_keys", pages)
     async with serving(node) as server, connected(server) as one, connected(server) as other:
         slow = asyncio.create_task(one.get("/buckets/slow/keys?keys=true"))
         await until(is_held.is_set)
@@ -358,7 +358,7 @@ async def test_a_stream_to_an_old_client_ends_with_the_connection(talk, line):
 
 async def test_a_stream_nobody_hears_is_given_up(node, talk, monkeypatch):
     listing = endless()
-    monkeypatch.setattr(node.key_lister, "keys", lambda *_, **__: listing)
+    monkeypatch.setattr(node.key_lister, "list_keys", lambda *_, **__: listing)
     talk.writer.write(b"GET /buckets/b/keys?keys=stream HTTP/1.1\r\nHost: x\r\n\r\n")
     await talk.reader.readuntil(b'{"keys":["k"]}')
     talk.writer.close()

@@ -5,9 +5,9 @@ import pytest
 from jsonschema_rs import validator_for
 
 from dynamo.core.reports.key_copies import EXCERPT_BYTES_MAX
-from dynamo.http.description import document_bytes
+from dynamo.http.description import openapi_document_bytes
 
-DOCUMENT = json.loads(document_bytes("1"))
+DOCUMENT = json.loads(openapi_document_bytes("1"))
 REPORTS = [
     path.removeprefix("/admin/")
     for path, methods in DOCUMENT["paths"].items()

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from dynamo import Client, UsageWarning
-from dynamo.api.contexts import Contexts, context_for_key
+from dynamo.api.contexts import ContextBinder, context_for_key
 from dynamo.core.encoding.codec import bind_context, decode_context, encode_context
 from dynamo.core.ids import Key
 from dynamo.core.versioning.siblings import ShortContext
@@ -53,7 +53,7 @@ async def test_the_same_dots_count_unbound_but_not_from_another_key(talk, key_ha
 
 async def test_a_short_context_is_still_known_as_one(node):
     key, heads = Key(b"t", b"b", b"k"), ShortContext({b"an actor": 7})
-    encoded = Contexts(node).bound(key, encode_context(heads))
+    encoded = ContextBinder(node).bind_to_key(key, encode_context(heads))
     covered = context_for_key(key, decode_context(encoded))
     assert (type(covered), covered) == (ShortContext, heads)
 

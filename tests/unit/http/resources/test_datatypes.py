@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, values_of
-from dynamo.core.datatypes.updates import MEMBERS_MAX, Moment, state_after_update
+from dynamo.core.datatypes.updates import MEMBERS_MAX, UpdateContext, state_after_update
 from dynamo.core.datatypes.versions import DEPTH_MAX
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest
@@ -100,7 +100,7 @@ def test_any_json_is_refused_or_makes_a_key_of_the_bucket_s_kind(kind, said):
         update = parse_update(json.dumps(said).encode(), Kind(kind), 4)
     except BadRequest:
         return
-    state = state_after_update(EMPTY, b"a" * 8, 0, update, Moment(0, 0, 0, 3), 2**20).state
+    state = state_after_update(EMPTY, b"a" * 8, 0, update, UpdateContext(0, 0, 0, 3), 2**20).state
     assert content_of(values_of(state), 0).kind == kind
 
 

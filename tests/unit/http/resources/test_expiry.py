@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from dynamo.api.expiry import dormant_ttls
+from dynamo.api.expiry import dormant_ttl_warnings
 from tests.unit.http import nodes
 
 K = "/buckets/b/keys/k"
@@ -145,6 +145,6 @@ async def test_at_level_1_each_feature_is_refused_and_a_stored_ttl_has_no_effect
         assert (told.status, b"dynamo cluster upgrade" in told.body) == (409, True)
     assert (await talk.get(K)).status == 404
     assert TTL not in (await talk.put(K, b"v")).headers
-    assert ["'b'" in warning for warning in dormant_ttls(node)] == [True]
+    assert ["'b'" in warning for warning in dormant_ttl_warnings(node)] == [True]
     assert (await set_properties(talk, ttl_s=0)).status == 204
-    assert not dormant_ttls(node)
+    assert not dormant_ttl_warnings(node)

@@ -11,8 +11,8 @@ from prometheus_client.openmetrics.parser import (
 from prometheus_client.parser import text_string_to_metric_families as text_families
 
 from chaos.checkers.recordings.values import make_incompressible_text
-from dynamo.core.reports.verdict import judge
-from dynamo.core.support.metrics import Count, Gauge, Histogram, HistogramBuckets
+from dynamo.core.reports.verdict import judge_health
+from dynamo.core.support.metrics import CounterMetric, Gauge, Histogram, HistogramBuckets
 from dynamo.http.resources.metrics import MetricsHandler
 from dynamo.node.reports import reports
 from dynamo.node.stats import Counters, Stats
@@ -37,7 +37,7 @@ async def _scraped(talk):
 
 def _only(metric):
     """A metric as it comes back."""
-    text = MetricsHandler([metric], "n1", health=None).exposition("").body.decode()
+    text = MetricsHandler([metric], "n1", health=None).render_metrics("").body.decode()
     return next(family for family in text_families(text) if family.name == f"dynamo_{metric.name}")
 
 
@@ -97,7 +97,7 @@ def test_a_scrape_changes_nothing_that_is_counted():
     stats = Stats(lambda: 1000.0)
     stats.get_latency.add(0.25)
     metrics = MetricsHandler(stats.metrics, "n1", health=None)
-    first, second = (metrics.exposition("").body.splitlines() for _ in range(2))
+    first, second = (metrics.render_metrics("").body.splitlines() for _ in range(2))
     own = [line for line in first if line.startswith(b"dynamo_")]
     assert own
     assert own == [line for line in second if line.startswith(b"dynamo_")]
@@ -117,8 +117,8 @@ async def test_a_warning_that_cannot_wait_is_told_from_one_that_can(node, talk, 
         return [families[f"dynamo_{name}"].samples[0].value for name in ("verdict", "cannot_wait")]
 
     for nodes, expected in [(4, [1, 0]), (3, [1, 1])]:
-        verdict = judge(situation(nodes, down=["n3"]))
-        monkeypatch.setattr(reports, "judge", lambda _, verdict=verdict: verdict)
+        verdict = judge_health(situation(nodes, down=["n3"]))
+        monkeypatch.setattr(reports, "judge_health", lambda _, verdict=verdict: verdict)
         node.view.reachable.add(f"x{nodes}")  # ends the sharing of the last verdict
         assert await watched() == expected
 
@@ -144,7 +144,7 @@ def test_a_histogram_has_bounds_a_sum_and_a_number():
 
 def test_a_help_may_have_any_characters():
     said = 'a "word", a \\ and\na second line'
-    assert _only(Count("odd", said, lambda: 1)).documentation == said
+    assert _only(CounterMetric("odd", said, lambda: 1)).documentation == said
 
 
 @pytest.mark.parametrize("accept", [OPENMETRICS, PROMETHEUS])
@@ -188,9 +188,9 @@ _PIECES += ["escaping", "values", "dots", "q", " ", "\t", "x", "\udcff", "-", "1
 
 @given(st.lists(st.sampled_from(_PIECES), max_size=20).map("".join))
 def test_no_accept_header_breaks_a_scrape(accept):
-    reply = MetricsHandler([Count("things", "things", lambda: 1)], "n1", health=None).exposition(
-        accept
-    )
+    reply = MetricsHandler(
+        [CounterMetric("things", "things", lambda: 1)], "n1", health=None
+    ).render_metrics(accept)
     assert reply.status == 200
     assert b"dynamo_things_total 1.0" in reply.body
     assert reply.head.count("\r\n") == 2

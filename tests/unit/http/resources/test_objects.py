@@ -635,7 +635,7 @@ async def test_a_write_that_its_condition_stops_has_the_receipt_of_its_read(talk
 
 async def test_a_request_that_fails_has_a_receipt_too(node, talk):
     add_members(node, n2=(0,))
-    node.view.reached("n2")  # so it is asked, in vain
+    node.view.mark_reachable("n2")  # so it is asked, in vain
     for method, half, acks in [("PUT", "write", "1"), ("GET", "read", None)]:
         told = await talk.ask(method, "/types/two/buckets/b/keys/k?trace=true", PLAIN, b"x")
         assert (told.status, halves(told)) == (503, [half])
@@ -651,7 +651,9 @@ async def test_a_request_that_was_not_tried_has_no_receipt(talk):
 
 
 async def test_waiting_for_a_receipt_ends_with_the_requests_time(talk, monkeypatch):
-    monkeypatch.setattr(Trace, "answered", lambda self: None)  # so an answer is awaited for ever
+    monkeypatch.setattr(
+        Trace, "record_answer", lambda self: None
+    )  # so an answer is awaited for ever
     async with asyncio.timeout(10):
         told = await talk.put(f"{K}?trace=true&timeout=20")
     assert (told.status, halves(told)) == (204, ["write"])

@@ -15,7 +15,7 @@ async def preferred(node, monkeypatch):
     add_members(node, n2=(0,), n3=(2,), n4=(4,), n5=(5,))
     listed = node.ring.preference_list(node.ring.partition_of(ENCODED), 5).primaries
     monkeypatch.setattr(
-        node.links.heartbeats, "opinion", lambda peer: "down" if peer == listed[1] else "up"
+        node.links.heartbeats, "peer_status", lambda peer: "down" if peer == listed[1] else "up"
     )
     return listed
 

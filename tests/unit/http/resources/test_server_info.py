@@ -2,7 +2,7 @@ import asyncio
 import json
 
 from dynamo.api import api
-from dynamo.api.admission import Admission
+from dynamo.api.admission import AdmissionControl
 from dynamo.node.reports.last_minute import LastMinute
 from tests.unit.http.nodes import add_members, running, until
 from tests.unit.http.talk import talking
@@ -71,7 +71,9 @@ async def test_a_server_that_runs_looks_at_what_is_counted(node, monkeypatch):
 
 async def test_an_idle_server_measures_its_lag_again_at_the_next_request(node, monkeypatch):
     beats = []
-    monkeypatch.setattr(Admission, "update_limit", lambda self, elapsed_s: beats.append(self))
+    monkeypatch.setattr(
+        AdmissionControl, "update_limit", lambda self, elapsed_s: beats.append(self)
+    )
     monkeypatch.setattr(api, "BEAT_S", 0.001)
     async with talking(node) as talk:
         await until(lambda: beats and beats[0].on_request)
@@ -101,7 +103,7 @@ async def test_a_node_without_its_peers_is_ready_but_not_for_quorums():
         for front_end in ("http", "redis"):
             told = await talk.get(f"/ready?quorum={front_end}")
             assert (told.status, "0 of its 2 peers" in told.text) == (503, True)
-            node.view.reached("n2")
+            node.view.mark_reachable("n2")
             assert (await talk.get(f"/ready?quorum={front_end}")).status == 200
             node.view.reachable.discard("n2")
 

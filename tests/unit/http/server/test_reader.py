@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.http.server.heads import HEAD_BYTES_MAX, LargeHeads
+from dynamo.http.server.heads import HEAD_BYTES_MAX, LargeHeadBudget
 from dynamo.http.server.reader import BODY_AHEAD_BYTES, SLICE_BYTES, RequestReader
 
 GET = b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n"
@@ -17,7 +17,7 @@ UPGRADE = b"Connection: Upgrade\r\nUpgrade: h2c\r\n"
 
 def read(*pieces):
     """The requests in these reads, each with its body; and the error behind them."""
-    heads = LargeHeads()
+    heads = LargeHeadBudget()
     reader = RequestReader(heads, lambda: None)
     found = []
     for piece in pieces:
@@ -105,14 +105,14 @@ def test_no_part_of_a_request_may_be_endless(beginning, again):
 
 
 def test_parsing_waits_for_requests_to_be_taken():
-    reader = RequestReader(LargeHeads(), lambda: None)
+    reader = RequestReader(LargeHeadBudget(), lambda: None)
     for _ in range(3):
         reader.feed(GET * 1000)
     assert 0 < len(reader.requests) <= SLICE_BYTES / len(GET)
 
 
 def test_parsing_waits_for_a_body_to_be_read():
-    reader = RequestReader(LargeHeads(), lambda: None)
+    reader = RequestReader(LargeHeadBudget(), lambda: None)
     reader.feed(PUT + b"Content-Length: 9000000\r\n\r\n")
     request = reader.requests.pop()
     for _ in range(10):

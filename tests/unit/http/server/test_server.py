@@ -10,7 +10,7 @@ from dynamo.errors import StartupError
 from dynamo.http.flow import bodies
 from dynamo.http.server import clients, connection, sender
 from dynamo.http.server.server import HttpServer
-from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
 from tests.unit.http.nodes import HeldReads, running, until
 from tests.unit.http.talk import PLAIN, connected, serving, talking
 
@@ -73,7 +73,7 @@ async def test_a_write_that_too_few_replicas_can_take_is_refused(talk):
 async def test_a_write_that_finds_the_disk_full_is_refused():
     engine = MemoryEngine(Disk())
     async with running(engine=engine) as node, talking(node) as talk:
-        engine.fail_next_commit(Fault.FULL)
+        engine.fail_next_commit(CommitFault.FULL)
         told = await talk.put(K)
         assert told.status == 507
         assert "retry-after" not in told.headers
@@ -98,7 +98,7 @@ async def test_a_stream_that_fails_for_no_known_reason_is_cut_off(node, talk, ca
         yield [b"k"]
         raise RuntimeError("a slip")
 
-    monkeypatch.setattr(node.key_lister, "keys", one_page)
+    monkeypatch.setattr(node.key_lister, "list_keys", one_page)
     talk.writer.write(b"GET /buckets/b/keys?keys=stream HTTP/1.1\r\nHost: x\r\n\r\n")
     answer = await talk.reader.read()
     assert answer.endswith(b'{"keys":["k"]}\r\n')

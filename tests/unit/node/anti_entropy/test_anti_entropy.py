@@ -21,22 +21,22 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
-from dynamo.node.stores.catch_up import Inflow
+from dynamo.node.stores.catch_up import CatchUpTracker
 from dynamo.node.streaming.state_puller import StatePuller
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.caller import OnReply
-from dynamo.rpc.frames import FRAME_BYTES_MAX, Encoder
+from dynamo.rpc.frames import FRAME_BYTES_MAX, FrameEncoder
 from dynamo.rpc.messages.anti_entropy import (
     ListTreeKeys,
     ReadStates,
     ReadTrees,
-    StatesHeld,
+    StatesReply,
     TreeDigests,
     TreeKeys,
 )
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.coverage import KeysPage
-from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet, ReplicaPut
 from dynamo.rpc.server import Respond
 from dynamo.storage.derived_tables import ObjectChange
 from dynamo.storage.engine import Operation, PutRow
@@ -76,24 +76,24 @@ class Traffic:
     def __init__(self) -> None:
         self.counts: Counter[str] = Counter()
         self.bytes = 0
-        self._encoder = Encoder(FRAME_BYTES_MAX)
+        self._encoder = FrameEncoder(FRAME_BYTES_MAX)
 
     def request(self, request: Request) -> None:
         self.counts["messages"] += 1
         self.counts["objects"] += isinstance(request, ReplicaPut)
-        self.bytes += len(self._encoder.request(1, request, 2000, 1))
+        self.bytes += len(self._encoder.encode_request(1, request, 2000, 1))
 
     def reply(self, request: Request, reply: Reply) -> None:
         if isinstance(reply, TreeDigests):
             self.counts["hashes"] += len(reply.digests)
         elif isinstance(reply, TreeKeys):
             self.counts["entries"] += len(reply.keys)
-        elif isinstance(reply, StatesHeld):
+        elif isinstance(reply, StatesReply):
             self.counts["objects"] += len(reply.states)
         elif isinstance(request, ReplicaGet):
             self.counts["clocks" if request.version_only else "objects"] += 1
         assert not isinstance(reply, KeysPage)
-        self.bytes += len(self._encoder.reply(1, reply))
+        self.bytes += len(self._encoder.encode_reply(1, reply))
 
 
 class Node:
@@ -108,7 +108,7 @@ class Node:
         self.counters = Counters()
         self.trees = MerkleTrees(engine, PARTITIONS, RING.partition_of, lambda bucket: 3)
         self.objects = ObjectStore(engine, RING.partition_of, random.Random(me), [self.trees])
-        self.answers = TreeAnswers(view, self.trees, self.counters, Inflow(lambda: 0.0))
+        self.answers = TreeAnswers(view, self.trees, self.counters, CatchUpTracker(lambda: 0.0))
         hints = HintStore(engine, RING.partition_of, bytes_max=2**20, queued_bytes_max=2**20)
         self.peer: Node | InvalidPeer | None = None
         self._traffic = traffic
@@ -154,7 +154,7 @@ class Node:
     async def load(self) -> None:
         self.trees.begin_load(range(PARTITIONS))
         told = Told()
-        self.trees.barrier(told)
+        self.trees.call_when_durable(told)
         await told.error()
         for partition in range(PARTITIONS):
             while self.trees.load_page(partition, 1000):
@@ -173,7 +173,7 @@ def filled(names: Sequence[bytes]) -> Disk:
     for name in names:
         storage_key = storage_key_of(RING.partition_of(name).to_bytes(2, "big"), name)
         operations.append(PutRow(Table.OBJECTS, storage_key, seal(storage_key, name, OLD)))
-        trees.along([ObjectChange(storage_key, name, b"", OLD)], operations)
+        trees.add_derived_operations([ObjectChange(storage_key, name, b"", OLD)], operations)
     disk = Disk()
     for operation in sorted(operations, key=lambda operation: operation.key):
         disk.apply(operation)
@@ -271,14 +271,14 @@ async def test_a_comparison_in_small_pages_names_the_keys_that_differ_and_no_oth
         await other.merge(name, rng.choice([OLD, OLD, OLD, NEW]))
     found = [
         difference.key
-        async for page in one.anti_entropy.comparison(N2, 3).differences()
+        async for page in one.anti_entropy.new_comparison(N2, 3).find_differences()
         for difference in page
     ]
     assert len(found) == len(set(found))
     assert set(found) == {n for n in names if one.objects.get(n) != other.objects.get(n)}
 
 
-BITS = comparison.bits_of(range(PARTITIONS), PARTITIONS)
+BITS = comparison.partitions_to_bits(range(PARTITIONS), PARTITIONS)
 
 
 @pytest.mark.parametrize(
@@ -319,13 +319,13 @@ class InvalidPeer:
     """Gives the same answer to all requests."""
 
     def __init__(self, digests: TreeDigests, keys: TreeKeys) -> None:
-        states = StatesHeld([b"nonsense"], 0)  # the caller lets only the right type through
+        states = StatesReply([b"nonsense"], 0)  # the caller lets only the right type through
         self._replies = {ReadTrees: digests, ListTreeKeys: keys, ReadStates: states}
         self.asked = 0
 
     def answer(self, request: Request, respond: Respond) -> None:
         self.asked += 1
-        respond(self._replies.get(type(request), CopyHeld(b"nonsense")))
+        respond(self._replies.get(type(request), CopyReply(b"nonsense")))
 
 
 @pytest.mark.parametrize(
@@ -361,7 +361,7 @@ async def test_an_answer_with_a_wrong_number_of_partitions_is_invalid(
     node, _, _ = await pair(KEYS[:10])
     node.peer = InvalidPeer(TreeDigests([1], absent, [3]), TreeKeys([], [], b""))
     with pytest.raises(ProtocolError):
-        await anext(node.anti_entropy.comparison(N2, 3).differences())
+        await anext(node.anti_entropy.new_comparison(N2, 3).find_differences())
 
 
 @pytest.mark.parametrize("absent", [bytes(31), bytes(33)])
@@ -375,7 +375,7 @@ async def test_a_report_counts_a_replica_with_an_invalid_answer_as_silent(
 
         def answer(self, request: Request, respond: Respond) -> None:
             assert isinstance(request, ReadTrees)
-            respond(replace(other.answers.read(request), absent=absent))
+            respond(replace(other.answers.read_digests(request), absent=absent))
 
     node.peer = Padded(TreeDigests([], b"", []), TreeKeys([], [], b""))
     view = ClusterView(N1, PARTITIONS, PropertyRegistry({}, {}))

@@ -97,13 +97,15 @@ class Three:
         return known
 
     def pages(self):
-        return self.key_lister.keys(MINE, R2, Conflicts.SIBLINGS, timeout_s=10.0)
+        return self.key_lister.list_keys(MINE, R2, Conflicts.SIBLINGS, timeout_s=10.0)
 
     async def keys(self):
         return sorted([name async for page in self.pages() for name in page])
 
     async def buckets(self):
-        pages = self.key_lister.buckets(DEFAULT_BUCKET_TYPE, R2, Conflicts.SIBLINGS, timeout_s=10.0)
+        pages = self.key_lister.list_buckets(
+            DEFAULT_BUCKET_TYPE, R2, Conflicts.SIBLINGS, timeout_s=10.0
+        )
         return [name async for page in pages for name in page]
 
 
@@ -164,7 +166,7 @@ async def test_no_more_listings_are_at_work_than_may_be(monkeypatch):
     monkeypatch.setattr(listings, "LISTINGS_MAX", 1)
     three = Three()
     await three.hold(b"k", LIVE, LIVE)
-    at_work = three.key_lister.keys(MINE, R2, Conflicts.SIBLINGS, timeout_s=10.0)
+    at_work = three.key_lister.list_keys(MINE, R2, Conflicts.SIBLINGS, timeout_s=10.0)
     await anext(at_work)
     with pytest.raises(Overloaded):
         await three.keys()
@@ -187,9 +189,9 @@ async def test_where_the_newest_counts_a_copy_that_holds_a_value_and_a_tombstone
     behind = value.write(A, _written_at(4), value.context(), 0)
     await three.hold(b"gone, by a clock that is behind", value.merge(tombstone), behind)
     for conflicts in (Conflicts.LATEST, Conflicts.LAST_WRITE_WINS):
-        pages = three.key_lister.keys(MINE, R2, conflicts, timeout_s=10.0)
+        pages = three.key_lister.list_keys(MINE, R2, conflicts, timeout_s=10.0)
         assert [name async for page in pages for name in page] == [
             b"shown, by a clock that is behind"
         ]
-        names = three.key_lister.buckets(DEFAULT_BUCKET_TYPE, R2, conflicts, timeout_s=10.0)
+        names = three.key_lister.list_buckets(DEFAULT_BUCKET_TYPE, R2, conflicts, timeout_s=10.0)
         assert [name async for page in names for name in page] == [b"b"]

@@ -17,12 +17,12 @@ from dynamo.errors import (
     DeadlineExceeded,
     DynamoError,
     PeerLost,
-    PlacementPassed,
     QuorumError,
+    StaleEpoch,
     StorageError,
 )
 from dynamo.node.extensions.coverage import replica_scans, scans
-from dynamo.node.extensions.coverage.scans import Coverage, Scan
+from dynamo.node.extensions.coverage.scans import Coverage, PartitionScan
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.storage.hints.hint_format import hint_storage_key
@@ -79,7 +79,9 @@ class Others:
 def _page(copy, request):
     """A page as a replica answers it: long hints stand in another order than long objects."""
     target = NodeId(request.stands_in_for)
-    order = functools.partial(hint_storage_key, target, 0) if target else replica_scans.merge_order
+    order = (
+        functools.partial(hint_storage_key, target, 0) if target else replica_scans.merge_sort_key
+    )
     behind = order(request.after) if request.after else b""
     mine = (name for name in copy if RING.partition_of(name) == request.partition)
     rest = sorted((name for name in mine if order(name) > behind), key=order)
@@ -142,7 +144,7 @@ async def test_what_two_replicas_hold_is_told_once(one, other, limit, reachable)
         patch.setattr(scans, "PAGE_KEYS", limit)
         first, second = sorted(reachable)[:2]
         others = Others({first: one, second: other})
-        found = await told(Scan(0, coverage(others, reachable=reachable)))
+        found = await told(PartitionScan(0, coverage(others, reachable=reachable)))
     both = [*one.items(), *other.items()]
     live = {name for name, is_live in both if is_live}
     dead = {name for name, is_live in both if not is_live}
@@ -160,13 +162,13 @@ async def test_a_replica_that_fails_is_followed_by_one_that_goes_on(copy, limit,
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(scans, "PAGE_KEYS", limit)
         others = Others(dict.fromkeys((N1, N2, N3), copy), answers_left)
-        found = await told(Scan(0, coverage(others)))
+        found = await told(PartitionScan(0, coverage(others)))
     assert found == (sorted(name for name, is_live in copy.items() if is_live), [])
 
 
 async def test_a_stand_in_is_asked_for_whom_it_stands_in_and_only_where_it_must():
     others = Others({})
-    await told(Scan(0, coverage(others, reachable=(N1, N4, N5))))
+    await told(PartitionScan(0, coverage(others, reachable=(N1, N4, N5))))
     assert [(node, request.stands_in_for) for node, request in others.asked] == [
         (N1, ""),
         (N4, "n2"),
@@ -187,7 +189,7 @@ async def test_too_few_who_could_be_asked_is_an_error_before_anybody_is(
 ):
     others = Others({})
     with pytest.raises(QuorumError) as caught:
-        Scan(0, coverage(others, reachable=reachable, quorum=quorum)).begin()
+        PartitionScan(0, coverage(others, reachable=reachable, quorum=quorum)).begin()
     assert (caught.value.what, caught.value.got, caught.value.definite) == (what, got, True)
     assert others.asked == []
 
@@ -195,28 +197,30 @@ async def test_too_few_who_could_be_asked_is_an_error_before_anybody_is(
 async def test_too_few_who_last_is_an_error():
     others = Others({}, {N1: 0, N2: 0})
     with pytest.raises(QuorumError):
-        await told(Scan(0, coverage(others)))
+        await told(PartitionScan(0, coverage(others)))
 
 
 async def test_why_replicas_cannot_be_scanned_is_told():
     others = Others({}, dict.fromkeys(NODES, 0), StorageError("the disk is on fire"))
     with pytest.raises(QuorumError) as caught:
-        await told(Scan(0, coverage(others, reachable=(N1, N2))))
+        await told(PartitionScan(0, coverage(others, reachable=(N1, N2))))
     assert caught.value.reason == "n1: the disk is on fire; n2: the disk is on fire"
 
 
 async def test_whoever_failed_once_is_not_asked_for_the_next_partition():
     others = Others({}, {N2: 0})
     of_all = coverage(others)
-    await told(Scan(0, of_all))
+    await told(PartitionScan(0, of_all))
     others.asked.clear()
-    await told(Scan(0, of_all))
+    await told(PartitionScan(0, of_all))
     assert [node for node, _ in others.asked] == [N1, N3]
 
 
 async def test_a_scan_has_a_deadline():
     now_s = 0.0
-    scan = Scan(0, coverage(Others({N1: dict.fromkeys(NAMES, True)}), clock_s=lambda: now_s))
+    scan = PartitionScan(
+        0, coverage(Others({N1: dict.fromkeys(NAMES, True)}), clock_s=lambda: now_s)
+    )
     now_s = 10.0
     with pytest.raises(DeadlineExceeded):
         await scan.advance()
@@ -244,7 +248,7 @@ async def test_an_answer_that_makes_no_sense_is_a_failure(reply, reachable):
 
     of_all = coverage(others, reachable=reachable)
     of_all.send = send
-    assert await told(Scan(0, of_all)) == ([NAMES[0]], [])
+    assert await told(PartitionScan(0, of_all)) == ([NAMES[0]], [])
     assert of_all.failed
 
 
@@ -254,7 +258,7 @@ async def test_a_stand_in_with_too_many_hints_for_one_partition_fails(
     monkeypatch.setattr(replica_scans, "HINTED_BYTES_MAX", 1000)
     others = Others({N4: dict.fromkeys(NAMES, True)})
     with pytest.raises(QuorumError):
-        await told(Scan(0, coverage(others, reachable=(N1, N4))))
+        await told(PartitionScan(0, coverage(others, reachable=(N1, N4))))
 
 
 async def test_others_have_their_turn_while_a_node_asks_itself_for_many_hints(
@@ -280,7 +284,7 @@ async def test_others_have_their_turn_while_a_node_asks_itself_for_many_hints(
     of_all = coverage(Others({}), reachable=(N1, N4))
     of_all.send = send
     turn()
-    assert await told(Scan(0, of_all)) == (sorted(NAMES), [])
+    assert await told(PartitionScan(0, of_all)) == (sorted(NAMES), [])
     assert most <= 4
 
 
@@ -290,12 +294,12 @@ async def test_a_page_may_be_full_of_keys_that_are_live_and_dead(
     monkeypatch.setattr(scans, "PAGE_KEYS", len(NAMES))
 
     def send(node, request, timeout_s, on_reply):
-        in_order = sorted(NAMES, key=replica_scans.merge_order)
+        in_order = sorted(NAMES, key=replica_scans.merge_sort_key)
         asyncio.get_running_loop().call_soon(on_reply, node, KeysPage(in_order, in_order, b""))
 
     of_all = coverage(Others({}))
     of_all.send = send
-    assert await told(Scan(0, of_all)) == ([], sorted(NAMES))
+    assert await told(PartitionScan(0, of_all)) == ([], sorted(NAMES))
 
 
 def while_moving(others):
@@ -309,22 +313,22 @@ def while_moving(others):
 @pytest.mark.parametrize("failing", NODES)
 async def test_a_moving_partition_shows_what_a_quorum_of_either_set_holds(holders, failing):
     others = Others(dict.fromkeys(holders, dict.fromkeys(NAMES, True)), {failing: 0})
-    assert await told(Scan(0, while_moving(others))) == (sorted(NAMES), [])
+    assert await told(PartitionScan(0, while_moving(others))) == (sorted(NAMES), [])
 
 
 @pytest.mark.parametrize("failing", [(N2, N3), (N4, N5)])
 async def test_a_moving_partition_needs_a_quorum_of_each_set(failing):
     with pytest.raises(QuorumError) as caught:
-        await told(Scan(0, while_moving(Others({}, dict.fromkeys(failing, 0)))))
+        await told(PartitionScan(0, while_moving(Others({}, dict.fromkeys(failing, 0)))))
     assert (caught.value.got, caught.value.needed) == (1, 2)
 
 
 async def test_a_scan_that_is_refused_half_way_goes_on_with_the_new_replicas(monkeypatch):
     monkeypatch.setattr(scans, "PAGE_KEYS", 3)
     copies = dict.fromkeys(NODES, dict.fromkeys(NAMES, True))
-    others = Others(copies, {N1: 1, N2: 1}, PlacementPassed("moved"))
+    others = Others(copies, {N1: 1, N2: 1}, StaleEpoch("moved"))
     of_all = coverage(others)
-    scan = Scan(0, of_all)
+    scan = PartitionScan(0, of_all)
 
     def send(*message):
         others.send(*message)
@@ -340,23 +344,23 @@ async def test_any_two_nodes_scan_a_moving_partition_only_for_a_sloppy_quorum(re
     of_all = while_moving(Others({reachable[1]: dict.fromkeys(NAMES, True)}))
     of_all.view.reachable = set(reachable)
     with pytest.raises(QuorumError):
-        await told(Scan(0, of_all))
+        await told(PartitionScan(0, of_all))
     of_all.quorum = ReadQuorum(n=3, r=2)
-    assert await told(Scan(0, of_all)) == (sorted(NAMES), [])
+    assert await told(PartitionScan(0, of_all)) == (sorted(NAMES), [])
 
 
 async def test_a_sloppy_scan_needs_a_quorum_of_each_set_that_it_can_reach():
     of_all = while_moving(Others({}, {N2: 0, N3: 0}))
     of_all.quorum = ReadQuorum(n=3, r=2)
     with pytest.raises(QuorumError):
-        await told(Scan(0, of_all))
+        await told(PartitionScan(0, of_all))
 
 
 async def test_new_replicas_alone_do_not_meet_pr():
     of_all = coverage(Others({}), reachable=NODES[1:], quorum=ReadQuorum(n=1, r=1, pr=1))
     of_all.view.ring = moving(RING, (N2, N3, N4))
     with pytest.raises(QuorumError) as caught:
-        await told(Scan(0, of_all))
+        await told(PartitionScan(0, of_all))
     assert (caught.value.what, caught.value.got, caught.value.needed) == ("PR", 0, 1)
 
 
@@ -365,9 +369,9 @@ async def test_a_scan_pauses_while_its_node_lacks_the_placement_that_replicas_de
 
     def refuse(node, request, timeout_s, on_reply):
         asked.append(node)
-        asyncio.get_running_loop().call_soon(on_reply, node, PlacementPassed("passed"))
+        asyncio.get_running_loop().call_soon(on_reply, node, StaleEpoch("passed"))
 
     of_all.send = refuse
     with pytest.raises(TimeoutError):
-        await asyncio.wait_for(told(Scan(0, of_all)), 1)
+        await asyncio.wait_for(told(PartitionScan(0, of_all)), 1)
     assert 1 < asked.count(N1) <= 100

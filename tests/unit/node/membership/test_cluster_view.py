@@ -31,7 +31,7 @@ def fill(known: ClusterView) -> int:
     body = bytes(FACT_BYTES_MAX - 100)
     for number in range(FACTS_BYTES_MAX // len(body) + 1):
         try:
-            known.learn(later(number, body))
+            known.merge_fact(later(number, body))
         except Overloaded:
             return number
     raise AssertionError("there is no bound")
@@ -43,36 +43,36 @@ def test_the_bytes_of_facts_are_bounded_well_above_what_clients_may_change() -> 
     assert 3 * REGISTRY_BYTES_MAX < known.facts.size_bytes <= FACTS_BYTES_MAX
     assert len(known.facts) == count
     # What is not new, or takes no more space than before, needs none.
-    assert not known.learn(later(0))
-    assert known.learn(later(0)._replace(version=b"2"))
+    assert not known.merge_fact(later(0))
+    assert known.merge_fact(later(0)._replace(version=b"2"))
 
 
 def test_the_number_of_facts_is_limited() -> None:
     known = view()
     for number in range(FACTS_MAX - MEMBERS_MIN):
-        known.learn(later(number))
+        known.merge_fact(later(number))
     with pytest.raises(Overloaded):
-        known.learn(later(FACTS_MAX))
-    assert known.learn(later(0)._replace(version=b"2"))
-    assert known.learn(record(2))
+        known.merge_fact(later(FACTS_MAX))
+    assert known.merge_fact(later(0)._replace(version=b"2"))
+    assert known.merge_fact(record(2))
 
 
 def test_members_have_space_when_nothing_else_has() -> None:
     known = view()
     fill(known)
     for number in range(2, 20):
-        assert known.learn(record(number))
+        assert known.merge_fact(record(number))
     assert len(known.peers()) == 18
 
 
 def test_the_hash_of_the_members_depends_on_their_records_only() -> None:
     one, other = view(), view()
     for number in range(3):
-        one.learn(record(number))
-        other.learn(record(2 - number))
-    other.learn(later(0))
+        one.merge_fact(record(number))
+        other.merge_fact(record(2 - number))
+    other.merge_fact(later(0))
     assert one.members_hash == other.members_hash
     member = one.membership.get(NodeId("n2"))
     assert member is not None
-    one.say(member.removed())
+    one.publish_own_record(member.as_removed())
     assert one.members_hash != other.members_hash

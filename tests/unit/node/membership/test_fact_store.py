@@ -9,7 +9,7 @@ from dynamo.errors import CommitFailed
 from dynamo.node.membership import fact_store as fact_memory
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.storage.engine import PutRow
-from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
 from dynamo.storage.tables import Table
 
 OLD, NEW = Fact(b"mn1", b"1", b"old"), Fact(b"mn1", b"2", b"new")
@@ -43,7 +43,7 @@ async def test_fact_that_does_not_decode_is_left_out() -> None:
 
 async def test_fact_that_could_not_be_stored_is_reported() -> None:
     engine = MemoryEngine(Disk())
-    engine.fail_next_commit(Fault.FULL)
+    engine.fail_next_commit(CommitFault.FULL)
     with pytest.raises(CommitFailed):
         await FactStore(engine, FactRegistry([NEW])).save_durably(b"mn1")
 
@@ -55,7 +55,7 @@ async def test_fact_that_could_not_be_stored_is_stored_later(
     disk = Disk()
     engine = MemoryEngine(disk)
     memory = FactStore(engine, FactRegistry([OLD, Fact(b"mn2", b"1", b"x")]))
-    engine.fail_next_commit(Fault.FULL)
+    engine.fail_next_commit(CommitFault.FULL)
     memory.save(b"mn1")
     async with asyncio.timeout(5):
         await memory.step()

@@ -11,8 +11,8 @@ from dynamo.errors import OutcomeUnknown
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.membership.publisher import Publisher
-from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.node.membership.publisher import FactPublisher
+from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
 
 N1 = NodeId("n1")
 BUCKET = Bucket(DEFAULT_BUCKET_TYPE, b"b")
@@ -35,16 +35,16 @@ class Publishing:
         self.view = ClusterView(N1, 8, PropertyRegistry({}, {}, claimant=N1))
         self.engine = MemoryEngine(Disk())
         self.pushes = Pushes()
-        self.publisher = Publisher(
+        self.publisher = FactPublisher(
             self.view, FactStore(self.engine, self.view.facts), cast("Gossip", self.pushes)
         )
 
     async def publish(self, r: int) -> None:
-        await self.publisher.publish(self.view.properties.changed(BUCKET, {"r": r}, N1))
+        await self.publisher.publish(self.view.properties.change_fact(BUCKET, {"r": r}, N1))
 
     @property
     def r(self) -> object:
-        properties = self.view.properties.of(BUCKET)
+        properties = self.view.properties.properties_of(BUCKET)
         return None if properties is None else properties.r
 
 
@@ -57,7 +57,7 @@ async def test_a_published_fact_is_in_effect_and_sent_to_others() -> None:
 
 async def test_a_fact_that_could_not_be_stored_is_in_effect_and_not_definite() -> None:
     node = Publishing()
-    node.engine.fail_next_commit(Fault.FULL)
+    node.engine.fail_next_commit(CommitFault.FULL)
     with pytest.raises(OutcomeUnknown) as failed:
         await node.publish(1)
     assert not failed.value.definite

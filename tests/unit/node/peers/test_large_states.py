@@ -20,9 +20,9 @@ from dynamo.node.peers.large_states import (
 )
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import (
-    CopyHeld,
-    HeldLarge,
-    HeldPart,
+    CopyPartReply,
+    CopyReply,
+    LargeCopyReply,
     ReplicaGet,
     ReplicaGetPart,
     ReplicaPut,
@@ -42,7 +42,7 @@ class Peer(Replicas):
 
     def __init__(self, held=LARGE, part_bytes_max=100, **known):
         super().__init__()
-        self.held = CopyHeld(held, **known)
+        self.held = CopyReply(held, **known)
         self.stored = []
         self.transfer = LargeStateTransfer(
             self.send, part_bytes_max=part_bytes_max, timeout_s_max=10.0
@@ -89,8 +89,8 @@ async def test_a_small_state_is_sent_unchanged():
     peer.ask(request)
     assert peer.asked[-1][1] is request
     peer.ask(ReplicaGet(b"key", "", False))
-    peer.answer(N1, CopyHeld(SMALL))
-    assert peer.replies == [CopyHeld(SMALL)]
+    peer.answer(N1, CopyReply(SMALL))
+    assert peer.replies == [CopyReply(SMALL)]
 
 
 @pytest.mark.parametrize("may_lack", [False, True])
@@ -98,13 +98,13 @@ async def test_a_large_state_is_read_part_by_part(may_lack):
     asking, asked = Peer(), Peer(may_lack=may_lack)
     asking.ask(ReplicaGet(b"key", "n9", False))
     asking.is_answered_by(asked)
-    assert asking.replies == [CopyHeld(LARGE, may_lack)]
+    assert asking.replies == [CopyReply(LARGE, may_lack)]
 
 
 async def test_only_the_clock_of_a_large_state_goes_in_one_message():
     replies = []
     ask(Peer(part_bytes_max=10).answers, ReplicaGet(b"key", "", True), replies.append)
-    assert replies == [CopyHeld(LARGE)]
+    assert replies == [CopyReply(LARGE)]
 
 
 @pytest.mark.parametrize("other", [OTHER, SMALL, b""])
@@ -113,20 +113,20 @@ async def test_a_state_that_changes_during_the_read_is_read_anew(other):
 
     def change(request):
         if isinstance(request, ReplicaGetPart) and request.offset:
-            asked.held = CopyHeld(other)
+            asked.held = CopyReply(other)
 
     asking.ask(ReplicaGet(b"key", "", False))
     asking.is_answered_by(asked, change)
-    assert asking.replies == [CopyHeld(other)]
+    assert asking.replies == [CopyReply(other)]
 
 
 async def test_a_state_that_changes_all_the_time_is_given_up():
     asking = Peer()
     asking.ask(ReplicaGet(b"key", "", False))
-    asking.answer(N1, HeldLarge(200))
+    asking.answer(N1, LargeCopyReply(200))
     for number in range(2 * READS_MAX):
         assert not asking.replies
-        asking.answer(N1, HeldPart(b"x" * 100, 200, b"%d" % number, False))
+        asking.answer(N1, CopyPartReply(b"x" * 100, 200, b"%d" % number, False))
     assert isinstance(asking.replies[0], PeerLost)
 
 
@@ -184,5 +184,5 @@ async def test_a_large_state_gets_more_time_but_never_too_much():
     assert peer.timeouts_s[-1] <= 10.0
     peer = Peer()
     peer.ask(ReplicaGet(b"key", "", False), timeout_s=2.0)
-    peer.answer(N1, HeldLarge(BYTES_PER_S_MIN))
+    peer.answer(N1, LargeCopyReply(BYTES_PER_S_MIN))
     assert peer.timeouts_s[-1] == pytest.approx(3.0, abs=0.1)

@@ -16,7 +16,7 @@ from dynamo.node.repair.handoff import BATCH, BATCH_BYTES, UNIT_HINTS, WAITERS_M
 from dynamo.node.stats import Counters
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.replicas import CopyHeld, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet, ReplicaPut
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import Disk, MemoryEngine
 from tests.unit.node.contexts import node_context, stores_with
@@ -62,7 +62,7 @@ class Holder:
     def know(self, *nodes: NodeId, state: MemberState = MemberState.MEMBER) -> None:
         for number, node in enumerate(nodes):
             tokens = (number,) if state is MemberState.MEMBER else ()
-            self.view.learn(record(node, state, tokens).to_fact())
+            self.view.merge_fact(record(node, state, tokens).to_fact())
 
     async def sent(self, count: int) -> list[tuple[NodeId, bytes]]:
         """The nodes and keys of all unanswered writes; there must be `count`."""
@@ -85,7 +85,7 @@ class Holder:
 
     async def held(self) -> dict[NodeId, int]:
         await self.quiet()
-        return self.store.targets()
+        return self.store.counts_by_target()
 
 
 @contextlib.asynccontextmanager
@@ -119,7 +119,7 @@ async def test_hints_are_sent_in_order_and_limited_in_number_and_rate() -> None:
 
 
 async def test_a_node_without_clients_sends_more_hints_at_once(monkeypatch) -> None:
-    monkeypatch.setattr(Pace, "is_light", True)
+    monkeypatch.setattr(Pace, "is_load_light", True)
     async with holding(reachable=[N2]) as holder:
         await holder.keep(N2, *NAMES)
         start(holder)
@@ -204,8 +204,8 @@ async def test_a_refused_hint_is_dropped_if_its_target_has_the_write():
         assert asked == [ReplicaGet(key(name), "", True) for name in (b"1", b"2")]
         deleted = decode_siblings(state(A, b"x"))
         deleted = deleted.write(B, TOMBSTONE, deleted.context(), 0)
-        holder.replicas.answer(N2, CopyHeld(clock_of(encode_siblings(deleted))))
-        holder.replicas.answer(N2, CopyHeld(clock_of(state(B, b"y"))))
+        holder.replicas.answer(N2, CopyReply(clock_of(encode_siblings(deleted))))
+        holder.replicas.answer(N2, CopyReply(clock_of(state(B, b"y"))))
         assert await holder.held() == {N2: 1}
         assert holder.store.get(N2, key(b"2")) is not None
         assert holder.store.counts.delivered == 1
@@ -309,7 +309,7 @@ async def test_waiting_starts_delivery_immediately() -> None:
         start(holder)
         await holder.sent(0)
         holder.view.reachable.add(N2)
-        waiting = asyncio.ensure_future(holder.handoff.wait(5.0))
+        waiting = asyncio.ensure_future(holder.handoff.wait_for_delivery(5.0))
         await holder.sent(1)
         holder.answer_all(Done())
         assert counts(await waiting) == (1, {})
@@ -318,17 +318,20 @@ async def test_waiting_starts_delivery_immediately() -> None:
 async def test_waiting_ends_after_its_time_and_returns_what_is_left() -> None:
     async with holding() as holder:
         await holder.keep(N2, b"1", b"2")
-        assert counts(await holder.handoff.wait(0.001)) == (2, {N2: 2})
+        assert counts(await holder.handoff.wait_for_delivery(0.001)) == (2, {N2: 2})
 
 
 async def test_the_number_of_waiting_callers_is_limited() -> None:
     async with holding() as holder:
         await holder.keep(N2, b"1")
-        waiting = [asyncio.ensure_future(holder.handoff.wait(60.0)) for _ in range(WAITERS_MAX)]
+        waiting = [
+            asyncio.ensure_future(holder.handoff.wait_for_delivery(60.0))
+            for _ in range(WAITERS_MAX)
+        ]
         await asyncio.sleep(0)
         with pytest.raises(Overloaded):
-            await holder.handoff.wait(60.0)
+            await holder.handoff.wait_for_delivery(60.0)
         for one in waiting:
             one.cancel()
         await asyncio.gather(*waiting, return_exceptions=True)
-        assert counts(await holder.handoff.wait(0.001)) == (1, {N2: 1})
+        assert counts(await holder.handoff.wait_for_delivery(0.001)) == (1, {N2: 1})

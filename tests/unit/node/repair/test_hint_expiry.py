@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
-from dynamo.core.cluster.placement import Seat, first_placement
+from dynamo.core.cluster.placement import PlacementMember, first_placement
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.errors import BadRequest, Corrupted, PeerLost
@@ -127,7 +127,7 @@ class Keeper:
         for _ in range(500):
             await asyncio.sleep(0)
         assert not len(self.tasks)
-        return self.store.hints_held
+        return self.store.hint_count
 
     async def grow_old(self):
         """Let all hints become too old."""
@@ -196,7 +196,10 @@ async def test_a_write_on_two_machines_remains_on_two(other, left):
 @pytest.mark.parametrize(("machines", "left"), [("aabb", 1), ("babb", 0), ("aabc", 0), ("aaaa", 0)])
 async def test_two_primaries_on_one_machine_count_as_one(machines, left):
     keeper = Keeper([N2, N3, N4])
-    seats = {node: Seat(machine=on) for node, on in zip((N1, N2, N3, N4), machines, strict=True)}
+    seats = {
+        node: PlacementMember(machine=on)
+        for node, on in zip((N1, N2, N3, N4), machines, strict=True)
+    }
     keeper.view.ring = Ring(8, first_placement(seats, [(N2, N3, N4)] * 8))
     await keeper.keep(b"k")
     await keeper.grow_old()
@@ -277,7 +280,7 @@ async def test_the_oldest_hints_are_dropped_before_the_quota_is_full():
     await keeper.keep(*names[75:])
     left = await keeper.look()
     assert 75 - HINTS_AT_ONCE < left <= 75
-    assert [row.key for row in keeper.store.oldest()] == [key(name) for name in names[-left:]]
+    assert [row.key for row in keeper.store.oldest_rows()] == [key(name) for name in names[-left:]]
 
 
 async def test_hints_that_can_be_delivered_are_not_dropped_for_space():
@@ -293,7 +296,7 @@ async def test_hints_that_must_stay_do_not_block_others():
     keeper.refused = {key(b"%02d" % number) for number in range(20)}
     await keeper.grow_old()
     assert await keeper.look() == 20
-    assert {row.key for row in keeper.store.oldest()} == keeper.refused
+    assert {row.key for row in keeper.store.oldest_rows()} == keeper.refused
 
 
 async def test_the_pause_depends_on_the_duration_of_the_run():
@@ -326,8 +329,8 @@ async def test_no_hint_expires_because_the_wall_clock_is_corrected():
 
 def test_no_hint_is_too_old_before_the_process_is():
     age = HintAge(100.0)
-    assert [age.before_ms(now_s, 10**12) for now_s in (5.0, 50.0, 104.9)] == [None] * 3
-    assert age.before_ms(105.0, 10**12) is not None
+    assert [age.cutoff_ms(now_s, 10**12) for now_s in (5.0, 50.0, 104.9)] == [None] * 3
+    assert age.cutoff_ms(105.0, 10**12) is not None
 
 
 @given(jumps=st.lists(st.tuples(st.floats(0.1, 60.0), st.integers(-200_000, 200_000)), max_size=60))
@@ -340,7 +343,7 @@ def test_no_hint_expires_early_whatever_the_wall_clock_shows(jumps):
         now_s += passed_s
         ahead_ms += jump_ms
         wall_ms = int(now_s * 1000) + ahead_ms
-        before_ms = age.before_ms(now_s, wall_ms)
+        before_ms = age.cutoff_ms(now_s, wall_ms)
         if before_ms is not None:
             assert all(now_s - at_s >= 99.99 for at_s, stamp in hints if stamp < before_ms)
         hints.append((now_s, wall_ms))

@@ -14,13 +14,13 @@ from chaos.simulation.world import until
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import Bucket
-from dynamo.core.merkle import HashTree, digest_of, leaves_of, position_of
+from dynamo.core.merkle import HashTree, digest_of, leaf_count_of, position_of
 from dynamo.node.pacing import Pacer
 from dynamo.node.repair import scrubber
 from dynamo.node.repair.scrubber import Scrubber
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
-from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import storage_key_of
 from dynamo.storage.tables import Table
@@ -62,7 +62,7 @@ class Kept:
 
     async def _keep_loaded(self) -> None:
         while True:
-            await self.scrubber.keep_loaded()
+            await self.scrubber.keep_trees_loaded()
 
     def crash(self, survivors: int) -> None:
         self.task.cancel()
@@ -72,9 +72,9 @@ class Kept:
     async def settled(self) -> None:
         """Wait until all commits are done and the trees are loaded."""
         told = Told()
-        self.trees.barrier(told)
+        self.trees.call_when_durable(told)
         await told.error()
-        await until(lambda: not self.trees.unloaded(), within_s=60)
+        await until(lambda: not self.trees.unloaded_partitions(), within_s=60)
 
     async def merge(self, name: bytes, incoming: bytes) -> None:
         told = Told()
@@ -100,9 +100,9 @@ class Kept:
         for partition in range(PARTITIONS):
             for name, held in self.store.keys(partition, b"", b"", 1000)[0]:
                 tree = trees.setdefault(
-                    (partition, self.trees.n_of(name)), HashTree(leaves_of(PARTITIONS))
+                    (partition, self.trees.n_of(name)), HashTree(leaf_count_of(PARTITIONS))
                 )
-                tree.toggle(position_of(name), digest_of(name, clock_of(held)))
+                tree.toggle_digest(position_of(name), digest_of(name, clock_of(held)))
         return {of: leaves(tree) for of, tree in trees.items()}
 
     def indexed(self) -> dict[bytes | None, int | None]:
@@ -115,7 +115,7 @@ class Kept:
 
 def leaves(tree: HashTree) -> list[int]:
     """Digests of a few hundred parts of a tree, because different trees may have the same root."""
-    step = leaves_of(PARTITIONS) // 256
+    step = leaf_count_of(PARTITIONS) // 256
     return [tree.root, *(tree.digest(first, step) for first in range(0, 256 * step, step))]
 
 
@@ -140,13 +140,13 @@ def test_a_large_object_without_a_head_gets_one_and_is_then_checked_off_the_loop
         kept.crash(0)
         assert name not in kept.store.large
         await kept.settled()
-        await kept.scrubber.scrub(RING.partition_of(name))
+        await kept.scrubber.scrub_partition(RING.partition_of(name))
         await until(lambda: kept.store.large.clock(name) == clock_of(large), within_s=1)
         kept.engine.is_cold, on_loop = True, objects_read_on_loop(kept.engine)
-        await kept.scrubber.scrub(RING.partition_of(name))
+        await kept.scrubber.scrub_partition(RING.partition_of(name))
         assert (on_loop, kept.store.corrupted) == ([], 0)
         kept.disk.corrupt(Table.OBJECTS, kept.row(Table.OBJECTS, name), kept.rng)
-        await kept.scrubber.scrub(RING.partition_of(name))
+        await kept.scrubber.scrub_partition(RING.partition_of(name))
         assert kept.store.is_lost(name)
 
     in_loop(scenario)
@@ -172,13 +172,13 @@ actions = st.one_of(
 async def act(kept: Kept, action: tuple[str, bytes | None], turn: int) -> None:
     what, name = action
     if what == "fail":
-        kept.engine.fail_next_commit(Fault.FULL)
+        kept.engine.fail_next_commit(CommitFault.FULL)
     elif what == "wait":
         await asyncio.sleep(0)
     elif what == "settle":
         await asyncio.sleep(0.06)
     elif what == "crash":
-        kept.crash(survivors=turn % (kept.engine.under_way + 1))
+        kept.crash(survivors=turn % (kept.engine.pending_commit_count + 1))
     elif what == "unload":
         kept.trees.unload(range(PARTITIONS))
     elif name is None:
@@ -188,8 +188,8 @@ async def act(kept: Kept, action: tuple[str, bytes | None], turn: int) -> None:
     elif what == "merge":
         kept.store.merge(name, state(A, *[b"x"] * (1 + turn)), lambda error: None)
     elif what == "forget":
-        if (newest := kept.store.newest(name)) is not None:
-            kept.store.forget(name, newest, lambda error: None)
+        if (newest := kept.store.newest_state(name)) is not None:
+            kept.store.remove_if_unchanged(name, newest, lambda error: None)
     else:
         table = Table.OBJECTS if what == "damage" else Table.TREES
         if kept.disk.get(table, kept.row(table, name)) is not None:
@@ -209,11 +209,11 @@ def test_trees_and_index_match_the_objects_whatever_happened(
             kept.crash(survivors=0)  # no planned failure may happen from here on
             await kept.settled()
             for partition in range(PARTITIONS):
-                await kept.scrubber.scrub(partition)
+                await kept.scrubber.scrub_partition(partition)
             await asyncio.sleep(0.06)
             await kept.settled()
         assert kept.in_memory() == kept.by_objects()
-        assert kept.trees.keys() == len(kept.indexed())
+        assert kept.trees.key_count() == len(kept.indexed())
         held = {
             name: digest_of(name, clock_of(state))
             for partition in range(PARTITIONS)
@@ -233,7 +233,7 @@ def test_a_damaged_object_is_found_and_its_entry_removed() -> None:
         await kept.settled()
         kept.disk.corrupt(Table.OBJECTS, kept.row(Table.OBJECTS, KEYS[0]), random.Random(1))
         assert kept.in_memory()
-        await kept.scrubber.scrub(RING.partition_of(KEYS[0]))
+        await kept.scrubber.scrub_partition(RING.partition_of(KEYS[0]))
         await asyncio.sleep(1)
         await kept.settled()
         assert kept.store.corrupted == 1
@@ -321,7 +321,7 @@ def test_an_entry_without_an_object_is_removed() -> None:
         await kept.settled()
         storage_key = kept.row(Table.OBJECTS, KEYS[0])
         kept.disk.apply(DeleteRow(Table.OBJECTS, storage_key))
-        await kept.scrubber.scrub(RING.partition_of(KEYS[0]))
+        await kept.scrubber.scrub_partition(RING.partition_of(KEYS[0]))
         await asyncio.sleep(1)
         await kept.settled()
         assert kept.indexed() == {}
@@ -336,10 +336,10 @@ def test_keys_move_to_other_trees_when_their_bucket_gets_another_n() -> None:
         await kept.settled()
         assert {n for _, n in kept.in_memory()} == {3}
         kept.n_of = lambda bucket: 5
-        kept.trees.properties_changed()
+        kept.trees.on_properties_changed()
         await asyncio.sleep(1)
         await kept.settled()
-        assert {n for _, n in kept.in_memory()} == {5} == set(kept.trees.ns())
+        assert {n for _, n in kept.in_memory()} == {5} == set(kept.trees.n_vals())
 
     in_loop(scenario)
 
@@ -348,8 +348,8 @@ def test_a_change_of_properties_that_changes_no_n_loads_nothing() -> None:
     async def scenario(kept: Kept) -> None:
         await kept.merge(KEYS[0], state(A, b"x"))
         await kept.settled()
-        kept.trees.properties_changed()
-        assert kept.trees.unloaded() == []
+        kept.trees.on_properties_changed()
+        assert kept.trees.unloaded_partitions() == []
 
     in_loop(scenario)
 
@@ -395,6 +395,6 @@ def test_a_scrub_ends_although_a_damaged_storage_key_leads_backwards() -> None:
         kept.engine.keys = lambda *asked: [  # type: ignore[method-assign]
             damaged if storage_key == last else storage_key for storage_key in sound(*asked)
         ]
-        await asyncio.wait_for(kept.scrubber.scrub(0, rate_max=100), 10)
+        await asyncio.wait_for(kept.scrubber.scrub_partition(0, rate_max=100), 10)
 
     in_loop(scenario)

@@ -14,7 +14,7 @@ from dynamo.node.repair.scrubber import Scrubber
 from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
 from dynamo.storage import bucket_ns, tree_journal, tree_snapshots
 from dynamo.storage.engine import TREES_PREFIX
-from dynamo.storage.memory_engine import Fault, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import after_prefix
 from dynamo.storage.tables import Table
@@ -109,15 +109,15 @@ def test_a_power_cut_at_any_moment_leaves_the_trees_of_a_rebuild(history, journa
                 kept.disk.bytes_max ^= 2**40 | 2**20
             elif what == "n":
                 kept.n_of = lambda bucket, turn=turn: 1 + (len(bucket.bucket) + turn) % 3
-                kept.trees.properties_changed()
+                kept.trees.on_properties_changed()
             elif what == "share":
-                kept.trees.share((KEYS[0][:-2],) * (turn % 2))
+                kept.trees.track_shared_prefixes((KEYS[0][:-2],) * (turn % 2))
             else:
                 await act(kept, (what, name), turn)
             assert kept.wrongs() == []
         await asyncio.sleep(15)
         assert kept.wrongs() == wrong_partitions(kept.engine, kept.trees, PARTITIONS) == []
-        assert kept.trees.unloaded() == []
+        assert kept.trees.unloaded_partitions() == []
 
     run(scenario, journal_bytes)
 
@@ -130,7 +130,7 @@ def test_a_start_reads_no_entry_of_the_index_and_a_bounded_journal():
         for name in "get", "scan":
             right = getattr(engine, name)
             setattr(engine, name, lambda table, *a, r=right: read.add(table) or r(table, *a))
-        assert kept.restored(engine).keys() == len(MANY + LONG)
+        assert kept.restored(engine).key_count() == len(MANY + LONG)
         assert (read, kept.wrongs()) == ({Table.META}, [])
 
     run(scenario)
@@ -142,7 +142,7 @@ def test_listings_merge_the_journal_with_the_index_on_the_disk():
         await kept.checkpointer.close()
         await kept.filled(MANY[100:150])
         for name in MANY[:75]:
-            kept.store.forget(name, state(A, b"x"), lambda error: None)
+            kept.store.remove_if_unchanged(name, state(A, b"x"), lambda error: None)
         await kept.settled()
         index, listed = kept.trees.index, []
         assert kept.disk.count(Table.TREES) == 100
@@ -154,7 +154,7 @@ def test_listings_merge_the_journal_with_the_index_on_the_disk():
                 after = entries[-1].storage_key
         assert listed == sorted(MANY[75:150], key=index.storage_key)
         held = [name in listed for name in MANY]
-        assert [*map(index.holds, MANY)] == [*map(bool, index.digests(MANY))] == held
+        assert [*map(index.has_entry, MANY)] == [*map(bool, index.digests(MANY))] == held
         first = [name for name in MANY if RING.partition_of(name) == 0]
         assert index.digests_in(0, first) == index.digests(first)
 
@@ -164,7 +164,7 @@ def test_listings_merge_the_journal_with_the_index_on_the_disk():
 def test_a_write_that_builds_on_a_refused_one_voids_the_snapshots():
     async def scenario(kept):
         await kept.filled()
-        kept.engine.fail_next_commit(Fault.FULL)
+        kept.engine.fail_next_commit(CommitFault.FULL)
         for value in b"refused", b"stored":
             write_one(kept.store, KEYS[0], blind(value), lambda error: None)
         await asyncio.sleep(0.00011)
@@ -183,10 +183,10 @@ def test_damaged_rows_are_replaced_after_a_start(prefix):
         await kept.filled()
         kept.disk.corrupt(Table.META, kept.rows(prefix)[-1][0], random.Random(1))
         kept.crash(0)
-        assert kept.trees.unloaded()
+        assert kept.trees.unloaded_partitions()
         await asyncio.sleep(5)
         kept.crash(0)
-        assert (kept.trees.keys(), kept.wrongs()) == (len(KEYS), [])
+        assert (kept.trees.key_count(), kept.wrongs()) == (len(KEYS), [])
 
     run(scenario, 2**20)
 
@@ -194,7 +194,7 @@ def test_damaged_rows_are_replaced_after_a_start(prefix):
 def test_the_scrubber_replaces_a_wrong_tree_and_its_snapshot_and_leaves_right_ones_in_use():
     async def scenario(kept):
         await kept.filled()
-        kept.trees.trees_of(0)[3].toggle(1, 1)
+        kept.trees.trees_of(0)[3].toggle_digest(1, 1)
         await kept.checkpointer.close()
         kept.crash(0)
         right = kept.trees.trees_of(1)
@@ -202,7 +202,7 @@ def test_the_scrubber_replaces_a_wrong_tree_and_its_snapshot_and_leaves_right_on
         await kept.scrubber.scan()
         assert (kept.trees.mended, kept.trees.trees_of(1) is right) == (1, True)
         kept.crash(0)
-        assert (kept.trees.keys(), kept.wrongs()) == (len(KEYS), [])
+        assert (kept.trees.key_count(), kept.wrongs()) == (len(KEYS), [])
 
     with patch("dynamo.node.repair.scrubber.ROUND_S_MIN", 8):
         run(scenario)
@@ -216,16 +216,20 @@ def test_snapshots_are_used_only_while_each_bucket_has_its_n(monkeypatch, bucket
         await kept.filled()
         await kept.checkpointer.close()
         kept.crash(0)
-        assert (kept.trees.unloaded(), kept.trees.ns()) == ([], [2, 3])
+        assert (kept.trees.unloaded_partitions(), kept.trees.n_vals()) == ([], [2, 3])
         n_of, kept.n_of, kept.n_vals_hash = kept.n_of, lambda bucket: 5, b"changed"
         kept.crash(0)
-        assert len(kept.trees.unloaded()) == PARTITIONS
+        assert len(kept.trees.unloaded_partitions()) == PARTITIONS
         await asyncio.sleep(5)
         kept.crash(0)
-        assert (kept.trees.unloaded(), kept.trees.ns(), kept.wrongs()) == ([], [5], [])
+        assert (kept.trees.unloaded_partitions(), kept.trees.n_vals(), kept.wrongs()) == (
+            [],
+            [5],
+            [],
+        )
         kept.n_of = n_of
-        kept.trees.properties_changed()
-        assert len(kept.trees.unloaded()) == PARTITIONS
+        kept.trees.on_properties_changed()
+        assert len(kept.trees.unloaded_partitions()) == PARTITIONS
 
     run(scenario)
 
@@ -235,14 +239,14 @@ def test_a_full_disk_gets_the_space_of_the_journal_back_and_its_trees_are_stored
         await kept.filled(MANY)
         kept.disk.full, held_bytes = True, kept.disk.held_bytes
         for name in MANY[:4]:
-            kept.store.forget(name, state(A, b"x"), lambda error: None)
+            kept.store.remove_if_unchanged(name, state(A, b"x"), lambda error: None)
         await asyncio.sleep(10)
         assert (kept.rows(tree_journal.PREFIX), kept.wrongs()) == ([], [])
         assert kept.disk.held_bytes < held_bytes - 20 * len(MANY)
         kept.disk.full = False
         await asyncio.sleep(10)
         kept.crash(0)
-        assert (kept.trees.keys(), kept.wrongs()) == (len(MANY) - 4, [])
+        assert (kept.trees.key_count(), kept.wrongs()) == (len(MANY) - 4, [])
 
     run(scenario, 2**20)
 
@@ -253,7 +257,7 @@ def test_a_node_that_stops_leaves_no_journal():
         assert kept.rows(tree_journal.PREFIX)
         await kept.checkpointer.close()
         kept.crash(0)
-        assert (kept.rows(tree_journal.PREFIX), kept.trees.keys()) == ([], len(KEYS))
+        assert (kept.rows(tree_journal.PREFIX), kept.trees.key_count()) == ([], len(KEYS))
 
     run(scenario, 2**20)
 
@@ -265,7 +269,7 @@ def test_a_start_that_fails_before_it_restores_the_trees_leaves_their_snapshots(
         engine = MemoryEngine(kept.disk)
         trees = MerkleTrees(engine, PARTITIONS, RING.partition_of, kept.n_of)
         await TreeCheckpointer(engine, trees, kept.store, lambda: True).close()
-        assert kept.restored(engine).keys() == len(KEYS)
+        assert kept.restored(engine).key_count() == len(KEYS)
 
     run(scenario)
 
@@ -281,6 +285,6 @@ def test_a_store_with_only_an_index_gets_its_snapshots_while_it_takes_writes():
             write_one(kept.store, name, blind(b"new"), lambda error: None)
             await asyncio.sleep(0.001)
         kept.crash(0)
-        assert (kept.trees.keys(), kept.wrongs()) == (len(MANY), [])
+        assert (kept.trees.key_count(), kept.wrongs()) == (len(MANY), [])
 
     run(scenario)

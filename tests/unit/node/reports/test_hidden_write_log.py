@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from dynamo.core.buckets.eviction import Eviction
+from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.reports.hidden_writes import KEPT_S
@@ -17,13 +17,13 @@ def log_of(eviction, clock_s, *, consistent=False):
     properties = SimpleNamespace(
         conflicts=Conflicts.LATEST, eviction=eviction, consistent=consistent
     )
-    view = SimpleNamespace(properties=SimpleNamespace(of=lambda _: properties))
+    view = SimpleNamespace(properties=SimpleNamespace(properties_of=lambda _: properties))
     return HiddenWriteLog(view, clock_s, lambda: 0)
 
 
 def test_a_bucket_leaves_the_report_a_day_after_its_last_hidden_write():
     now_s = 0
-    log = log_of(Eviction.NONE, lambda: now_s)
+    log = log_of(EvictionPolicy.NONE, lambda: now_s)
     log.count(KEY, [VALUE, TOMBSTONE])
     now_s = KEPT_S - 1
     assert [one.writes for one in log.report()] == [2]
@@ -35,7 +35,7 @@ def test_a_bucket_leaves_the_report_a_day_after_its_last_hidden_write():
 
 
 def test_in_a_cache_a_hidden_tombstone_may_be_an_eviction_and_does_not_count():
-    log = log_of(Eviction("allkeys-random"), lambda: 0)
+    log = log_of(EvictionPolicy("allkeys-random"), lambda: 0)
     log.count(KEY, [TOMBSTONE])
     assert log.report() == []
     log.count(KEY, [VALUE])
@@ -43,6 +43,6 @@ def test_in_a_cache_a_hidden_tombstone_may_be_an_eviction_and_does_not_count():
 
 
 def test_a_consistent_bucket_counts_nothing_since_what_it_hides_was_outranked():
-    log = log_of(Eviction.NONE, lambda: 0, consistent=True)
+    log = log_of(EvictionPolicy.NONE, lambda: 0, consistent=True)
     log.count(KEY, [VALUE])
     assert (log.report(), log.metrics()[0].read()) == ([], 0)

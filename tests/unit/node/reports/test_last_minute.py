@@ -1,4 +1,4 @@
-from dynamo.core.support.metrics import Count, Gauge
+from dynamo.core.support.metrics import CounterMetric, Gauge
 from dynamo.node.reports.last_minute import LastMinute
 
 
@@ -9,8 +9,8 @@ class Counted:
         self.count = 7
         self.now_s = 1000.0
         metrics = [
-            Count("reads", "wanted", lambda: self.count),
-            Count("other", "not wanted", lambda: 1),
+            CounterMetric("reads", "wanted", lambda: self.count),
+            CounterMetric("other", "not wanted", lambda: 1),
             Gauge("reads_now", "no count", lambda: 3),
         ]
         self.minute = LastMinute(metrics, frozenset({"reads", "reads_now", "unknown"}))

@@ -1,7 +1,7 @@
 from dynamo.core.reports.node_health import Counts
 from dynamo.core.support.metrics import Gauge
 from dynamo.node.reports.machine import process_metrics
-from dynamo.node.reports.recorder import Recorder
+from dynamo.node.reports.recorder import MetricsRecorder
 from dynamo.node.stats import Stats
 from tests.unit.http.talk import talking
 from tests.unit.resp.talk import front_end
@@ -9,9 +9,9 @@ from tests.unit.resp.talk import front_end
 
 def test_the_use_of_the_cpu_is_its_time_for_each_second_and_unknown_without_the_metric():
     now = {"s": 0, "cpu_seconds": 0}
-    recorder = Recorder(Stats(int), lambda: now["s"], int)
+    recorder = MetricsRecorder(Stats(int), lambda: now["s"], int)
     assert recorder.cpu_cores(60) is None
-    recorder.watch([Gauge("cpu_seconds", "", lambda: now["cpu_seconds"])])
+    recorder.register_metrics([Gauge("cpu_seconds", "", lambda: now["cpu_seconds"])])
     now.update(s=20, cpu_seconds=5)
     assert recorder.cpu_cores(60) == 0.25
 

@@ -15,7 +15,7 @@ from dynamo.node.stats import Counters
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import (
     KEYS_MAX,
-    CopiesHeld,
+    CopiesReply,
     PutsFailed,
     ReplicaGets,
     ReplicaPut,
@@ -34,7 +34,7 @@ STATE = encode_siblings(EMPTY.write(b"a" * 8, bytes(100), {}, 0))
 def answering(*, takes_writes=True):
     objects = ObjectStore(MemoryEngine(Disk()), lambda _: 0, random.Random(1))
     replica = replica_with(objects=objects, hints=None, partitions=1)
-    replica.take_writes(takes_writes)
+    replica.set_accepts_writes(takes_writes)
     return BatchAnswers(replica, objects, Counters(), state_bytes_max=200)
 
 
@@ -62,7 +62,7 @@ async def test_a_write_that_fails_does_not_affect_the_others():
     assert replies[::2] == [Done(), Done()]
     assert isinstance(replies[1], CodecError)
     held = answers.get(ReplicaGets([A, B, C], [True] * 3, 1))
-    assert held == CopiesHeld([clock_of(STATE), b"", clock_of(STATE)], [])
+    assert held == CopiesReply([clock_of(STATE), b"", clock_of(STATE)], [])
 
 
 async def test_a_node_that_leaves_refuses_a_batch_of_writes():
@@ -88,7 +88,9 @@ async def test_writes_whose_time_is_up_are_not_sent():
 async def test_copies_that_do_not_fit_into_the_answer_are_skipped():
     answers = answering()
     await stored(answers, ReplicaPuts([A, B], [STATE] * 2, 1))
-    assert answers.get(ReplicaGets([A, B, C], [False] * 3, 1)) == CopiesHeld([STATE, b"", b""], [1])
+    assert answers.get(ReplicaGets([A, B, C], [False] * 3, 1)) == CopiesReply(
+        [STATE, b"", b""], [1]
+    )
 
 
 @pytest.mark.parametrize("reply", [PutsFailed([2], [0], [""], [True]), PutsFailed([0], [], [], [])])

@@ -19,7 +19,7 @@ from dynamo.core.versioning.siblings import (
 )
 from dynamo.errors import PeerLost
 from dynamo.node.requests.writes.context_expansion import ContextExpander
-from dynamo.rpc.messages.replicas import CopyHeld
+from dynamo.rpc.messages.replicas import CopyReply
 from tests.unit.core.versioning.model_causality import (
     NOTHING_SHOWN,
     Event,
@@ -56,7 +56,7 @@ class Replicas:
             self.silent.append(lambda: on_reply(node, PeerLost("no answer")))
             return
         data = bytes(clock_of(encode_siblings(held))) if isinstance(held, Siblings) else held
-        asyncio.get_running_loop().call_soon(on_reply, node, CopyHeld(data))
+        asyncio.get_running_loop().call_soon(on_reply, node, CopyReply(data))
 
     async def expand(self, heads: ShortContext) -> Context:
         contexts = ContextExpander(NodeId("n0"), lambda key: self.own, self.send)

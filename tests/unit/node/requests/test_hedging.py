@@ -16,17 +16,17 @@ from dynamo.node.requests.key_request import KeyRequest
 from dynamo.node.requests.reads.get import Reader
 from dynamo.node.requests.reads.latencies import SAMPLES, PeerLatencies
 from dynamo.node.requests.reads.read_batches import ReadBatches
-from dynamo.rpc.messages.replicas import MISSING, CopiesHeld, CopyHeld, ReplicaGets
+from dynamo.rpc.messages.replicas import MISSING, CopiesReply, CopyReply, ReplicaGets
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, TIME, Replicas, route
 
 ROUTE = route(())
 OLD = EMPTY.write(b"a" * 8, b"old", {}, 0)
 NEW = OLD.write(b"a" * 8, b"new", OLD.context(), 0)
 HELD = [
-    CopyHeld(MISSING),
-    CopyHeld(encode_siblings(OLD)),
-    CopyHeld(encode_siblings(NEW)),
-    CopyHeld(MISSING, may_lack=True),
+    CopyReply(MISSING),
+    CopyReply(encode_siblings(OLD)),
+    CopyReply(encode_siblings(NEW)),
+    CopyReply(MISSING, may_lack=True),
     PeerLost("gone"),
 ]
 
@@ -73,11 +73,11 @@ async def outcome(replicas, done, held):
             break
         node = min(replicas.names())
         request, reply = replicas.request_to(node), held[node]
-        if isinstance(reply, CopyHeld):
+        if isinstance(reply, CopyReply):
             if request.version_only in (True, [True]):
                 reply = replace(reply, data=clock_of(reply.data))
             if isinstance(request, ReplicaGets):
-                reply = CopiesHeld([reply.data], [0] * reply.may_lack)
+                reply = CopiesReply([reply.data], [0] * reply.may_lack)
         replicas.answer(node, reply)
     if not done.exception() and isinstance(done.result(), asyncio.Task):
         done = done.result()
@@ -129,12 +129,12 @@ def test_a_node_that_gives_a_partition_up_reads_its_copy_but_does_not_count():
 
 def test_a_read_of_a_moving_partition_does_not_rely_on_a_slow_peer():
     latencies = PeerLatencies(N1, lambda _: "")
-    latencies.answered(N3, 0.002)
-    latencies.overdue(N2)
+    latencies.record_answer(N3, 0.002)
+    latencies.record_overdue(N2)
     assert latencies.choose_among(ROUTE.slots, 2, {N1, N2}) is None
-    latencies.answered(N2, 0.003, was_overdue=True)
+    latencies.record_answer(N2, 0.003, was_overdue=True)
     assert latencies.choose_among(ROUTE.slots, 2, {N1, N2}) == (N1, [N2], [N3])
-    latencies.answered(N2, 0.005)
+    latencies.record_answer(N2, 0.005)
     assert latencies.choose_among(ROUTE.slots, 2, {N1, N2}) is None
 
 
@@ -152,7 +152,7 @@ async def test_all_are_asked_by_a_newcomer_with_stand_ins_and_if_too_few_keep_a_
 
 
 @pytest.mark.parametrize(
-    "reply", [CopiesHeld([], []), CopiesHeld([b"nonsense"], []), CopyHeld(MISSING)]
+    "reply", [CopiesReply([], []), CopiesReply([b"nonsense"], []), CopyReply(MISSING)]
 )
 async def test_an_answer_that_makes_no_sense_does_not_count(reply):
     replicas = Replicas()
@@ -165,21 +165,21 @@ async def test_an_answer_that_makes_no_sense_does_not_count(reply):
 
 def test_another_zone_is_asked_only_if_it_is_much_quicker_or_the_own_is_overdue():
     latencies = PeerLatencies(N3, {N1: "far", N2: "near", N3: "near"}.get)
-    latencies.answered(N1, 0.002)
-    latencies.answered(N2, 0.003)
+    latencies.record_answer(N1, 0.002)
+    latencies.record_answer(N2, 0.003)
     assert latencies.choose(ROUTE.slots, 2) == (N3, [N2], [N1])
-    latencies.overdue(N2)
+    latencies.record_overdue(N2)
     assert latencies.choose(ROUTE.slots, 2).witnesses == [N1]
-    latencies.answered(N2, 0.003, was_overdue=True)
+    latencies.record_answer(N2, 0.003, was_overdue=True)
     assert latencies.choose(ROUTE.slots, 2).witnesses == [N2]
-    latencies.answered(N2, 0.005)
+    latencies.record_answer(N2, 0.005)
     assert latencies.choose(ROUTE.slots, 2).witnesses == [N1]
 
 
 def test_the_p95_ignores_rare_and_old_delays():
     latencies = PeerLatencies(N1, lambda _: "")
     for took_s in [9.0] * SAMPLES + [0.01] * (SAMPLES - 3) + [5.0] * 3:
-        latencies.answered(N2, took_s)
+        latencies.record_answer(N2, took_s)
     assert latencies.p95_s(N2) == 0.01
-    latencies.answered(N2, 5.0)
+    latencies.record_answer(N2, 5.0)
     assert latencies.p95_s(N2) == 5.0

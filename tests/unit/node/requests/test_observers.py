@@ -1,13 +1,13 @@
 """Few slow and failed requests are told, however many there are."""
 
 from dynamo.errors import DeadlineExceeded
-from dynamo.node.requests.observers import NOTABLE_PER_S_MAX, Observers
+from dynamo.node.requests.observers import NOTABLE_PER_S_MAX, RequestObservers
 
 
 def test_a_flood_of_slow_requests_hides_neither_a_failure_nor_the_next_second():
     now_s = 5.0
-    observers = Observers(None, None, lambda: now_s, None)
-    assert sum(observers.allows(None) for _ in range(1000)) == NOTABLE_PER_S_MAX
-    assert observers.allows(DeadlineExceeded())
+    observers = RequestObservers(None, None, lambda: now_s, None)
+    assert sum(observers.may_report(None) for _ in range(1000)) == NOTABLE_PER_S_MAX
+    assert observers.may_report(DeadlineExceeded())
     now_s += 1
-    assert observers.allows(None)
+    assert observers.may_report(None)

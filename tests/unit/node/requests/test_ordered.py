@@ -22,5 +22,5 @@ async def test_a_merging_write_that_arrives_after_the_read_is_never_taken_for_re
         await paxos_steps.await_ballot(node.terms, delete)
         delete.attempt.route, delete.holders = node.view.route(delete.encoded, 1, sloppy=False), 1
         for _ in range(2):
-            with pytest.raises(paxos_steps.Unreplicated):
-                paxos_steps.stamping(node.terms, delete, arrived)
+            with pytest.raises(paxos_steps.NeedsWriteBack):
+                paxos_steps.assign_stamp(node.terms, delete, arrived)

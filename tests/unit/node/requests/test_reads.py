@@ -14,7 +14,7 @@ from dynamo.errors import DeadlineExceeded, PeerLost
 from dynamo.node.requests.reads.read import CopyRemoved, Read
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaGet, ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error, route
 
 PRIMARIES = (Slot(N1), Slot(N2), Slot(N3))
@@ -44,12 +44,12 @@ def _read(
     return replicas.read(ctx, b"key", route(slots), needed)
 
 
-def _whole(state: Siblings) -> CopyHeld:
-    return CopyHeld(encode_siblings(state))
+def _whole(state: Siblings) -> CopyReply:
+    return CopyReply(encode_siblings(state))
 
 
-def _version(state: Siblings) -> CopyHeld:
-    return CopyHeld(clock_of(encode_siblings(state)))
+def _version(state: Siblings) -> CopyReply:
+    return CopyReply(clock_of(encode_siblings(state)))
 
 
 async def test_own_copy_is_asked_for_the_object_and_the_others_for_versions() -> None:
@@ -84,8 +84,8 @@ async def test_key_that_nobody_holds_is_empty() -> None:
     replicas = Replicas()
     read = _read(replicas)
     read.start()
-    replicas.answer(N1, CopyHeld(MISSING))
-    replicas.answer(N2, CopyHeld(MISSING))
+    replicas.answer(N1, CopyReply(MISSING))
+    replicas.answer(N2, CopyReply(MISSING))
     assert (await read.done).is_empty
 
 
@@ -142,7 +142,7 @@ async def test_stale_primaries_are_repaired_once_all_have_answered() -> None:
     replicas.answer(N2, _version(OLD))
     await read.done
     assert counters.read_repairs == 0
-    replicas.answer(N3, CopyHeld(MISSING))
+    replicas.answer(N3, CopyReply(MISSING))
     assert replicas.names() == [N2, N3]
     for node in (N2, N3):
         request = replicas.request_to(node)
@@ -172,7 +172,7 @@ async def test_repairs_are_counted_by_what_the_replica_lacked() -> None:
     read.start()
     replicas.answer(N1, _whole(NEW))
     replicas.answer(N2, _version(OLD))
-    replicas.answer(N3, CopyHeld(MISSING))
+    replicas.answer(N3, CopyReply(MISSING))
     assert await read.done == NEW
     assert (counters.read_repairs_missing, counters.read_repairs_behind) == (1, 1)
 
@@ -186,7 +186,7 @@ async def test_no_repair_if_switched_off_or_too_late(
     read.start()
     replicas.answer(N1, _whole(NEW))
     replicas.answer(N2, _version(OLD))
-    replicas.answer(N3, CopyHeld(MISSING))
+    replicas.answer(N3, CopyReply(MISSING))
     assert await read.done == NEW
     assert replicas.asked == []
     assert counters.read_repairs == 0
@@ -198,7 +198,7 @@ async def test_stand_in_is_never_repaired() -> None:
     read.start()
     replicas.answer(N1, _whole(NEW))
     replicas.answer(N2, _version(NEW))
-    replicas.answer(N4, CopyHeld(MISSING))
+    replicas.answer(N4, CopyReply(MISSING))
     assert await read.done == NEW
     assert not replicas.asked
 
@@ -221,7 +221,7 @@ async def test_a_copy_that_is_removed_before_it_is_fetched_has_the_read_made_ane
     read.start()
     replicas.answer(N1, _whole(OLD))
     replicas.answer(N2, _version(NEW))
-    replicas.answer(N2, CopyHeld(MISSING))
+    replicas.answer(N2, CopyReply(MISSING))
     assert isinstance(read.done.exception(), CopyRemoved)
 
 
@@ -276,7 +276,7 @@ async def test_answer_that_does_not_decode_counts_as_a_failure() -> None:
     read = _read(replicas)
     read.start()
     replicas.answer(N1, _whole(NEW))
-    replicas.answer(N2, CopyHeld(b"nonsense"))
+    replicas.answer(N2, CopyReply(b"nonsense"))
     assert not read.done.done()
     replicas.answer(N3, _version(NEW))
     assert await read.done == NEW
@@ -296,10 +296,10 @@ async def test_only_missing_answers_without_notfound_ok_are_an_empty_answer() ->
     replicas = Replicas()
     read = _read(replicas, notfound_ok=False)
     read.start()
-    replicas.answer(N1, CopyHeld(MISSING))
-    replicas.answer(N2, CopyHeld(MISSING))
+    replicas.answer(N1, CopyReply(MISSING))
+    replicas.answer(N2, CopyReply(MISSING))
     assert not read.done.done(), "the third replica may have a value"
-    replicas.answer(N3, CopyHeld(MISSING))
+    replicas.answer(N3, CopyReply(MISSING))
     assert (await read.done).is_empty
 
 
@@ -307,8 +307,8 @@ async def test_tombstones_among_missing_answers_are_an_empty_answer_too() -> Non
     replicas = Replicas()
     read = _read(replicas, notfound_ok=False)
     read.start()
-    replicas.answer(N1, CopyHeld(MISSING))
-    replicas.answer(N2, CopyHeld(MISSING))
+    replicas.answer(N1, CopyReply(MISSING))
+    replicas.answer(N2, CopyReply(MISSING))
     replicas.answer(N3, _version(DELETED))
     assert not read.done.done(), "a clock does not tell a tombstone from a value"
     replicas.answer(N3, _whole(DELETED))
@@ -320,7 +320,7 @@ async def test_a_tombstone_is_no_empty_answer_while_a_value_may_come() -> None:
     read = _read(replicas, r=3, notfound_ok=False)
     read.start()
     replicas.answer(N1, _whole(DELETED))
-    replicas.answer(N2, CopyHeld(MISSING))
+    replicas.answer(N2, CopyReply(MISSING))
     assert not read.done.done()
     replicas.answer(N3, _version(NEW))
     replicas.answer(N3, _whole(NEW))
@@ -332,8 +332,8 @@ async def test_a_value_on_too_few_replicas_is_an_error_and_not_an_empty_answer()
     replicas = Replicas()
     read = _read(replicas, notfound_ok=False)
     read.start()
-    replicas.answer(N1, CopyHeld(MISSING))
-    replicas.answer(N2, CopyHeld(MISSING))
+    replicas.answer(N1, CopyReply(MISSING))
+    replicas.answer(N2, CopyReply(MISSING))
     replicas.answer(N3, _version(NEW))
     replicas.answer(N3, _whole(NEW))
     with quorum_error("R", got=1, needed=2):

@@ -7,13 +7,13 @@ import pytest
 from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.versioning.siblings import EMPTY
-from dynamo.errors import PlacementAhead, PlacementPassed
+from dynamo.errors import StaleEpoch, UnknownEpoch
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.replicas import MISSING, CopyHeld, ReplicaPut
+from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, route
 
 MOVING = route((), new=(N1, N2, N4))
-PASSED = PlacementPassed("passed")
+PASSED = StaleEpoch("passed")
 STATE = encode_siblings(EMPTY.write(b"a" * 8, b"value", {}, 0))
 
 
@@ -44,39 +44,39 @@ def writing(*answers):
 
 
 async def test_an_empty_newcomer_is_awaited_but_not_repaired():
-    replicas, read = reading((N1, CopyHeld(STATE)), (N3, CopyHeld(clock_of(STATE))))
+    replicas, read = reading((N1, CopyReply(STATE)), (N3, CopyReply(clock_of(STATE))))
     assert not read.done.done()
-    replicas.answer(N4, CopyHeld(MISSING))
+    replicas.answer(N4, CopyReply(MISSING))
     assert encode_siblings(read.done.result()) == STATE
-    replicas.answer(N2, CopyHeld(clock_of(STATE)))
+    replicas.answer(N2, CopyReply(clock_of(STATE)))
     assert not replicas.asked
 
 
 async def test_a_newcomer_that_lost_its_disk_does_not_count():
     _, read = reading(
-        (N1, CopyHeld(MISSING)), (N3, CopyHeld(MISSING)), (N4, CopyHeld(MISSING, may_lack=True))
+        (N1, CopyReply(MISSING)), (N3, CopyReply(MISSING)), (N4, CopyReply(MISSING, may_lack=True))
     )
     assert not read.done.done()
 
 
 @pytest.mark.parametrize(
-    "before", [[], [(N2, CopyHeld(clock_of(STATE)))]], ids=["asked", "fetched"]
+    "before", [[], [(N2, CopyReply(clock_of(STATE)))]], ids=["asked", "fetched"]
 )
 async def test_a_refused_read_begins_anew_and_repairs_nothing(before):
-    late = [(N3, CopyHeld(clock_of(STATE))), (N4, CopyHeld(MISSING))]
-    replicas, read = reading((N1, CopyHeld(MISSING)), *before, (N2, PASSED), *late)
-    assert isinstance(read.done.exception(), PlacementPassed)
+    late = [(N3, CopyReply(clock_of(STATE))), (N4, CopyReply(MISSING))]
+    replicas, read = reading((N1, CopyReply(MISSING)), *before, (N2, PASSED), *late)
+    assert isinstance(read.done.exception(), StaleEpoch)
     assert not replicas.asked
 
 
 async def test_a_refused_write_begins_anew_without_a_stand_in():
     replicas, write = writing((N1, Done()), (N3, PASSED), (N2, Done()))
-    assert isinstance(write.done.exception(), PlacementPassed)
+    assert isinstance(write.done.exception(), StaleEpoch)
     assert replicas.names() == [N4]
 
 
 async def test_a_primary_that_cannot_learn_the_placement_gets_a_hint_but_no_stand_in():
-    replicas, _ = writing((N1, Done()), (N2, PlacementAhead("behind")))
+    replicas, _ = writing((N1, Done()), (N2, UnknownEpoch("behind")))
     assert replicas.names() == [N3, N4, N1]
     assert replicas.request_to(N1) == ReplicaPut(b"key", STATE, N2)
 

@@ -16,7 +16,7 @@ from dynamo.node.requests.reads.read import Read
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.write import Write
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.replicas import MISSING, CopyHeld
+from dynamo.rpc.messages.replicas import MISSING, CopyReply
 from tests.unit.node.replicas import N1, N2, N3, N4, Replicas, quorum_error, route
 
 PRIMARIES = (Slot(N1), Slot(N2), Slot(N3))
@@ -75,7 +75,9 @@ class Traced:
 
     async def is_complete(self) -> bool:
         """Whether all nodes have answered."""
-        waiting = asyncio.create_task(self.trace.whole(asyncio.get_running_loop().time() + 60))
+        waiting = asyncio.create_task(
+            self.trace.wait_for_all_answers(asyncio.get_running_loop().time() + 60)
+        )
         await asyncio.sleep(0)
         await asyncio.sleep(0)
         whole = waiting.done()
@@ -95,8 +97,8 @@ async def test_a_read_tells_who_holds_which_version_and_whom_it_repaired() -> No
     traced = Traced()
     read = traced.read((Slot(N1), Slot(N2), Slot(N4, N3)))
     traced.now_s += 0.002
-    traced.replicas.answer(N1, CopyHeld(STATE))
-    traced.replicas.answer(N2, CopyHeld(clock_of(encode_siblings(OLD))))
+    traced.replicas.answer(N1, CopyReply(STATE))
+    traced.replicas.answer(N2, CopyReply(clock_of(encode_siblings(OLD))))
     await read.done
     assert replicas_of(traced.read_account()) == {
         N1: (Outcome.FOUND, tag(NEW)),
@@ -104,7 +106,7 @@ async def test_a_read_tells_who_holds_which_version_and_whom_it_repaired() -> No
         N4: (Outcome.NO_ANSWER, ""),
     }
     assert not await traced.is_complete()
-    traced.replicas.answer(N4, CopyHeld(MISSING))
+    traced.replicas.answer(N4, CopyReply(MISSING))
     assert replicas_of(traced.read_account())[N4] == (Outcome.MISSING, "")
     assert not await traced.is_complete(), "a repair is under way"
     traced.now_s += 0.003
@@ -121,9 +123,9 @@ async def test_a_read_tells_who_holds_which_version_and_whom_it_repaired() -> No
 async def test_a_receipt_waits_for_objects_that_are_fetched() -> None:
     traced = Traced()
     read = traced.read(r=1)
-    traced.replicas.answer(N1, CopyHeld(MISSING))
-    traced.replicas.answer(N2, CopyHeld(clock_of(STATE)))
-    traced.replicas.answer(N3, CopyHeld(MISSING))
+    traced.replicas.answer(N1, CopyReply(MISSING))
+    traced.replicas.answer(N2, CopyReply(clock_of(STATE)))
+    traced.replicas.answer(N3, CopyReply(MISSING))
     await read.done
     assert not await traced.is_complete()
     traced.replicas.answer(N2, PeerLost("n2 did not answer in time"))
@@ -136,7 +138,7 @@ async def test_failures_and_missing_answers_are_distinguished() -> None:
     read = traced.read()
     traced.replicas.answer(N1, StorageError("the disk cannot be read"))
     traced.replicas.answer(N2, PeerLost("n2 did not answer in time"))
-    traced.replicas.answer(N3, CopyHeld(b"nonsense"))
+    traced.replicas.answer(N3, CopyReply(b"nonsense"))
     with pytest.raises(QuorumError):
         await read.done
     replicas = traced.read_account().replicas
@@ -184,8 +186,8 @@ async def test_a_write_tells_who_stood_in_and_for_whom_a_hint_was_kept() -> None
 async def test_waiting_for_a_receipt_ends_at_its_deadline() -> None:
     traced = Traced()
     traced.write()
-    await traced.trace.whole(asyncio.get_running_loop().time() - 1.0)
-    await traced.trace.whole(asyncio.get_running_loop().time() + 0.001)
+    await traced.trace.wait_for_all_answers(asyncio.get_running_loop().time() - 1.0)
+    await traced.trace.wait_for_all_answers(asyncio.get_running_loop().time() + 0.001)
     assert replicas_of(traced.write_account())[N2] == (Outcome.NO_ANSWER, "")
 
 
@@ -193,25 +195,25 @@ async def test_an_invalid_receipt_of_a_forwarded_write_is_ignored(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     traced = Traced()
-    traced.trace.forwarded(N2, N1)
+    traced.trace.record_forward(N2, N1)
     with caplog.at_level(logging.ERROR):
-        traced.trace.receipt_came(N2, N1, "[", 0.5)
+        traced.trace.add_forwarded_receipt(N2, N1, "[", 0.5)
     assert [record.getMessage() for record in caplog.records] == ["a receipt makes no sense"]
     assert traced.write_account() == QuorumTrace(coordinator=N2, forwarded_by=N1)
 
 
 async def test_a_write_that_could_not_be_forwarded_names_this_node_as_coordinator() -> None:
     traced = Traced()
-    traced.trace.forwarded(N2, N1)
+    traced.trace.record_forward(N2, N1)
     traced.write()
     assert (traced.write_account().coordinator, traced.write_account().forwarded_by) == (N1, None)
 
 
 async def test_a_forwarded_write_tells_the_time_between_the_nodes() -> None:
     traced = Traced()
-    traced.trace.forwarded(N2, N1)
+    traced.trace.record_forward(N2, N1)
     receipt = '{"write":{"coordinator":"n2","met_ms":3,"took_ms":10,"replicas":[]}}'
-    traced.trace.receipt_came(N2, N1, receipt, 0.012)
+    traced.trace.add_forwarded_receipt(N2, N1, receipt, 0.012)
     assert traced.write_account() == QuorumTrace(
         coordinator=N2, forwarded_by=N1, met_ms=3.0, took_ms=10.0, hop_ms=2.0
     )

@@ -13,8 +13,8 @@ from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.versioning.siblings import EMPTY
-from dynamo.core.versioning.stamps import set_ballot, stamp_after
-from dynamo.errors import DeadlineExceeded, Outranked, QuorumError
+from dynamo.core.versioning.stamps import ballot_of_plain_set, stamp_after
+from dynamo.errors import BallotTooLow, DeadlineExceeded, QuorumError
 from dynamo.node.extensions.updates import paxos_steps, updater
 from tests.unit.http.nodes import running
 
@@ -28,7 +28,7 @@ def increment(node):
 
 
 async def test_a_coordinator_that_has_lost_its_promises_does_not_count_its_own_copy():
-    refilling = SimpleNamespace(is_over=False, may_lack=lambda _: True)
+    refilling = SimpleNamespace(is_over=False, may_have_lost=lambda _: True)
     async with running() as node:
         await increment(node)
         with patch.object(node.terms.acceptor, "_refill", refilling), pytest.raises(QuorumError):
@@ -36,11 +36,11 @@ async def test_a_coordinator_that_has_lost_its_promises_does_not_count_its_own_c
 
 
 async def test_a_set_must_be_above_the_floor():
-    at, above = (stamp_after(b"", set_ballot(b"here", at_us), 1) for at_us in (7, 8))
+    at, above = (stamp_after(b"", ballot_of_plain_set(b"here", at_us), 1) for at_us in (7, 8))
     async with running() as node:
         node.stores.promises.promise({}, 7, lambda _: None)
         node.terms.acceptor.check_write(encode_key(KEY), above)
-        with pytest.raises(Outranked):
+        with pytest.raises(BallotTooLow):
             node.terms.acceptor.check_write(encode_key(KEY), at)
 
 
@@ -50,16 +50,16 @@ async def test_a_merging_write_that_arrives_after_the_write_back_needs_another()
     async with running() as node:
         await paxos_steps.await_ballot(node.terms, request := increment(node))
         request.attempt.replicated_version = request.attempt.read_condition, replicated.clock()
-        assert paxos_steps.stamping(node.terms, request, replicated)
-        with pytest.raises(paxos_steps.Unreplicated):
-            paxos_steps.stamping(node.terms, request, replicated.write(b"b" * 8, value, {}, 0))
+        assert paxos_steps.assign_stamp(node.terms, request, replicated)
+        with pytest.raises(paxos_steps.NeedsWriteBack):
+            paxos_steps.assign_stamp(node.terms, request, replicated.write(b"b" * 8, value, {}, 0))
 
 
 async def test_no_expiry_is_final_if_the_read_of_all_primaries_fails():
     async with running() as node:
         (request := increment(node)).attempt.settled_ms = 1000
-        await request.steps._updater.settle(request, request.deadline_s)
+        await request.steps._updater.settle_expiry(request, request.deadline_s)
         assert request.attempt.settled_ms == 1000
-        with patch.object(updater, "read_again", side_effect=DeadlineExceeded):
-            await request.steps._updater.settle(request, request.deadline_s)
+        with patch.object(updater, "make_extra_read", side_effect=DeadlineExceeded):
+            await request.steps._updater.settle_expiry(request, request.deadline_s)
         assert request.attempt.settled_ms == 0

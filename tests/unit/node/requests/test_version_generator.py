@@ -20,7 +20,7 @@ from dynamo.node.requests.writes.version_generator import (
     VersionGenerator,
 )
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
 from dynamo.storage.objects import ObjectStore
 from tests.unit.node.contexts import node_context
 
@@ -43,12 +43,12 @@ class _Node:
                 siblings_max=siblings_max,
                 siblings_bytes_max=siblings_bytes_max,
             ),
-            SimpleNamespace(sure_ms=lambda: 0),
+            SimpleNamespace(synchronised_now_ms=lambda: 0),
             SimpleNamespace(
                 objects=ObjectStore(self.engine, lambda key: 0, rng),
                 hints=HintStore(self.engine, lambda key: 0),
                 engine=self.engine,
-                known=lambda _key: self.others,
+                merged_copy_and_hints=lambda _key: self.others,
             ),
         )
         self.versions.on_detached.append(self.detached.append)
@@ -125,13 +125,13 @@ async def test_siblings_that_are_too_large_together_are_refused() -> None:
 async def test_the_own_copy_is_not_written_for_a_while_after_a_failed_commit() -> None:
     node = _Node()
     for pause_s in (1.0, 2.0, 4.0):
-        node.engine.fail_next_commit(Fault.FULL)
+        node.engine.fail_next_commit(CommitFault.FULL)
         assert await node.write() is not None
         node.now_s += pause_s - 0.01
         assert await node.write() is None
         node.now_s += 0.01
     assert await node.write() is not None, "the pause is over"
-    node.engine.fail_next_commit(Fault.FULL)
+    node.engine.fail_next_commit(CommitFault.FULL)
     await node.write()
     node.now_s += 1.0
     assert await node.write() is not None
@@ -149,12 +149,12 @@ async def test_detached_writes_share_an_actor_until_a_node_returns() -> None:
 async def test_detached_writes_are_reported_and_kept_until_forgotten() -> None:
     node = _Node()
     await node.write()
-    assert (node.detached, node.versions.has_detached()) == ([], False)
+    assert (node.detached, node.versions.has_writes_without_local_copy()) == ([], False)
     for _ in range(2):
         node.write_detached(_new())
-    assert (node.detached, node.versions.has_detached()) == ([KEY, KEY], True)
+    assert (node.detached, node.versions.has_writes_without_local_copy()) == ([KEY, KEY], True)
     node.versions.forget(KEY)
-    assert not node.versions.has_detached()
+    assert not node.versions.has_writes_without_local_copy()
 
 
 async def test_a_write_to_the_own_copy_drops_detached_writes() -> None:
@@ -257,7 +257,7 @@ async def test_a_refused_detached_write_is_not_kept():
 async def test_a_write_that_was_taken_back_is_not_part_of_the_next(conflicts):
     node = _Node()
     state = node.write_detached(refused := _new(b"refused", conflicts=conflicts))
-    assert refused.replaces_for_good or node.versions.discard_unsent(KEY, state)
+    assert refused.replaces_all_values or node.versions.discard_unsent(KEY, state)
     after = node.write_detached(_new(b"next"))
     assert [decode_value(value).body for _, value in decode_siblings(after).dots()] == [b"next"]
 

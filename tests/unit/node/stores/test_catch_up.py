@@ -1,13 +1,13 @@
 """Hints that never end do not keep anti-entropy away for ever."""
 
-from dynamo.node.stores.catch_up import HINTS_S_MAX, Inflow
+from dynamo.node.stores.catch_up import HINTS_S_MAX, CatchUpTracker
 
 
 def test_a_steady_flow_of_hints_leaves_anti_entropy_about_half_of_the_time():
     active = []
-    inflow = Inflow(lambda: len(active))
+    catch_up_tracker = CatchUpTracker(lambda: len(active))
     while len(active) < 10 * HINTS_S_MAX:
-        inflow.note_hints()
-        active.append(inflow.is_active)
+        catch_up_tracker.note_hints()
+        active.append(catch_up_tracker.is_active)
     assert active[0]
     assert 0.4 < sum(active) / len(active) < 0.6

@@ -1,6 +1,6 @@
 """The pace that a node measures in a move."""
 
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from dynamo.node.streaming.copy_rate import BYTES_MIN, MoveMeter
 from dynamo.storage.engine import PutRow
 from dynamo.storage.memory_engine import Disk, MemoryEngine
@@ -14,10 +14,10 @@ async def test_the_pace_of_a_large_move_outlasts_a_small_move_and_a_restart():
     for name, size_bytes in (b"large", BYTES_MIN), (b"small", 1000):
         pace.begin()
         now_s += 60
-        pace.stalled()
+        pace.record_stall()
         batch = [PutRow(Table.OBJECTS, name, bytes(size_bytes))]
-        await committed(lambda on_commit, batch=batch: engine.commit(batch, on_commit))
+        await await_commit(lambda on_commit, batch=batch: engine.commit(batch, on_commit))
         now_s += 2
-        pace.copied()
+        pace.record_partition_copied()
         assert pace.copy_s == 2
     assert BYTES_MIN / 2 <= MoveMeter(engine, lambda: now_s).bytes_per_s < BYTES_MIN / 2 + 100

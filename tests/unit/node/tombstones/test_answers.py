@@ -13,13 +13,13 @@ from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, TombstoneSt
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.tombstones import (
     HeldPartitions,
-    TombstoneAsk,
+    TombstoneCheck,
     TombstoneCollect,
     TombstonePartitions,
     TombstonesKept,
-    TombstoneStands,
+    TombstoneStates,
 )
-from dynamo.storage.memory_engine import Fault
+from dynamo.storage.memory_engine import CommitFault
 from dynamo.storage.tables import Table
 from tests.unit.node.asking import ask
 from tests.unit.node.tombstone_cluster import (
@@ -37,9 +37,9 @@ DIGEST = digest_of(DELETED)
 
 async def standing(member: Member, key: bytes, digest: bytes = DIGEST) -> TombstoneState:
     """How a node stands to a key; values that went in this very second count."""
-    reply = await member.asked(TombstoneAsk([key], [digest], *member.watch.now()))
-    assert isinstance(reply, TombstoneStands)
-    return TombstoneState(reply.standings[0])
+    reply = await member.asked(TombstoneCheck([key], [digest], *member.watch.now()))
+    assert isinstance(reply, TombstoneStates)
+    return TombstoneState(reply.states[0])
 
 
 async def held(member: Member, since_s: float) -> list[int]:
@@ -105,8 +105,8 @@ async def test_invalid_questions_are_refused() -> None:
     answers, key = Cluster().owner.answers, key_named(b"k")
     many = [key] * (KEYS_MAX + 1)
     refused: list[Request] = [
-        TombstoneAsk(many, [b""] * len(many), 1, 0),
-        TombstoneAsk([key], [], 1, 0),
+        TombstoneCheck(many, [b""] * len(many), 1, 0),
+        TombstoneCheck([key], [], 1, 0),
         TombstoneCollect(many, [b""] * len(many)),
         TombstoneCollect([key], []),
         TombstonePartitions([0] * (PARTITIONS_MAX + 1), 1, 0),
@@ -116,7 +116,7 @@ async def test_invalid_questions_are_refused() -> None:
         with pytest.raises(BadRequest):
             ask(answers, request)
     with pytest.raises(CodecError):
-        ask(answers, TombstoneAsk([b"no key"], [b""], 1, 0))
+        ask(answers, TombstoneCheck([b"no key"], [b""], 1, 0))
 
 
 async def test_only_the_clock_of_a_value_is_compared_and_it_is_read_once() -> None:
@@ -193,7 +193,7 @@ async def test_a_node_with_detached_writes_or_a_new_process_lists_all_partitions
 
 async def test_the_question_about_partitions_fails_if_the_disk_does() -> None:
     member = Cluster().owner
-    member.engine.fail_next_commit(Fault.FLUSH)
+    member.engine.fail_next_commit(CommitFault.FLUSH)
     assert isinstance(await member.asked(TombstonePartitions([0], 1, 0)), DynamoError)
 
 
@@ -223,7 +223,7 @@ async def test_a_key_that_the_disk_does_not_drop_is_kept() -> None:
     cluster = Cluster()
     await cluster.delete()
     member = cluster.owner
-    member.engine.fail_next_commit(Fault.FULL)
+    member.engine.fail_next_commit(CommitFault.FULL)
     assert await collect(member, [cluster.key], [DIGEST]) == TombstonesKept([cluster.key])
     assert member.objects.get(cluster.key) == DELETED
 
@@ -232,6 +232,6 @@ async def test_a_node_that_is_asked_twice_answers_neither_before_the_disk_has() 
     cluster = Cluster()
     await cluster.delete()
     member = cluster.owner
-    member.engine.fail_next_commit(Fault.FULL)
+    member.engine.fail_next_commit(CommitFault.FULL)
     twice = [collect(member, [cluster.key], [DIGEST]) for _ in range(2)]
     assert await asyncio.gather(*twice) == [TombstonesKept([cluster.key])] * 2

@@ -15,10 +15,10 @@ from dynamo.node.tombstones.collector import NOT_CHECKED
 from dynamo.node.tombstones.questions import SETTLING
 from dynamo.rpc.messages.base import Done, Reply
 from dynamo.rpc.messages.tombstones import (
-    TombstoneAsk,
+    TombstoneCheck,
     TombstoneCollect,
     TombstonePartitions,
-    TombstoneStands,
+    TombstoneStates,
 )
 from dynamo.storage.engine import PutRow
 from dynamo.storage.tables import Table
@@ -56,7 +56,7 @@ async def test_a_key_that_is_deleted_on_all_primaries_is_collected_by_its_owner_
 async def test_a_key_is_asked_about_once_at_its_primaries_and_nowhere_else() -> None:
     cluster = await deleted_everywhere()
     await cluster.owner.look()
-    asked = {name: cluster.asked[name, TombstoneAsk] for name in NAMES}
+    asked = {name: cluster.asked[name, TombstoneCheck] for name in NAMES}
     assert asked == {name: int(name in cluster.primaries) for name in NAMES}
 
 
@@ -68,7 +68,7 @@ async def test_keys_of_many_partitions_share_a_question() -> None:
             await cluster.members[name].store(key, DELETED)
     await cluster.settle()
     assert await cluster.owner.look() == {}
-    assert cluster.asked[cluster.primaries[0], TombstoneAsk] == 1
+    assert cluster.asked[cluster.primaries[0], TombstoneCheck] == 1
     collected = cluster.owner.counters.tombstones_collected
     assert KEYS_MAX > collected > len(keys) / len(NAMES) / 2
 
@@ -78,7 +78,7 @@ async def test_a_recently_deleted_key_waits_and_no_node_is_asked() -> None:
     await cluster.settle()
     await cluster.delete()
     assert await cluster.owner.look() == {SETTLING: 1}
-    assert not any(kind is TombstoneAsk for _, kind in cluster.asked)
+    assert not any(kind is TombstoneCheck for _, kind in cluster.asked)
     await cluster.settle()
     assert await cluster.owner.look() == {}
 
@@ -101,7 +101,7 @@ async def test_a_long_pass_goes_on_with_newer_rounds(monkeypatch, is_restart: bo
             second.start()
         else:  # in a long pass, other keys' writes reach every slot of the tracker
             for key in keys:
-                second.watch.removed_key(key)
+                second.watch.record_key_removal(key)
         await cluster.settle()
 
     cluster.before[owner.view.me, TombstoneCollect, 1] = time_passes
@@ -137,11 +137,11 @@ async def test_an_entry_whose_key_is_not_deleted_is_removed() -> None:
     await cluster.owner.store(
         cluster.key, encode_siblings(EMPTY.write(Actor(b"B" * 8), b"", {}, 0))
     )
-    assert cluster.owner.list.held == 0
+    assert cluster.owner.list.entry_count == 0
     assert entry is not None
     cluster.owner.disk.apply(PutRow(Table.TOMBSTONES, storage_key, entry))
     await cluster.owner.look()
-    assert not any(kind is TombstoneAsk for _, kind in cluster.asked)
+    assert not any(kind is TombstoneCheck for _, kind in cluster.asked)
     await cluster.owner.store(key_named(b"other"), LIVE)  # behind it on the way to the disk
     report = cluster.owner.job.report()
     assert (report.held, report.owned, report.waits) == (0, 0, [])
@@ -155,7 +155,7 @@ async def test_a_node_that_cannot_be_reached_blocks_and_no_node_is_asked() -> No
     cluster.owner.view.reachable.discard(cluster.others[0])
     await cluster.round()
     assert is_blocked_by(cluster.others[0], await cluster.owner.look())
-    assert not any(kind is TombstoneAsk for _, kind in cluster.asked)
+    assert not any(kind is TombstoneCheck for _, kind in cluster.asked)
     [wait] = cluster.owner.job.report().waits
     assert wait.keys == [KeyName("default", "b", "k")]
 
@@ -232,7 +232,7 @@ async def test_a_process_that_restarted_since_the_last_round_delays_collection()
 
 async def test_a_change_of_members_since_the_last_round_blocks() -> None:
     cluster = await deleted_everywhere()
-    cluster.owner.view.say(replace(record(NAMES[4]), incarnation=2))
+    cluster.owner.view.publish_own_record(replace(record(NAMES[4]), incarnation=2))
     assert sum((await cluster.owner.look()).values()) == 1
     assert len(cluster.holders()) == 3
 
@@ -242,15 +242,15 @@ async def test_a_change_of_members_since_the_last_round_blocks() -> None:
     [
         PeerLost("gone"),
         Done(),
-        TombstoneStands([]),
-        TombstoneStands([0, 0]),
-        TombstoneStands([77]),
+        TombstoneStates([]),
+        TombstoneStates([0, 0]),
+        TombstoneStates([77]),
     ],
 )
 async def test_an_invalid_answer_blocks(answer: Reply) -> None:
     cluster = await deleted_everywhere()
     other = cluster.primaries[1]
-    cluster.before[other, TombstoneAsk, 1] = lambda: answer
+    cluster.before[other, TombstoneCheck, 1] = lambda: answer
     assert is_blocked_by(other, await cluster.owner.look())
     assert len(cluster.holders()) == 3
 
@@ -259,7 +259,7 @@ async def test_a_node_that_does_not_tell_its_partitions_is_asked_key_by_key() ->
     cluster = await deleted_everywhere()
     other = cluster.others[0]
     cluster.before[other, TombstonePartitions, 1] = lambda: PeerLost("gone")
-    cluster.before[other, TombstoneAsk, 1] = lambda: PeerLost("gone")
+    cluster.before[other, TombstoneCheck, 1] = lambda: PeerLost("gone")
     assert is_blocked_by(other, await cluster.owner.look())
 
 

@@ -7,7 +7,7 @@ import pytest
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
-from dynamo.node.calls import committed
+from dynamo.node.calls import await_commit
 from dynamo.node.stores import removal_tracker
 from dynamo.node.tombstones import expired_keys
 from tests.planted import expiry_bugs
@@ -26,7 +26,7 @@ async def store(cluster, state):
 async def holders_after_a_look(cluster, now_ms, **others_ms):
     for name, member in cluster.members.items():
         member.cluster_ms = others_ms.get(name, now_ms)
-    await cluster.owner.expired.look()
+    await cluster.owner.expired.scan()
     return len(cluster.holders())
 
 
@@ -35,7 +35,7 @@ async def test_a_quiet_key_is_collected_as_soon_as_it_has_expired():
     await store(cluster, EXPIRING)
     await cluster.settle()
     assert [await holders_after_a_look(cluster, now_ms) for now_ms in (99, 100)] == [3, 0]
-    assert not cluster.owner.expired.held
+    assert not cluster.owner.expired.tombstone_count
 
 
 @pytest.mark.parametrize("bug", [None, expiry_bugs.collects_at_once])
@@ -66,7 +66,7 @@ async def test_a_key_is_in_the_list_that_its_state_belongs_in():
     for value in (VALUE, encode_value(deleted), VALUE, encode_value(lasting)):
         state = state.write(A, value, state.version_vector(), 0)
         await owner.store(cluster.key, encode_siblings(state))
-        counts.append((owner.list.held, owner.list.expiring.held))
+        counts.append((owner.list.entry_count, owner.list.expiring.entry_count))
     assert counts == [(0, 1), (1, 0), (0, 1), (0, 0)]
 
 
@@ -76,7 +76,7 @@ async def test_collecting_a_key_delays_no_key_in_the_same_slot(monkeypatch):
     await store(cluster, EXPIRING)
     await cluster.owner.store(other := key_named(b"other"), EXPIRING)
     await cluster.settle()
-    await committed(
+    await await_commit(
         lambda done: cluster.owner.objects.collect_batch([other], lambda *_: True, done)
     )
     assert await holders_after_a_look(cluster, 100) == 0
@@ -85,13 +85,13 @@ async def test_collecting_a_key_delays_no_key_in_the_same_slot(monkeypatch):
 async def test_a_key_that_is_collected_before_it_is_durable_leaves_no_entry():
     node, key = Cluster().owner, key_named(b"k")
     node.objects.merge(key, EXPIRING, lambda _: None)
-    await committed(lambda done: node.objects.collect_batch([key], lambda *_: True, done))
-    assert (node.objects.get(key), node.expired.held) == (None, 0)
+    await await_commit(lambda done: node.objects.collect_batch([key], lambda *_: True, done))
+    assert (node.objects.get(key), node.expired.tombstone_count) == (None, 0)
 
 
 async def test_the_keys_that_wait_in_a_long_list_are_estimated(monkeypatch):
     monkeypatch.setattr(expired_keys, "COUNTED_ENTRIES", 300)
     cluster, states = Cluster(), [(key_named(b"%d" % n), EXPIRING) for n in range(800)]
-    await committed(lambda done: cluster.owner.objects.merge_batch(states, done))
+    await await_commit(lambda done: cluster.owner.objects.merge_batch(states, done))
     await holders_after_a_look(cluster, 100)
     assert cluster.owner.expired.waiting.keys == pytest.approx(800, rel=0.15)

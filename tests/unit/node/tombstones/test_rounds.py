@@ -8,7 +8,7 @@ from dynamo.core.cluster.membership import MemberState
 from dynamo.core.ids import NodeId
 from dynamo.errors import PeerLost
 from dynamo.rpc.messages.base import Done, Reply
-from dynamo.rpc.messages.tombstones import TombstoneClock, TombstoneRound
+from dynamo.rpc.messages.tombstones import TombstoneClock, TombstoneClockPoll
 from tests.unit.node.asking import ask
 from tests.unit.node.tombstone_cluster import (
     DELETED,
@@ -72,7 +72,7 @@ async def test_a_round_without_all_answers_does_not_count() -> None:
 async def test_an_invalid_answer_blocks_a_round(answer: Reply) -> None:
     cluster = Cluster()
     other = cluster.others[0]
-    cluster.before[other, TombstoneRound, 1] = lambda: answer
+    cluster.before[other, TombstoneClockPoll, 1] = lambda: answer
     await cluster.round()
     assert cluster.owner.rounds.obstacle.startswith(other)
 
@@ -91,11 +91,11 @@ async def test_a_change_of_members_restarts_the_waits_and_joiners_are_asked_too(
     cluster = Cluster()
     await cluster.settle()
     for one in cluster.members.values():
-        one.view.say(replace(record(NAMES[4]), incarnation=2))
+        one.view.publish_own_record(replace(record(NAMES[4]), incarnation=2))
     await cluster.round()
     assert settled_s(cluster) is None
     joiner = replace(record(NAMES[0], MemberState.JOINING), node_id=NodeId("n9"))
-    cluster.owner.view.say(joiner)
+    cluster.owner.view.publish_own_record(joiner)
     await cluster.round()
     assert cluster.owner.rounds.obstacle.startswith("n9")
 
@@ -105,13 +105,13 @@ async def test_a_removed_node_is_not_asked_once_all_know() -> None:
     gone, last = cluster.others
     for name in NAMES:
         if name not in (gone, last):
-            cluster.members[name].view.say(record(gone).removed())
+            cluster.members[name].view.publish_own_record(record(gone).as_removed())
     await cluster.round()
     assert cluster.owner.rounds.obstacle.startswith(last)
-    cluster.members[last].view.say(record(gone).removed())
+    cluster.members[last].view.publish_own_record(record(gone).as_removed())
     await cluster.round()
     assert cluster.owner.rounds.obstacle == ""
-    assert cluster.asked[gone, TombstoneRound] == 0
+    assert cluster.asked[gone, TombstoneClockPoll] == 0
 
 
 async def test_a_node_answers_a_round_after_its_pending_writes_are_on_disk() -> None:
@@ -122,7 +122,7 @@ async def test_a_node_answers_a_round_after_its_pending_writes_are_on_disk() -> 
     member.objects.merge(cluster.key, DELETED, lambda error: None)
     ask(
         member.answers,
-        TombstoneRound(),
+        TombstoneClockPoll(),
         lambda reply: durable.append(
             member.objects.get(cluster.key) == DELETED
             and reply == TombstoneClock(member.view.members_hash, 1, int(took_s * 1000))
@@ -130,5 +130,5 @@ async def test_a_node_answers_a_round_after_its_pending_writes_are_on_disk() -> 
     )
     cluster.now_s += 1
     assert not durable
-    await member.asked(TombstoneRound())
+    await member.asked(TombstoneClockPoll())
     assert durable == [True]

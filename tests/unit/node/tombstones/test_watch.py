@@ -25,7 +25,9 @@ class Clocked(RemovalTracker):
         super().__init__(lambda: self.now_s, partition_of, partitions=PARTITIONS, process=process)
 
     def is_quiet(self, key: bytes, since: ProcessTimestamp) -> bool:
-        return not self.unquiet([storage_key_of(partition_prefix(partition_of(key)), key)], since)
+        return not self.recently_removed_keys(
+            [storage_key_of(partition_prefix(partition_of(key)), key)], since
+        )
 
 
 def test_a_key_is_quiet_since_its_last_value_was_removed() -> None:
@@ -34,7 +36,7 @@ def test_a_key_is_quiet_since_its_last_value_was_removed() -> None:
     assert not watch.is_quiet(key(1), ProcessTimestamp(1, 0))
     assert watch.is_quiet(key(1), before)
     watch.now_s += 5
-    watch.removed_key(key(1))
+    watch.record_key_removal(key(1))
     assert not watch.is_quiet(key(1), before)
     assert not watch.is_quiet(key(1), watch.now()), (
         "the value may have been removed after that moment"
@@ -48,7 +50,7 @@ def test_a_partition_is_quiet_if_all_its_keys_are() -> None:
     watch = Clocked()
     before = watch.now()
     watch.now_s += 5
-    watch.removed_key(key(1))
+    watch.record_key_removal(key(1))
     assert [watch.is_partition_quiet(p, before) for p in range(PARTITIONS)].count(False) == 1
     assert not watch.is_partition_quiet(partition_of(key(1)), before)
 
@@ -64,13 +66,13 @@ def test_a_hint_is_recorded_until_it_is_removed() -> None:
     before = watch.now()
     watch.now_s += 5
     partition = partition_of(key(1))
-    assert not watch.keeps_hints(partition)
-    watch.hint_changed(key(1), 1)
-    watch.hint_changed(key(1), 1)
-    watch.hint_changed(key(1), -1)
-    assert watch.keeps_hints(partition)
-    watch.hint_changed(key(1), -1)
-    assert not watch.keeps_hints(partition)
+    assert not watch.may_have_hints(partition)
+    watch.record_hint_change(key(1), 1)
+    watch.record_hint_change(key(1), 1)
+    watch.record_hint_change(key(1), -1)
+    assert watch.may_have_hints(partition)
+    watch.record_hint_change(key(1), -1)
+    assert not watch.may_have_hints(partition)
     assert not watch.is_quiet(key(1), before)
     assert not watch.is_partition_quiet(partition, before)
 
@@ -79,17 +81,17 @@ def test_a_hint_that_is_being_removed_counts_as_held_and_as_removed() -> None:
     watch = Clocked()
     before = watch.now()
     watch.now_s += 5
-    watch.hint_changed(key(1), 1)
+    watch.record_hint_change(key(1), 1)
     assert watch.is_quiet(key(1), before)
-    watch.hint_changed(key(1), 0)
+    watch.record_hint_change(key(1), 0)
     assert not watch.is_quiet(key(1), before)
-    assert watch.keeps_hints(partition_of(key(1)))
+    assert watch.may_have_hints(partition_of(key(1)))
 
 
 def test_a_hint_with_an_unknown_key_may_be_in_any_partition() -> None:
     watch = Clocked()
-    watch.hint_changed(b"", 1)
-    assert all(watch.keeps_hints(partition) for partition in range(PARTITIONS))
+    watch.record_hint_change(b"", 1)
+    assert all(watch.may_have_hints(partition) for partition in range(PARTITIONS))
 
 
 @pytest.mark.parametrize("removed", [1000, 50_000])
@@ -98,7 +100,7 @@ def test_few_keys_share_a_slot_with_a_removed_one(removed: int) -> None:
     before = watch.now()
     watch.now_s += 5
     for number in range(removed):
-        watch.removed_key(key(number))
+        watch.record_key_removal(key(number))
     checked = 10_000
     mistaken = sum(not watch.is_quiet(key(removed + n), before) for n in range(checked))
     assert mistaken / checked < 2 * removed / SLOTS + 0.001

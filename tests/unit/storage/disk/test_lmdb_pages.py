@@ -79,9 +79,9 @@ def test_keys_take_one_round_for_each_level_and_only_their_own_pages(path, cache
 def test_a_range_is_read_as_far_as_its_scan_goes(path, cache, stop, limit, bytes_max, count):
     rows = KeyRange(OBJECTS, KEYS[1000], stop, limit, bytes_max)
     with opened(path) as store:
-        assert not store.pages.has_range(rows)
+        assert not store.pages.is_range_cached(rows)
         store.pages.load_ranges([rows])
-        assert store.pages.has_range(rows)
+        assert store.pages.is_range_cached(rows)
     content = cache.content()
     assert all(ROWS[key] in content for key in KEYS[1000 : 1000 + count])
     assert not any(ROWS[key] in content for key in (KEYS[900], KEYS[1100 + count]))
@@ -91,7 +91,7 @@ def test_a_range_is_read_as_far_as_its_scan_goes(path, cache, stop, limit, bytes
 def test_an_empty_table_has_no_missing_page(path, cache):
     with opened(path) as store:
         assert store.pages.uncached_keys(Table.HINTS, [b"k"]) == []
-        assert store.pages.has_range(KeyRange(Table.HINTS, b"", None, 10))
+        assert store.pages.is_range_cached(KeyRange(Table.HINTS, b"", None, 10))
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -107,8 +107,8 @@ def test_damaged_pages_raise_nothing(path, seed, monkeypatch):
     monkeypatch.setattr(PageLoader, "_read_page", damaged)
     with opened(path) as store:
         store.is_cold = True
-        assert store.touch(some := {OBJECTS: KEYS[::100]}, 2**28) == some
-        store.touch_ranges([KeyRange(OBJECTS, b"", None, 1000, 2**20)])
+        assert store.load_into_cache(some := {OBJECTS: KEYS[::100]}, 2**28) == some
+        store.load_ranges_into_cache([KeyRange(OBJECTS, b"", None, 1000, 2**20)])
 
 
 def test_the_system_tells_the_pages_that_were_just_read_from_those_that_never_were(path):

@@ -108,7 +108,7 @@ async def test_unreadable_hints_are_accounted_for_after_the_move(tmp_path, name,
     assert len(store.rows(N1, 0, 10)) == 4 - with_row
     assert store.get(N1, name) is None
     await store.close()
-    assert store.targets() == {N1: 3, N12: 2}
+    assert store.counts_by_target() == {N1: 3, N12: 2}
     assert store.counts == HintCounts(stored=len(HELD), expired=1)
     assert {hint for hint in HELD if store.get(*hint) is None} == {(N1, name)}
     await engine.close()

@@ -19,7 +19,7 @@ from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import HintsFull
 from dynamo.storage.hints.hint_format import HintCounts, unseal_hint, unseal_ledger, unseal_row
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
 from dynamo.storage.tables import Table
 from tests.unit.storage import samples
 
@@ -106,8 +106,8 @@ class Keeper(RuleBasedStateMachine):
     def settle(self):
         self.loop.run_until_complete(self.store.close())
         fresh = HintStore(MemoryEngine(self.disk), partition_of, bytes_max=self.BYTES_MAX)
-        assert self.store.targets() == fresh.targets()
-        assert self.store.bytes_held == fresh.bytes_held
+        assert self.store.counts_by_target() == fresh.counts_by_target()
+        assert self.store.total_bytes == fresh.total_bytes
         assert self.store.counts == fresh.counts
         self.check_order()
         self.loop.close()
@@ -121,15 +121,15 @@ class Keeper(RuleBasedStateMachine):
 
     @rule(after=st.integers(0, 2))
     def fill_disk(self, after):
-        self.engine.fail_next_commit(Fault.FULL, after=after)
+        self.engine.fail_next_commit(CommitFault.FULL, after=after)
 
     @rule()
     def break_disk(self):
-        self.engine.fail_next_commit(Fault.FLUSH)
+        self.engine.fail_next_commit(CommitFault.FLUSH)
 
     @rule(survives=st.booleans())
     def crash(self, survives):
-        self.engine.crash(self.engine.under_way if survives else 0)
+        self.engine.crash(self.engine.pending_commit_count if survives else 0)
         self.loop.close()
         self.start()
 
@@ -147,7 +147,7 @@ class Keeper(RuleBasedStateMachine):
         assert counts.stored == counts.delivered + counts.superseded + counts.expired + held
         counts = self.store.counts
         gone = counts.delivered + counts.superseded + counts.expired
-        assert counts.stored == gone + self.store.hints_held
+        assert counts.stored == gone + self.store.hint_count
 
     @invariant()
     def every_record_has_its_row(self):
@@ -172,7 +172,7 @@ class FullKeeper(Keeper):
 
     @invariant()
     def there_are_never_too_many(self):
-        assert self.store.bytes_held <= self.BYTES_MAX
+        assert self.store.total_bytes <= self.BYTES_MAX
 
 
 def _values(state):

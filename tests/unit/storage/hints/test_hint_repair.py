@@ -11,7 +11,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import HintsFull
 from dynamo.storage.hints.hint_format import unseal_hint, unseal_row
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
 from dynamo.storage.tables import Table
 from tests.unit.storage.samples import Told, key, state
 
@@ -53,7 +53,7 @@ async def test_what_is_left_is_whole_and_everything_is_accounted_for(seed):
             disk.corrupt(table, rng.choice(pairs)[0], rng)
 
     def fill_disk(target, name):
-        engine.fail_next_commit(Fault.FULL, after=rng.randrange(3))
+        engine.fail_next_commit(CommitFault.FULL, after=rng.randrange(3))
 
     def look(target, name):
         store.rows(target, 0, 100)
@@ -79,6 +79,6 @@ async def test_what_is_left_is_whole_and_everything_is_accounted_for(seed):
     assert sorted(records) == sorted(rows)
     counts = store.counts
     gone = counts.delivered + counts.superseded + counts.expired
-    assert counts.stored == gone + len(rows) == gone + store.hints_held
+    assert counts.stored == gone + len(rows) == gone + store.hint_count
     fresh = HintStore(MemoryEngine(disk), partition_of)
-    assert (fresh.counts, fresh.targets()) == (counts, store.targets())
+    assert (fresh.counts, fresh.counts_by_target()) == (counts, store.counts_by_target())

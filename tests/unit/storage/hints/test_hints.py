@@ -13,7 +13,7 @@ from dynamo.errors import (
     CodecError,
     CommitFailed,
     HintsFull,
-    NoRoom,
+    NoDiskSpace,
     Overloaded,
     StorageError,
 )
@@ -21,7 +21,7 @@ from dynamo.storage.engine import DeleteRow
 from dynamo.storage.hints.hint_format import HintCounts, hint_storage_key, row_storage_key
 from dynamo.storage.hints.hint_quota import TARGETS_MAX
 from dynamo.storage.hints.hints import BATCH_BYTES_MAX, HintStore
-from dynamo.storage.memory_engine import Disk, Fault, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
 from dynamo.storage.tables import Table
 from tests.unit.storage.samples import A, B, Told, key, state, texts, value
 
@@ -93,7 +93,7 @@ async def test_a_second_write_joins_the_hint_and_supersedes_it():
     await opened.merge(N1, K, state(A, b"1"))
     await opened.merge(N1, K, state(B, b"2"))
     assert texts(opened.store.get(N1, K)) == [value(b"1"), value(b"2")]
-    assert opened.store.targets() == {N1: 1}
+    assert opened.store.counts_by_target() == {N1: 1}
     assert opened.store.counts == HintCounts(stored=2, superseded=1)
 
 
@@ -119,7 +119,7 @@ async def test_a_hint_that_does_not_decode_is_refused():
     for name, encoded in ((K, b"garbage"), (b"garbage", state(A, b"1"))):
         with pytest.raises(CodecError):
             opened.begin_merge(N1, name, encoded)
-    assert again(opened).targets() == {}
+    assert again(opened).counts_by_target() == {}
 
 
 async def test_hints_are_refused_while_too_much_waits_for_the_disk():
@@ -143,7 +143,7 @@ async def test_a_hint_that_the_disk_does_not_give_fails_no_other(monkeypatch):
     monkeypatch.setattr(opened.engine, "get", get)
     told = [opened.begin_merge(*name, state(A, b"1")) for name in [(N1, K), (N2, K)]]
     assert [type(await one.error()) for one in told] == [StorageError, type(None)]
-    assert opened.store.targets() == {N2: 1}
+    assert opened.store.counts_by_target() == {N2: 1}
 
 
 async def test_a_stand_in_lists_keys_of_buckets_with_the_longest_names():
@@ -194,14 +194,14 @@ async def test_hints_are_kept_for_a_bounded_number_of_nodes():
 
 async def test_hints_on_their_way_count_among_the_nodes_they_are_for():
     opened = Opened()
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     tolds = [
         opened.begin_merge(NodeId(f"n{number}"), K, state(A, b"1")) for number in range(TARGETS_MAX)
     ]
     with pytest.raises(HintsFull):
         opened.begin_merge(NodeId("other"), K, state(A, b"1"))
     tolds.append(opened.begin_merge(NodeId("n0"), K, state(B, b"2")))
-    assert {type(await told.error()) for told in tolds} == {NoRoom}
+    assert {type(await told.error()) for told in tolds} == {NoDiskSpace}
     await opened.merge(NodeId("other"), K, state(A, b"1"))
 
 
@@ -213,18 +213,18 @@ async def test_what_is_held_is_counted_and_counted_again_after_a_restart():
     await opened.merge(N2, K, state(A, b"1"))
     await opened.drop(N2, K, state(A, b"1"))
     for store in (opened.store, again(opened)):
-        assert store.targets() == {N1: 2_500, N12: 1}
-        assert store.held_for(N12) == (1, len(K) + len(state(A, b"1")))
+        assert store.counts_by_target() == {N1: 2_500, N12: 1}
+        assert store.totals_for(N12) == (1, len(K) + len(state(A, b"1")))
         assert store.counts == HintCounts(stored=2_502, delivered=1)
-    assert opened.store.bytes_held == again(opened).bytes_held > 2_501 * len(state(A, b"1"))
+    assert opened.store.total_bytes == again(opened).total_bytes > 2_501 * len(state(A, b"1"))
 
 
 async def test_a_hint_counts_once_it_is_durable():
     opened = Opened()
     told = opened.begin_merge(N1, K, state(A, b"1"))
-    assert opened.store.targets() == {}
+    assert opened.store.counts_by_target() == {}
     await told.error()
-    assert opened.store.targets() == {N1: 1}
+    assert opened.store.counts_by_target() == {N1: 1}
 
 
 async def test_a_hint_speaks_of_its_key_from_the_moment_it_comes_until_it_is_gone():
@@ -237,7 +237,7 @@ async def test_a_hint_speaks_of_its_key_from_the_moment_it_comes_until_it_is_gon
     assert not opened.store.has_hint(LONG)
     await opened.drop(N1, K, state(A, b"1"))
     assert not opened.store.has_hint(K)
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     await opened.begin_merge(N1, K, state(A, b"1")).error()
     assert not opened.store.has_hint(K)
 
@@ -262,7 +262,7 @@ async def test_whoever_asks_is_told_of_each_hint_that_comes_and_goes():
     await opened.merge(N1, K, state(B, b"2"))
     await opened.merge(N2, K, state(A, b"1"))
     assert there == {K: 2}
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     await opened.begin_merge(N1, LONG, state(A, b"1")).error()
     assert there == {K: 2, LONG: 0}
     await opened.drop(N2, K, state(A, b"1"))
@@ -338,7 +338,7 @@ async def test_a_delivered_hint_is_dropped():
     assert opened.store.get(N1, K) is None
     assert opened.order(N1) == []
     assert opened.store.get(N2, K) == state(A, b"1")
-    assert opened.store.targets() == {N2: 1}
+    assert opened.store.counts_by_target() == {N2: 1}
     assert opened.store.counts == HintCounts(stored=2, delivered=1)
 
 
@@ -356,13 +356,13 @@ async def test_a_hint_to_which_more_has_come_stays(durable):
         await opened.drop(N1, K, state(A, b"1"))
         assert opened.store.counts == HintCounts(stored=2, delivered=1)
     assert value(b"2") in texts(opened.store.get(N1, K))
-    assert opened.store.targets() == {N1: 1}
+    assert opened.store.counts_by_target() == {N1: 1}
 
 
 async def test_dropping_what_is_not_there_is_done_soon():
     opened = Opened()
     await opened.drop(N1, K, state(A, b"1"))
-    assert opened.store.targets() == {}
+    assert opened.store.counts_by_target() == {}
     assert opened.store.counts == HintCounts()
 
 
@@ -372,7 +372,7 @@ async def test_dropping_what_is_not_there_is_done_soon():
 async def test_nothing_of_a_commit_that_failed_counts():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     told = opened.begin_merge(N1, K, state(B, b"2"))
     assert isinstance(await told.error(), CommitFailed)
     assert opened.store.get(N1, K) == state(A, b"1")
@@ -384,13 +384,13 @@ async def test_nothing_of_a_commit_that_failed_counts():
 async def test_on_a_full_disk_what_is_delivered_goes_without_what_comes():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     assert isinstance(await opened.begin_merge(N2, K, state(A, b"1")).error(), CommitFailed)
-    opened.engine.fail_next_commit(Fault.FULL, after=1)
+    opened.engine.fail_next_commit(CommitFault.FULL, after=1)
     refused = opened.begin_merge(N2, K, state(A, b"1"))
     await opened.drop(N1, K, state(A, b"1"))
     assert isinstance(await refused.error(), CommitFailed)
-    assert opened.store.targets() == {}
+    assert opened.store.counts_by_target() == {}
     assert opened.store.counts == HintCounts(stored=1, delivered=1)
 
 
@@ -401,7 +401,7 @@ async def test_closing_finishes_what_was_taken():
     ]
     await opened.store.close()
     assert all(told.is_told for told in tolds)
-    assert again(opened).targets() == {N1: 10}
+    assert again(opened).counts_by_target() == {N1: 10}
 
 
 async def test_a_closed_store_refuses_a_hint_definitely():
@@ -430,7 +430,7 @@ async def test_a_hint_over_the_quota_is_refused_and_none_is_dropped_for_it():
     assert [await told.error() for told in tolds] == [None] * 10
     assert (opened.store.quota.fullness, opened.store.quota.refused) == (1.0, 2)
     assert opened.store.counts == again(opened).counts == HintCounts(stored=10)
-    assert opened.store.targets() == again(opened).targets() == {N1: 5, N2: 5}
+    assert opened.store.counts_by_target() == again(opened).counts_by_target() == {N1: 5, N2: 5}
 
 
 async def test_a_full_store_takes_what_needs_no_more_space_and_what_deliveries_leave():
@@ -459,7 +459,7 @@ async def test_a_store_that_holds_more_than_it_may_keeps_it():
 
 async def test_the_space_of_a_hint_that_the_disk_refused_is_free_again():
     opened = Opened(bytes_max=SIZE_BYTES)
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     refused = opened.begin_merge(N1, key(b"01"), state(A, b"x" * 100))
     assert isinstance(await refused.error(), CommitFailed)
     await opened.merge(N1, key(b"02"), state(A, b"x" * 100))
@@ -472,7 +472,7 @@ async def test_what_replaces_a_hint_that_is_delivered_meanwhile_stays_within_the
     await opened.merge(N1, key(b"02"), held)
     opened.store.drop(N1, key(b"01"), held, Told())
     await opened.merge(N1, key(b"01"), superseding(held, b"y" * 50))
-    assert opened.store.bytes_held <= 2 * SIZE_BYTES
+    assert opened.store.total_bytes <= 2 * SIZE_BYTES
 
 
 def superseding(held, *texts):
@@ -521,11 +521,11 @@ async def test_a_hint_that_does_not_fit_on_the_disk_fails_no_others():
     opened = Opened()
     large = key(b"large")
     await opened.merge(N1, large, state(A, b"x" * 5 * 2**20))
-    opened.engine.fail_next_commit(Fault.FULL, after=1)
+    opened.engine.fail_next_commit(CommitFault.FULL, after=1)
     names = [key(b"1"), large, key(b"2")]
     tolds = [opened.begin_merge(N1, name, state(B, b"y")) for name in names]
     errors = [await told.error() for told in tolds]
-    assert [type(error) for error in errors] == [type(None), NoRoom, type(None)]
+    assert [type(error) for error in errors] == [type(None), NoDiskSpace, type(None)]
 
 
 async def test_a_hint_goes_undelivered_unless_more_has_come_to_it():
@@ -548,7 +548,7 @@ async def test_hints_for_all_are_told_in_the_order_in_which_they_came():
     for number, name in enumerate(names):
         await opened.merge((N1, N12, N2)[number % 3], name, state(A, b"x"))
     await opened.merge(N1, names[0], state(B, b"y"))
-    assert [row.key for row in opened.store.oldest()] == [*names[1:], names[0]]
+    assert [row.key for row in opened.store.oldest_rows()] == [*names[1:], names[0]]
 
 
 # -- waiting -------------------------------------------------------------------------------------
@@ -558,7 +558,7 @@ async def test_a_backlog_is_empty_when_all_that_was_held_is_gone_however():
     opened = Opened()
     await opened.merge(N1, key(b"1"), state(A, b"x"))
     await opened.merge(N2, key(b"2"), state(A, b"x"), hinted_at_ms=0)
-    backlog = opened.store.backlog()
+    backlog = opened.store.track_backlog()
     await opened.merge(N1, key(b"3"), state(A, b"x"))
     assert backlog.left == {N1: 1, N2: 1}
     await opened.drop(N1, key(b"3"), state(A, b"x"))
@@ -567,13 +567,13 @@ async def test_a_backlog_is_empty_when_all_that_was_held_is_gone_however():
     assert not backlog.empty.is_set()
     opened.store.expire(N2, key(b"2"), clock_of(state(A, b"x")), Told())
     await backlog.empty.wait()
-    opened.store.forget(backlog)
+    opened.store.untrack_backlog(backlog)
 
 
 async def test_a_hint_that_more_is_joined_to_is_waited_for_until_it_is_gone_itself():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"x"))
-    backlog = opened.store.backlog()
+    backlog = opened.store.track_backlog()
     await opened.merge(N1, K, state(B, b"y"))
     assert not backlog.empty.is_set()
     joined = opened.store.get(N1, K)
@@ -583,7 +583,7 @@ async def test_a_hint_that_more_is_joined_to_is_waited_for_until_it_is_gone_itse
 
 
 async def test_a_backlog_of_nothing_is_empty():
-    assert Opened().store.backlog().empty.is_set()
+    assert Opened().store.track_backlog().empty.is_set()
 
 
 # -- what cannot be read -------------------------------------------------------------------------
@@ -606,14 +606,14 @@ async def test_a_hint_that_cannot_be_read_is_missing_and_goes():
     assert opened.order(N1) == [key(b"2")]
     assert opened.store.corrupted == 1
     assert opened.store.counts == HintCounts(stored=2, expired=1)
-    assert again(opened).targets() == opened.store.targets() == {N1: 1}
+    assert again(opened).counts_by_target() == opened.store.counts_by_target() == {N1: 1}
 
 
 async def test_a_write_replaces_a_hint_that_cannot_be_read():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
-    backlog = opened.store.backlog()
+    backlog = opened.store.track_backlog()
     await opened.merge(N1, K, state(B, b"2"))
     assert opened.store.get(N1, K) == state(B, b"2")
     assert opened.store.counts == HintCounts(stored=2, expired=1)
@@ -631,7 +631,7 @@ async def test_a_row_that_cannot_be_read_is_repaired_by_its_record():
     assert opened.order(N1) == [keys[0], keys[2]]
     await opened.settle()
     assert opened.order(N1) == keys
-    assert opened.store.targets() == {N1: 3}
+    assert opened.store.counts_by_target() == {N1: 3}
     assert opened.store.counts == HintCounts(stored=3)
 
 
@@ -662,7 +662,7 @@ async def test_a_hint_whose_record_and_row_rot_is_accounted_for_once(first):
         look(what)
         await opened.settle()
     assert opened.store.counts == HintCounts(stored=2, expired=1)
-    assert opened.store.targets() == {N1: 1}
+    assert opened.store.counts_by_target() == {N1: 1}
     assert opened.order(N1) == [K]
 
 
@@ -686,14 +686,14 @@ async def test_one_look_repairs_all_that_cannot_be_read_and_keeps_the_rest():
     storage_keys = [storage_key for storage_key, _ in opened.disk.scan(Table.HINTS, b"", None, 10)]
     assert storage_keys == [storage_key_of_hint(N1, keys[2]), storage_key_of_hint(N1, keys[4])]
     assert opened.store.counts == HintCounts(stored=5, expired=3)
-    assert again(opened).targets() == opened.store.targets() == {N1: 2}
+    assert again(opened).counts_by_target() == opened.store.counts_by_target() == {N1: 2}
 
 
 async def test_writes_wait_for_what_is_repaired_and_fail_if_it_cannot_be():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
-    opened.engine.fail_next_commit(Fault.FULL)
+    opened.engine.fail_next_commit(CommitFault.FULL)
     assert isinstance(await opened.begin_merge(N1, K, state(B, b"2")).error(), CommitFailed)
     await opened.merge(N1, K, state(B, b"3"))
     assert opened.store.get(N1, K) == state(B, b"3")
@@ -728,7 +728,7 @@ async def test_a_row_that_rots_is_accounted_for_once_however_often_it_is_met():
     opened.order(N1)
     await opened.settle()
     assert opened.store.counts == HintCounts(stored=3, expired=1)
-    assert opened.store.targets() == {N1: 2}
+    assert opened.store.counts_by_target() == {N1: 2}
 
 
 # -- listing -------------------------------------------------------------------------------------

@@ -11,25 +11,25 @@ from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import Publisher
+from dynamo.node.membership.publisher import FactPublisher
 from dynamo.rpc.messages.pubsub import RegionChannels
 
 
-async def change(
-    view: ClusterView, publisher: Publisher, local: LocalRegion, asked: ChannelSharing
+async def change_channel_share(
+    view: ClusterView, publisher: FactPublisher, local: LocalRegion, asked: ChannelSharing
 ) -> None:
     """Begin, change or end the sharing of pub/sub channels. Raises `BadRequest` if invalid."""
-    view.require(Feature.PUBSUB, "sharing channels")
-    fact = view.regions.channels.change(local.config, asked)
+    view.require_feature(Feature.PUBSUB, "sharing channels")
+    fact = view.regions.channels.change_fact(local.config, asked)
     await publisher.publish(fact, peers_max=FACTS_MAX)
 
 
-async def status(
+async def channel_share_status(
     ctx: NodeContext, view: ClusterView, local: LocalRegion, link: RegionLink
 ) -> list[ChannelShareStatus]:
     """The status of all channel shares. An unreachable region is reported elsewhere."""
     region_config, theirs = local.config, dict[RegionId, tuple[bytes, ...]]()
-    shares = view.regions.channels.shares(region_config)
+    shares = view.regions.channels.regions_by_prefix(region_config)
     for region in sorted({region for others in shares.values() for region in others}):
         with suppress(DynamoError):
             if link.is_up(region):

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Address
 from dynamo.core.regions import changes
-from dynamo.core.regions.changes import Awaited, Naming, Sharing, Turn
+from dynamo.core.regions.changes import CardRequest, RegionStateChange, ShareRequest, WaitRequest
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import (
     ADDRESSES_MAX,
@@ -25,12 +25,12 @@ from dynamo.node.calls import call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.admin import channel_shares
 from dynamo.node.extensions.regions.admin.reporter import RegionReporter
-from dynamo.node.extensions.regions.admin.share_changes import POLL_S, ShareChanges
-from dynamo.node.extensions.regions.sending.replication_streams import ReplicationChannels
-from dynamo.node.extensions.regions.services import Site
-from dynamo.node.membership.publisher import Publisher
-from dynamo.node.part import Handlers, Part, answered_by
-from dynamo.rpc.messages.regions import Prospect, ReadProspect, RegionShares
+from dynamo.node.extensions.regions.admin.share_changes import POLL_S, ShareChanger
+from dynamo.node.extensions.regions.sending.replication_streams import ReplicationStreams
+from dynamo.node.extensions.regions.services import RegionServices
+from dynamo.node.membership.publisher import FactPublisher
+from dynamo.node.part import Handlers, Part, immediate_handler
+from dynamo.rpc.messages.regions import ReadChangeReadiness, RegionChangeReadiness, RegionShares
 from dynamo.settings.toml_files import parse_address
 
 
@@ -40,20 +40,22 @@ class RegionCommands(Part):
     def __init__(
         self,
         ctx: NodeContext,
-        site: Site,
-        publisher: Publisher,
-        channels: ReplicationChannels,
+        services: RegionServices,
+        publisher: FactPublisher,
+        channels: ReplicationStreams,
         reporting: RegionReporter,
     ) -> None:
         self._ctx = ctx
-        self._site = site
-        self._local = site.local
-        self._link = site.link
+        self._services = services
+        self._local = services.local
+        self._link = services.link
         self._publisher = publisher
-        self._view = site.view
+        self._view = services.view
         self._channels = channels
-        self._share_changes = ShareChanges(ctx, site.view, publisher, site.local, site.link)
-        self._wire = site.link.wire
+        self._share_changes = ShareChanger(
+            ctx, services.view, publisher, services.local, services.link
+        )
+        self._wire = services.link.wire
         self._rng = ctx.rng
         self._cluster = ctx.cluster
         self._address = ctx.config.link_port and Address(
@@ -62,44 +64,49 @@ class RegionCommands(Part):
         self._report = partial(reporting.report, names_keys=True)
 
     def handlers(self) -> Handlers:
-        return {ReadProspect: answered_by(self._prospect)}
+        return {ReadChangeReadiness: immediate_handler(self._readiness)}
 
-    def _prospect(self, request: ReadProspect) -> Prospect:
-        stores, prefix = self._site.stores, request.prefix
+    def _readiness(self, request: ReadChangeReadiness) -> RegionChangeReadiness:
+        stores, prefix = self._services.stores, request.prefix
         if prefix and not (stores.hints.is_empty and stores.refill.is_over):
             raise NotReady("it is still repairing replicas; try again")
         partitions = range(self._view.ring.partitions if prefix else 0)
         holds = any(stores.objects.keys(one, prefix, b"", 1)[0] for one in partitions)
-        return Prospect(str(self._address or ""), holds, msgspec.json.encode(self._report()))
+        return RegionChangeReadiness(
+            str(self._address or ""), holds, msgspec.json.encode(self._report())
+        )
 
     async def status(self) -> Regions:
         """The status of all regions, combined from the reports of this region's nodes."""
         ctx, reports, silent = self._ctx, [], []
         asked = dict.fromkeys(
-            sorted(self._view.peers() if self._local.config.me else ()), ReadProspect(b"")
+            sorted(self._view.peers() if self._local.config.me else ()), ReadChangeReadiness(b"")
         )
         for node, reply in (
-            await call_all(self._site.send, asked, ctx.config.replica_timeout_s)
+            await call_all(self._services.send, asked, ctx.config.replica_timeout_s)
         ).items():
-            if isinstance(reply, Prospect):
+            if isinstance(reply, RegionChangeReadiness):
                 reports.append(msgspec.json.decode(reply.report, type=Regions))
             else:
                 silent.append(str(node))
         report = combine_reports(self._report(), reports, silent)
         return replace(
-            report, channels=await channel_shares.status(ctx, self._view, self._local, self._link)
+            report,
+            channels=await channel_shares.channel_share_status(
+                ctx, self._view, self._local, self._link
+            ),
         )
 
-    async def card(self, asked: Naming) -> Card:
+    async def card(self, asked: CardRequest) -> Card:
         """This region's card: the name, addresses and CA that other regions need to link with it.
 
         The first call names the region.
         """
-        self._view.require(Feature.REGIONS)
+        self._view.require_feature(Feature.REGIONS)
         identity = RegionId(self._rng.randbytes(8).hex())
-        changes.with_name(self._local.config, asked.name, identity)
-        prospects = await self._local.ask_all(ReadProspect(b""))
-        own = [one.address for one in prospects.values() if one.address]
+        changes.with_region_name(self._local.config, asked.name, identity)
+        readiness_reports = await self._local.ask_all(ReadChangeReadiness(b""))
+        own = [one.address for one in readiness_reports.values() if one.address]
         if not own:
             raise BadRequest("no node listens for other regions: set [node] link_port, and restart")
         addresses, authority = (
@@ -107,7 +114,7 @@ class RegionCommands(Part):
             self._wire.authority(),
         )
         await self._local.publish_config(
-            changes.with_name(self._local.config, asked.name, identity)
+            changes.with_region_name(self._local.config, asked.name, identity)
         )
         return Card(
             name=self._local.config.name,
@@ -118,9 +125,9 @@ class RegionCommands(Part):
             authority=authority,
         )
 
-    async def add(self, card: Card) -> Regions:
+    async def add_region(self, card: Card) -> Regions:
         """Link with the region that `card` describes, or update its addresses and CA."""
-        self._view.require(Feature.REGIONS)
+        self._view.require_feature(Feature.REGIONS)
         _checked_addresses([*card.addresses])
         region_config, partitions = self._local.config, self._cluster.partitions
         await self._local.publish_config(
@@ -128,24 +135,24 @@ class RegionCommands(Part):
         )
         return await self.status()
 
-    async def turn(self, asked: Turn) -> Regions:
+    async def set_region_state(self, asked: RegionStateChange) -> Regions:
         """Pause, resume or remove a region."""
         await self._local.publish_config(
-            changes.with_state(self._local.config, asked.region, asked.state)
+            changes.with_region_state(self._local.config, asked.region, asked.state)
         )
         return await self.status()
 
-    async def share(self, asked: Sharing) -> Regions:
-        """Begin, change or end the sharing of a bucket with other regions (`ShareChanges.make`)."""
-        warning = await self._share_changes.make(asked)
+    async def share(self, asked: ShareRequest) -> Regions:
+        """Begin, change or end the sharing of a bucket with other regions (`ShareChanger`)."""
+        warning = await self._share_changes.apply_change(asked)
         return replace(await self.status(), warning=warning)
 
     async def share_channels(self, asked: ChannelSharing) -> Regions:
         """Begin, change or end the sharing of pub/sub channels with other regions."""
-        await channel_shares.change(self._view, self._publisher, self._local, asked)
+        await channel_shares.change_channel_share(self._view, self._publisher, self._local, asked)
         return await self.status()
 
-    async def wait(self, asked: Awaited) -> Regions:
+    async def wait_for_region(self, asked: WaitRequest) -> Regions:
         """Wait until another region serves every write acknowledged here before this call.
 
         Raises:
@@ -164,7 +171,7 @@ class RegionCommands(Part):
 
     async def _why_not_delivered(self, region: RegionId, name: str, since_s: float) -> str:
         """Why a region does not serve all that was acknowledged before a time; "" if it does."""
-        if not (channels := self._channels.to_region(region)):
+        if not (channels := self._channels.streams_to_region(region)):
             raise BadRequest(f"nothing is shared with {name}")
         if left := [one.barriers for one in channels if not one.barriers.has_synced(since_s)]:
             return left[0].obstacle or "the comparison has not ended"

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from msgspec.structs import replace
 
 from dynamo.core.ids import Bucket
-from dynamo.core.regions.changes import fixed_in
+from dynamo.core.regions.changes import agreed_properties_of
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.core.reports.regions import (
     Regions,
@@ -15,13 +15,13 @@ from dynamo.core.reports.regions import (
     longest_time,
     slowest_key,
 )
-from dynamo.core.support.metrics import Count, Gauge, Metric
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.pinger import RemoteRegionStatus
 from dynamo.node.extensions.regions.sending.large_keys import SLOW_S
-from dynamo.node.extensions.regions.sending.replication_streams import ReplicationChannels
+from dynamo.node.extensions.regions.sending.replication_streams import ReplicationStreams
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
@@ -37,7 +37,7 @@ class RegionReporter(Part):
         time: ClusterTime,
         local: LocalRegion,
         link: RegionLink,
-        channels: ReplicationChannels,
+        channels: ReplicationStreams,
         heard: Mapping[RegionId, RemoteRegionStatus],
         dead_keys: Callable[[Share], int],
     ) -> None:
@@ -61,10 +61,10 @@ class RegionReporter(Part):
         shares = [*map(self._share_status, region_config.shares.values())]
         fenced = [*self._view.regions.fenced.values()]
         report = Regions(name=region_config.name, regions=regions, shares=shares, fenced=fenced)
-        return report if names_keys else report.without_keys()
+        return report if names_keys else report.without_key_names()
 
     def _status_of(self, region: RegionId) -> RegionStatus:
-        ctx, channels = self._ctx, self._channels.to_region(region)
+        ctx, channels = self._ctx, self._channels.streams_to_region(region)
         known, lag_s = self._local.config.regions[region], self._channels.lag_s(region)
         compared = [channel.anti_entropy.compared_s for channel in channels]
         ago_ms = [None if at_s is None else ctx.ms_since(at_s) for at_s in compared]
@@ -84,7 +84,7 @@ class RegionReporter(Part):
         return replace(
             status,
             waits_for=max(obstacles, default=""),
-            slow_key=slowest_key(channel.outbox.large_keys.slowest() for channel in channels),
+            slow_key=slowest_key(channel.outbox.large_keys.slowest_key() for channel in channels),
             clock_ahead_ms=self._remote_statuses[region].clock_ahead_ms,
         )
 
@@ -97,7 +97,7 @@ class RegionReporter(Part):
         )
         if terms is None:
             return f"{name} does not share it: run `dynamo region share` there, or `unshare` here"
-        if terms == self._local.terms(share):
+        if terms == self._local.share_settings_hash(share):
             return ""
         theirs = self._remote_statuses[region].shares.get(share.origin, share)
         if (share.claims, theirs.claims) == (self._local.config.me, region):
@@ -112,15 +112,17 @@ class RegionReporter(Part):
 
         Requests cannot change those.
         """
-        properties = self._view.properties.of(Bucket(*map(str.encode, share.names)))
-        if properties and fixed_in(properties) == (share.conflicts, share.datatype):
+        properties = self._view.properties.properties_of(
+            Bucket(*map(str.encode, share.type_and_bucket))
+        )
+        if properties and agreed_properties_of(properties) == (share.conflicts, share.datatype):
             return ""
         name = self._local.config.name
         return f"its conflict policy or data type has changed in {name}: set [cluster] as before"
 
     def _share_status(self, share: Share) -> ShareStatus:
-        region_config, others = self._local.config, self._local.config.others(share)
-        bucket_type, bucket = share.names
+        region_config, others = self._local.config, self._local.config.other_regions_of(share)
+        bucket_type, bucket = share.type_and_bucket
         return ShareStatus(
             bucket_type=bucket_type,
             bucket=bucket,
@@ -144,7 +146,7 @@ class RegionReporter(Part):
         ctx, counts, report = self._ctx, self._local.counts, self.report
 
         def lag_s() -> float:
-            worst_s = max(map(self._channels.lag_s, self._local.config.linked), default=0.0)
+            worst_s = max(map(self._channels.lag_s, self._local.config.linked_regions), default=0.0)
             return round(min(worst_s, ctx.clock_s() - self._started_s), 3)
 
         def clock_difference_s() -> float:
@@ -157,7 +159,9 @@ class RegionReporter(Part):
             Gauge(
                 "regions_unreachable",
                 "linked regions that this node cannot reach",
-                lambda: sum(not self._link.is_up(region) for region in self._local.config.linked),
+                lambda: sum(
+                    not self._link.is_up(region) for region in self._local.config.linked_regions
+                ),
             ),
             Gauge(
                 "region_clock_difference_seconds",
@@ -184,14 +188,18 @@ class RegionReporter(Part):
                 "tombstones and expired keys of shared buckets that this node has yet to collect",
                 lambda: sum(share.dead_keys for share in report().shares),
             ),
-            Count("region_keys_sent", "keys sent to other regions", lambda: counts.keys_sent),
-            Count(
+            CounterMetric(
+                "region_keys_sent", "keys sent to other regions", lambda: counts.keys_sent
+            ),
+            CounterMetric(
                 "region_keys_received", "keys from other regions", lambda: counts.received.total()
             ),
-            Count(
+            CounterMetric(
                 "region_pages_failed",
                 "batches of keys that another region has not confirmed",
                 lambda: counts.pages_failed,
             ),
-            Count("region_bytes_out", "bytes to other regions", lambda: self._link.bytes_out),
+            CounterMetric(
+                "region_bytes_out", "bytes to other regions", lambda: self._link.bytes_out
+            ),
         ]

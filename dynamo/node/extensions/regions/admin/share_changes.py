@@ -17,7 +17,7 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.features import Feature
 from dynamo.core.regions import changes
-from dynamo.core.regions.changes import Sharing
+from dynamo.core.regions.changes import ShareRequest
 from dynamo.core.regions.region_config import (
     RegionId,
     Share,
@@ -30,10 +30,10 @@ from dynamo.errors import BadRequest, DynamoError, NotReady, UnknownBucketType
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
-from dynamo.node.extensions.regions.tombstone_collection import settle_s
+from dynamo.node.extensions.regions.tombstone_collection import in_flight_wait_s
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
-from dynamo.node.membership.publisher import Publisher
-from dynamo.rpc.messages.regions import ReadProspect, RegionFlush, RegionPing, RegionShares
+from dynamo.node.membership.publisher import FactPublisher
+from dynamo.rpc.messages.regions import ReadChangeReadiness, RegionBarrier, RegionPing, RegionShares
 
 log = logging.getLogger(__name__)
 
@@ -47,14 +47,14 @@ CATCH_UP_S_MAX: Final = 20.0
 TRIES_MAX: Final = 5
 
 
-class ShareChanges:
+class ShareChanger:
     """Changes which buckets this region shares, and with which regions."""
 
     def __init__(
         self,
         ctx: NodeContext,
         view: ClusterView,
-        publisher: Publisher,
+        publisher: FactPublisher,
         local: LocalRegion,
         link: RegionLink,
     ) -> None:
@@ -65,7 +65,7 @@ class ShareChanges:
         self._view = view
         self._rng = ctx.rng
 
-    async def make(self, asked: Sharing) -> str:
+    async def apply_change(self, asked: ShareRequest) -> str:
         """Share or unshare a bucket. Returns a warning if the change may be irreversible.
 
         Raises:
@@ -74,29 +74,29 @@ class ShareChanges:
                 this region is to take over the claims, and may lack some.
         """
         before, fences = self._local.config, self._view.regions.fences
-        if not asked.among and asked.prefix in fences.restored:
+        if not asked.among and asked.prefix in fences.prefixes_fenced_by_restore:
             await self._publisher.publish(fences.release_fact(asked.prefix), peers_max=FACTS_MAX)
             return ""
-        for prefix, reason in fences.restored.items():
+        for prefix, reason in fences.prefixes_fenced_by_restore.items():
             if prefixes_overlap(prefix, asked.prefix):
                 raise BadRequest(f"{reason}; unshare it by that name first")
         if asked.among:
             await self._apply_share(asked)
         else:
             await self._local.publish_config(changes.without_share(before, asked))
-        if warning := changes.warning_of(before, self._local.config, asked.prefix):
+        if warning := changes.share_change_warning(before, self._local.config, asked.prefix):
             log.warning("a share has lost a region", extra={"reason": warning})
         return warning
 
-    async def _apply_share(self, asked: Sharing) -> None:
+    async def _apply_share(self, asked: ShareRequest) -> None:
         if asked.deletes == "win":
-            self._view.require(Feature.WINNING_DELETES)
+            self._view.require_feature(Feature.WINNING_DELETES)
         for _ in range(TRIES_MAX):
             if await self._try_share(asked):
                 return
         raise NotReady("the shares have changed meanwhile: try again")
 
-    async def _try_share(self, asked: Sharing) -> bool:
+    async def _try_share(self, asked: ShareRequest) -> bool:
         """Try once to enter a shared bucket in the region config.
 
         Returns False if the region config changed while other nodes were asked, as when another
@@ -111,19 +111,21 @@ class ShareChanges:
         is_growing = before is None or not {*share.among} <= {*before.among}
         offered = {
             region: await self._offered_share(region, share.prefix)
-            for region in region_config.others(share)
-            if is_growing or region in region_config.linked
+            for region in region_config.other_regions_of(share)
+            if is_growing or region in region_config.linked_regions
         }
         theirs = {region: one for region, one in offered.items() if one is not None}
         is_joining = theirs and before is None
-        prospects = await self._local.ask_all(ReadProspect(share.prefix if is_joining else b""))
+        readiness_reports = await self._local.ask_all(
+            ReadChangeReadiness(share.prefix if is_joining else b"")
+        )
         asked_s = ctx.clock_s()
         is_undone = bool(
             before and is_growing and await self._undoes_removal(before, share, theirs)
         )
         if self._local.config.entries != region_config.entries:
             return False
-        is_empty = not any(one.holds for one in prospects.values())
+        is_empty = not any(one.holds for one in readiness_reports.values())
         era = self._view.generations.next_era() if self._view.level >= Feature.FLUSH.level else 0
         changed = changes.with_share(
             self._local.config, share, theirs, is_empty=is_empty, is_undone=is_undone, era=era
@@ -136,7 +138,7 @@ class ShareChanges:
             await self._catch_up(
                 share, [r for r in theirs if theirs[r].stage is ShareStage.SERVING]
             )
-        if is_undone and ctx.clock_s() > asked_s + settle_s(ctx.cluster.stragglers_s_max):
+        if is_undone and ctx.clock_s() > asked_s + in_flight_wait_s(ctx.cluster.stragglers_s_max):
             # Meanwhile the other region may have changed its settings and collected tombstones.
             return False
         await self._local.publish_config(join_configs(self._local.config, changed))
@@ -156,14 +158,14 @@ class ShareChanges:
                     pong = await self._link.call(region, RegionPing())
                 except DynamoError as error:
                     raise NotReady(f"{self._local.config.name_of(region)}: {error}") from error
-                terms = self._local.terms(replace(share, claims=other.claims))
+                terms = self._local.share_settings_hash(replace(share, claims=other.claims))
                 if (share.origin, terms) in zip(pong.origins, pong.terms, strict=False):
                     return True
         return False
 
     async def _catch_up(self, share: Share, regions: list[RegionId]) -> None:
         """Wait for the conditional writes won in these regions, so none is won again here."""
-        ctx, barrier = self._ctx, RegionFlush(share.origin, 1 + self._rng.getrandbits(62))
+        ctx, barrier = self._ctx, RegionBarrier(share.origin, 1 + self._rng.getrandbits(62))
         until_s = ctx.clock_s() + CATCH_UP_S_MAX
         for region in regions:
             while not await self._has_synced(region, barrier):
@@ -175,15 +177,15 @@ class ShareChanges:
                     )
                 await asyncio.sleep(POLL_S)
 
-    async def _has_synced(self, region: RegionId, barrier: RegionFlush) -> bool:
+    async def _has_synced(self, region: RegionId, barrier: RegionBarrier) -> bool:
         try:
             return (await self._link.call(region, barrier)).is_done
         except DynamoError:
             return False
 
-    def _properties(self, asked: Sharing) -> Properties:
-        registry, names = self._view.properties, asked.names
-        if (properties := registry.of(names)) is None:
+    def _properties(self, asked: ShareRequest) -> Properties:
+        registry, names = self._view.properties, asked.type_and_bucket
+        if (properties := registry.properties_of(names)) is None:
             raise UnknownBucketType(names.bucket_type)
         if properties.consistent:
             raise BadRequest(
@@ -194,9 +196,11 @@ class ShareChanges:
                 "say who decides SET NX and the like: `--claims REGION` for one winner, which other"
                 " regions then refuse, or `--claims each` for one winner in each region"
             )
-        for bucket, own in registry.in_use().items():
+        for bucket, own in registry.properties_in_use().items():
             is_part = changes.prefix_of(bucket).startswith(asked.prefix)
-            if is_part and changes.fixed_in(own) != changes.fixed_in(properties):
+            if is_part and changes.agreed_properties_of(own) != changes.agreed_properties_of(
+                properties
+            ):
                 name = bucket.bucket.decode(errors="replace")
                 raise BadRequest(f"the bucket {name!r} treats conflicts unlike its type: reset it")
         return properties

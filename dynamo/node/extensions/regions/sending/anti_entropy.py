@@ -17,19 +17,19 @@ from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from dynamo.core.ids import NodeId
-from dynamo.core.merkle import SharedTree, TreeDescent, leaves_of
+from dynamo.core.merkle import SharedTree, TreeDescent, leaf_count_of
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import DynamoError, NotReady, ProtocolError
-from dynamo.node.anti_entropy.comparison import NODES_MAX, bits_of
-from dynamo.node.calls import committed
+from dynamo.node.anti_entropy.comparison import NODES_MAX, partitions_to_bits
+from dynamo.node.calls import await_commit
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.regions.sending.outbox import PAGES_MAX, Outbox
 from dynamo.node.extensions.regions.sending.window import TrafficLane
-from dynamo.node.extensions.regions.services import Site
+from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.tasks import woken
+from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.regions import RegionDigests, RegionOwners, RegionTrees
 from dynamo.rpc.messages.replicas import KEYS_MAX
 from dynamo.storage.trees import MerkleTrees
@@ -58,7 +58,7 @@ def tree_of(
     """
     if any(trees.trees_of(partition) is None for partition in partitions):
         raise NotReady("the hash trees are being loaded")
-    return SharedTree(trees.of_share(partitions, prefix), leaves_of(in_all))
+    return SharedTree(trees.trees_for_share(partitions, prefix), leaf_count_of(in_all))
 
 
 class ComparisonPartner(NamedTuple):
@@ -101,7 +101,7 @@ class RegionAntiEntropy:
     def __init__(
         self,
         ctx: NodeContext,
-        site: Site,
+        services: RegionServices,
         flusher: Flusher,
         share: Share,
         region: RegionId,
@@ -111,10 +111,10 @@ class RegionAntiEntropy:
         self.compared_s: float | None = None
         self.problem = ""
         self._ctx = ctx
-        self._view = site.view
-        self._stores = site.stores
-        self._local = site.local
-        self._link = site.link
+        self._view = services.view
+        self._stores = services.stores
+        self._local = services.local
+        self._link = services.link
         self._flusher = flusher
         self._origin, self._prefix = share.origin, share.prefix
         self._region = region
@@ -122,19 +122,19 @@ class RegionAntiEntropy:
         self._rng = ctx.rng
         self._passes_wanted = 0
         self._ending_pass: _FinishedPass | None = None
-        self._window = site.link.contact(region).window
+        self._window = services.link.contact(region).window
         self._wake = asyncio.Event()
 
     @property
-    def obstacle(self) -> str:
+    def why_delayed(self) -> str:
         """What delays the current full comparison, for status reports; "" if nothing is known."""
         waits = f"{self._view.me} of {self._local.config.name} is still sending a large key"
         return waits if self._ending_pass else self.problem
 
-    def request_passes(self, number: int) -> None:
+    def request_full_comparisons(self, number: int) -> None:
         """Update `passes_done`, and schedule full comparisons until it reaches `number`."""
         large = self._outbox.large_keys
-        if self._ending_pass and large.since_s > self._ending_pass.at_s:
+        if self._ending_pass and large.oldest_write_s > self._ending_pass.at_s:
             self.passes_done = (
                 self.passes_begun if large.losses == self._ending_pass.losses else self.passes_done
             )
@@ -153,7 +153,7 @@ class RegionAntiEntropy:
         elif await self._compare(
             is_pass=self._passes_wanted > self.passes_done and not self._ending_pass
         ):
-            await woken(self._wake, INTERVAL_S)
+            await wait_for_event(self._wake, INTERVAL_S)
         else:
             await asyncio.sleep(RETRY_S * self._rng.uniform(1, 3))
 
@@ -164,12 +164,14 @@ class RegionAntiEntropy:
         """
         ctx, view, began_s = self._ctx, self._view, self._ctx.clock_s()
         self.passes_begun, losses = self.passes_begun + is_pass, self._outbox.large_keys.losses
-        held = sorted(view.ring.served(view.me, N_MAX))
+        held = sorted(view.ring.partitions_of(view.me, N_MAX))
         owned = [partition for partition in held if owner_of(view, partition) == view.me]
         is_refilled = self._stores.refill.is_over
         try:
-            await self._flusher.deliver(self._origin, self._region, is_pass=is_pass)
-            await committed(self._stores.trees.barrier)  # the index has only what is durable
+            await self._flusher.send_generations(self._origin, self._region, is_pass=is_pass)
+            await await_commit(
+                self._stores.trees.call_when_durable
+            )  # the index has only what is durable
             # Start with the partitions of which this node is the first replica. The other replicas
             # do the same, so the full comparison finds little left to send.
             is_whole = await self._compare_all(owned, RegionOwners())
@@ -230,7 +232,7 @@ class RegionAntiEntropy:
             raise NotReady(f"too few primaries in {name} are up: see `dynamo status` there")
         nodes, bits = (
             self._tree(partitions).nodes,
-            bits_of(partitions, self._view.ring.partitions),
+            partitions_to_bits(partitions, self._view.ring.partitions),
         )
         descent = TreeDescent(nodes, breadth_max=nodes, turn=0)
         while asked := descent.asked:
@@ -241,7 +243,7 @@ class RegionAntiEntropy:
                 request = RegionTrees(self._origin, partner.name, bits, some, partner.epoch)
                 theirs += await self._digests(request, some)
                 ours += map(self._tree(partitions).digest, some)
-            descent.answer(ours, theirs)
+            descent.compare_digests(ours, theirs)
         return descent.differing
 
     async def _digests(
@@ -273,7 +275,7 @@ class RegionAntiEntropy:
             partition, after, more = partitions[span.tree], b"", True
             while more:
                 entries, more = await self._stores.objects.steps.run(
-                    trees.index.span, partition, span.first, span.last, after, LISTED_MAX
+                    trees.index.entries_in_span, partition, span.first, span.last, after, LISTED_MAX
                 )
                 for after, key, digest in entries:  # noqa: B007
                     if key is None or digest is None:

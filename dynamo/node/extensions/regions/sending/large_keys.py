@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_of, whole_bytes
+from dynamo.core.chunks.heads import bytes_with_chunks, roots_of_encoded
 from dynamo.core.ids import decode_key
 from dynamo.core.regions.region_config import RegionId
 from dynamo.core.reports.regions import SlowKey
@@ -21,7 +21,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.chunks import CollectionTransfer
 from dynamo.node.extensions.regions.sending import pieces
 from dynamo.node.extensions.regions.sending.window import TrafficLane
-from dynamo.node.extensions.regions.services import Site
+from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionDigests, RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX
@@ -72,7 +72,7 @@ class LargeKeySender:
     def __init__(
         self,
         ctx: NodeContext,
-        site: Site,
+        services: RegionServices,
         origin: bytes,
         region: RegionId,
         tasks: Tasks,
@@ -82,13 +82,13 @@ class LargeKeySender:
         self.losses = 0
         self._on_loss = on_loss
         self._ctx = ctx
-        self._site = site
-        self._view = site.view
-        self._local = site.local
-        self._link = site.link
+        self._services = services
+        self._view = services.view
+        self._local = services.local
+        self._link = services.link
         self._origin = origin
         self._region = region
-        self._contact = site.link.contact(region)
+        self._contact = services.link.contact(region)
         self._tasks = tasks
         self._rng = ctx.rng
         self._sender = ctx.rng.getrandbits(63)
@@ -102,11 +102,11 @@ class LargeKeySender:
         return key in self._keys
 
     @property
-    def since_s(self) -> float:
+    def oldest_write_s(self) -> float:
         """The time of the oldest write that waits here; infinite without one."""
         return min((one.since_s for one in self._keys.values()), default=math.inf)
 
-    def slowest(self) -> SlowKey | None:
+    def slowest_key(self) -> SlowKey | None:
         """The key that has waited longest, if it has waited at least `SLOW_S`."""
         key = min(self._keys, key=lambda one: self._keys[one].since_s, default=None)
         if key is None or self._ctx.clock_s() < (waiting := self._keys[key]).since_s + SLOW_S:
@@ -208,20 +208,20 @@ class LargeKeySender:
                 self._give_up(key)
                 return
             page = RegionPut(self._origin, [key], [state])
-            if roots_of(state):
+            if roots_of_encoded(state):
                 sent = CollectionTransfer(
-                    ctx, self._site, self._region, page, waiting.arrived_bytes
+                    ctx, self._services, self._region, page, waiting.arrived_bytes
                 )
                 waiting.transfer = sent
                 await sent.run(is_paced=waiting.is_paced)
             elif len(state) <= window.size_bytes or self._view.level < pieces.LEVEL:
-                await self._local.put(
+                await self._local.send_states(
                     self._region, page, TrafficLane.LARGE, is_paced=waiting.is_paced
                 )
             else:
                 first = pieces.first_piece(self._origin, key, state, self._sender)
                 waiting.transfer = pieces.PieceTransfer(
-                    ctx, self._site.stores, self._local, self._link, self._region, first, state
+                    ctx, self._services.stores, self._local, self._link, self._region, first, state
                 )
                 is_sent = await waiting.transfer.run(is_paced=waiting.is_paced)
                 # Delay the next transfer of this key, so that another node that waits to send it
@@ -236,7 +236,7 @@ class LargeKeySender:
     def _read(self, key: bytes, waiting: _UnsentKey) -> bytes:
         """The state of a key; b"" if only other replicas have it."""
         state = self._local.state_of(key)
-        waiting.size_bytes, waiting.again_s = whole_bytes(state), math.inf
+        waiting.size_bytes, waiting.again_s = bytes_with_chunks(state), math.inf
         return state
 
     async def _region_has_key(self, key: bytes, waiting: _UnsentKey) -> bool:

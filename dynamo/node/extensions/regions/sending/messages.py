@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dynamo.core.regions.region_config import REGIONS_MAX, RegionId
-from dynamo.core.support.metrics import Count, Metric
+from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
@@ -21,7 +21,12 @@ from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.tasks import Tasks
-from dynamo.rpc.messages.pubsub import ChannelPrefixes, Deliver, RegionChannels, RegionDeliver
+from dynamo.rpc.messages.pubsub import (
+    ChannelPrefixes,
+    DeliverMessages,
+    RegionChannels,
+    RegionDeliver,
+)
 
 UNCONFIRMED_BYTES_MAX: Final = 2**20
 UNCONFIRMED_S_MAX: Final = 1.5
@@ -63,7 +68,7 @@ class RegionBridge(Part):
         self._sent_count = self._dropped_count = 0
         broker.on_batch.append(self._on_batch)
 
-    def for_regions(self) -> Handlers:
+    def region_handlers(self) -> Handlers:
         """The handlers for requests from other regions."""
         return {
             RegionDeliver: self._receive,
@@ -74,20 +79,22 @@ class RegionBridge(Part):
 
     def metrics(self) -> Sequence[Metric]:
         return [
-            Count(
+            CounterMetric(
                 "region_messages_sent", "messages that reached a region", lambda: self._sent_count
             ),
-            Count(
+            CounterMetric(
                 "region_messages_dropped",
                 "messages that a region has not confirmed, or that came on a channel not shared",
                 lambda: self._dropped_count,
             ),
         ]
 
-    def _shared_messages(self, batch: MessageBatch | Deliver, region: str) -> Deliver:
+    def _shared_messages(
+        self, batch: MessageBatch | DeliverMessages, region: str
+    ) -> DeliverMessages:
         prefixes = self._shared_channels.prefixes(region)
         messages = [one for one in batch.messages if one[0].startswith(prefixes)]
-        return Deliver(batch.source, batch.sequence, messages)
+        return DeliverMessages(batch.source, batch.sequence, messages)
 
     def _on_batch(self, batch: MessageBatch) -> None:
         for region, known in self._local.config.regions.items():
@@ -97,7 +104,7 @@ class RegionBridge(Part):
                 except Overloaded:
                     self._dropped_count += len(shared.messages)
 
-    async def _send(self, region: RegionId, batch: Deliver) -> None:
+    async def _send(self, region: RegionId, batch: DeliverMessages) -> None:
         unconfirmed, now_s = self._unconfirmed[region], self._ctx.clock_s()
         if unconfirmed.is_full(now_s) or not self._link.is_up(region):
             self._dropped_count += len(batch.messages)

@@ -13,13 +13,13 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_of, whole_bytes
+from dynamo.core.chunks.heads import bytes_with_chunks, roots_of_encoded
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.sending.large_keys import LargeKeySender
 from dynamo.node.extensions.regions.sending.window import TrafficLane
-from dynamo.node.extensions.regions.services import Site
+from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.regions import RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX
@@ -50,22 +50,27 @@ class Outbox:
     """
 
     def __init__(
-        self, ctx: NodeContext, site: Site, origin: bytes, region: RegionId, tasks: Tasks
+        self,
+        ctx: NodeContext,
+        services: RegionServices,
+        origin: bytes,
+        region: RegionId,
+        tasks: Tasks,
     ) -> None:
         self.keys_max = 0
         self.needs_resync = asyncio.Event()
         self.problem = ""
         self.large_keys = LargeKeySender(
             ctx,
-            site,
+            services,
             origin,
             region,
             tasks,
             lambda since_s: self.require_resync(since_s, self._clock_s()),
         )
-        self._window = site.link.contact(region).window
-        self._local = site.local
-        self._link = site.link
+        self._window = services.link.contact(region).window
+        self._local = services.local
+        self._link = services.link
         self._origin = origin
         self._region = region
         self._tasks = tasks
@@ -88,7 +93,10 @@ class Outbox:
         now_s = self._clock_s()
         queued_s = next(iter(self._queue.values()), now_s)
         return now_s - min(
-            queued_s, self._resync_since_s, self.large_keys.since_s, *self._pages_in_flight.values()
+            queued_s,
+            self._resync_since_s,
+            self.large_keys.oldest_write_s,
+            *self._pages_in_flight.values(),
         )
 
     def enqueue(self, key: bytes) -> None:
@@ -167,7 +175,7 @@ class Outbox:
                 if len(state) > self._window.size_bytes:
                     is_whole &= self._hand_over(key, len(state), since_s, is_paced)
                 elif state:
-                    if key in self.large_keys and not roots_of(state):
+                    if key in self.large_keys and not roots_of_encoded(state):
                         self.large_keys.on_shrink(key)
                     page.keys.append(key)
                     page.states.append(state)
@@ -203,11 +211,11 @@ class Outbox:
             return True
         is_paced, is_whole = lane is TrafficLane.COMPARISON, True
         try:
-            refused = await self._local.put(self._region, page, lane, is_paced=is_paced)
+            refused = await self._local.send_states(self._region, page, lane, is_paced=is_paced)
         except DynamoError as error:
             self.problem = str(error)
             return False
         for key in refused:
-            size_bytes = whole_bytes(page.states[page.keys.index(key)])
+            size_bytes = bytes_with_chunks(page.states[page.keys.index(key)])
             is_whole &= self._hand_over(key, size_bytes, since_s, is_paced)
         return is_whole

@@ -7,7 +7,7 @@ Why an old state cannot arrive after a collection (`node/tombstones/collector.py
 
 1. Pieces have no effect, except the last one. That has the time limit of any message.
 2. When the sender reads the state, and before each piece, it records the key like a removed value.
-   It abandons the transfer if two records are more than one wait (`settle_s`) apart.
+   It abandons the transfer if two records are more than one wait (`in_flight_wait_s`) apart.
 3. If the state is stale, it was read before the sender answered the last round. The key is
    collected only if the sender has no record since the first round, two waits earlier. So by step 2
    its last piece was sent before the first round, and has had its effect before the last.
@@ -27,16 +27,16 @@ from dynamo.errors import BadRequest, DynamoError, NotReady, Overloaded
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
-from dynamo.node.extensions.regions.quorums import quorum_of, too_few
+from dynamo.node.extensions.regions.quorums import quorum_of, too_few_primaries_error
 from dynamo.node.extensions.regions.receiving import receive
 from dynamo.node.extensions.regions.sending.window import TrafficLane
-from dynamo.node.extensions.regions.services import Site
-from dynamo.node.extensions.regions.tombstone_collection import settle_s
+from dynamo.node.extensions.regions.services import RegionServices
+from dynamo.node.extensions.regions.tombstone_collection import in_flight_wait_s
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.peers.large_states import INCOMING_BYTES_MAX, STATE_BYTES_MAX
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.regions import Assembled, RegionPiece, RegionPut
+from dynamo.rpc.messages.regions import AssemblyProgress, RegionPiece, RegionPut
 
 LEVEL: Final = RegionPiece.level
 
@@ -87,7 +87,7 @@ class PieceTransfer:
         self._problems: list[str] = []
         self._advanced_s = -math.inf
         self._recorded_s = ctx.clock_s()
-        stores.watch.removed_key(first.key)
+        stores.watch.record_key_removal(first.key)
 
     async def run(self, *, is_paced: bool) -> bool:
         """Send the pieces until a write quorum in the other region has the whole state.
@@ -96,14 +96,14 @@ class PieceTransfer:
         zero. Returns False if another node is sending the key, or the earlier pieces are gone.
 
         Raises:
-            DynamoError: a piece has failed, and no new one has arrived for `settle_s`.
+            DynamoError: a piece has failed, and no new one has arrived for `in_flight_wait_s`.
         """
         ctx = self._ctx
         while True:
             try:
                 return await self._send_rest(is_paced)
             except DynamoError:
-                until_s = self._advanced_s + settle_s(ctx.cluster.stragglers_s_max)
+                until_s = self._advanced_s + in_flight_wait_s(ctx.cluster.stragglers_s_max)
                 if not self.is_wanted or ctx.clock_s() + RESUME_S > until_s:
                     raise
             await asyncio.sleep(RESUME_S)
@@ -142,14 +142,16 @@ class PieceTransfer:
             if is_paced:
                 await self._local.pause_after([data])
 
-    async def _send(self, piece: RegionPiece) -> Assembled:
+    async def _send(self, piece: RegionPiece) -> AssemblyProgress:
         ctx, now_s = self._ctx, self._ctx.clock_s()
-        if not self.is_wanted or now_s > self._recorded_s + settle_s(ctx.cluster.stragglers_s_max):
+        if not self.is_wanted or now_s > self._recorded_s + in_flight_wait_s(
+            ctx.cluster.stragglers_s_max
+        ):
             raise NotReady("the state must be read again")
         if not self._link.is_open(piece.origin, self._region, [piece.key]):
             raise NotReady("the link is closed")
         self._recorded_s = now_s
-        self._stores.watch.removed_key(piece.key)
+        self._stores.watch.record_key_removal(piece.key)
         size_bytes = len(piece.key) + len(piece.data)
         return await self._link.call_in_window(self._region, piece, TrafficLane.LARGE, size_bytes)
 
@@ -173,11 +175,11 @@ class _PartialState:
 class PieceAssembler(Part):
     """Puts the pieces of states together, and has their primaries merge them."""
 
-    def __init__(self, ctx: NodeContext, site: Site) -> None:
+    def __init__(self, ctx: NodeContext, services: RegionServices) -> None:
         self._ctx = ctx
-        self._site = site
-        self._view = site.view
-        self._local = site.local
+        self._services = services
+        self._view = services.view
+        self._local = services.local
         self._incoming_states: dict[bytes, _PartialState] = {}
         # When recent states were stored, by checksum and key.
         self._stored_s: dict[bytes, float] = {}
@@ -191,15 +193,15 @@ class PieceAssembler(Part):
         primaries = quorum_of(self._view, piece.key).primaries
         node = next((one for one in primaries if one in self._view.reachable), None)
         if node is None:
-            raise too_few(self._local.config.name)
+            raise too_few_primaries_error(self._local.config.name)
 
-        def on_reply(_node: NodeId, reply: Assembled | DynamoError) -> None:
+        def on_reply(_node: NodeId, reply: AssemblyProgress | DynamoError) -> None:
             if isinstance(reply, DynamoError):
                 asked.respond(NotReady(f"{node} of {self._local.config.name}: {reply}"))
             else:
                 asked.respond(replace(reply, took_ms=ctx.ms_since(began_s)))
 
-        self._site.send(node, piece, asked.deadline_s - began_s, on_reply)
+        self._services.send(node, piece, asked.deadline_s - began_s, on_reply)
 
     def drop_idle(self, idle_s: float = KEPT_S) -> None:
         """Free the incomplete states that have received no piece for `idle_s`."""
@@ -216,7 +218,7 @@ class PieceAssembler(Part):
         is_sent_by_other = state and state.heard_s > lately_s and state.sender != piece.sender
         # Also refuse a state that was just stored. Its sender then checks again, and finds it here.
         if is_sent_by_other or self._stored_s.get(name, lately_s) > lately_s:
-            asked.respond(Assembled(0, is_taken=True))
+            asked.respond(AssemblyProgress(0, is_taken=True))
             return
         if state is None or (state.checksum, state.size_bytes) != (
             piece.checksum,
@@ -229,7 +231,7 @@ class PieceAssembler(Part):
         state.sender, state.heard_s = piece.sender, ctx.clock_s()
         state.data[piece.offset : end] = piece.data
         if end < state.size_bytes:
-            asked.respond(Assembled(len(state.data)))
+            asked.respond(AssemblyProgress(len(state.data)))
             return
         whole = bytes(state.data)
         if checksum_of(whole) != piece.checksum:
@@ -243,10 +245,10 @@ class PieceAssembler(Part):
             if self._incoming_states.get(piece.key) is state:
                 del self._incoming_states[piece.key]
             self._stored_s[name] = ctx.clock_s()
-            asked.respond(Assembled(end))
+            asked.respond(AssemblyProgress(end))
 
         page = RegionPut(piece.origin, [piece.key], [whole])
-        receive(ctx, self._site, page, asked._replace(respond=stored))
+        receive(ctx, self._services, page, asked._replace(respond=stored))
 
     def _begin(self, piece: RegionPiece) -> _PartialState:
         if not 0 < piece.size_bytes <= STATE_BYTES_MAX:

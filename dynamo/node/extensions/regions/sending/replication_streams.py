@@ -10,16 +10,21 @@ from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.regions.sending.anti_entropy import RegionAntiEntropy
 from dynamo.node.extensions.regions.sending.outbox import Outbox
 from dynamo.node.extensions.regions.sending.sync_barriers import SyncBarriers
-from dynamo.node.extensions.regions.services import Site
+from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.membership.cluster_time import ClusterTime
-from dynamo.node.part import Handlers, Part, answered_by
+from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.tasks import Tasks
-from dynamo.rpc.messages.regions import Delivered, Passes, ReadDelivered, ReadPasses
+from dynamo.rpc.messages.regions import (
+    ComparisonProgress,
+    DeliveryProgress,
+    ReadComparisonProgress,
+    ReadDeliveryProgress,
+)
 
 _TASKS_MAX = 100
 
 
-class ReplicationChannel:
+class ReplicationStream:
     """The outbox, anti-entropy and sync barriers that send one shared bucket to one region.
 
     Attributes:
@@ -27,58 +32,67 @@ class ReplicationChannel:
     """
 
     def __init__(
-        self, ctx: NodeContext, site: Site, flusher: Flusher, share: Share, region: RegionId
+        self,
+        ctx: NodeContext,
+        services: RegionServices,
+        flusher: Flusher,
+        share: Share,
+        region: RegionId,
     ) -> None:
         self.number = ctx.rng.getrandbits(63)
         self.tasks = Tasks(tasks_max=_TASKS_MAX)
-        self.outbox = Outbox(ctx, site, share.origin, region, self.tasks)
-        self.anti_entropy = RegionAntiEntropy(ctx, site, flusher, share, region, self.outbox)
+        self.outbox = Outbox(ctx, services, share.origin, region, self.tasks)
+        self.anti_entropy = RegionAntiEntropy(ctx, services, flusher, share, region, self.outbox)
         self.barriers = SyncBarriers(
-            ctx, site.view, site.local, site.link, share.origin, region, self.outbox
+            ctx, services.view, services.local, services.link, share.origin, region, self.outbox
         )
         self.tasks.repeat(self.outbox.step, "outbox for a region")
         self.tasks.repeat(self.anti_entropy.step, "comparing with a region")
         self.tasks.repeat(self.barriers.step, "flushing to a region")
 
 
-class ReplicationChannels(Part):
+class ReplicationStreams(Part):
     """This node's replication channels: one per shared bucket and region in the region config."""
 
-    def __init__(self, ctx: NodeContext, site: Site, time: ClusterTime, flusher: Flusher) -> None:
+    def __init__(
+        self, ctx: NodeContext, services: RegionServices, time: ClusterTime, flusher: Flusher
+    ) -> None:
         self._ctx = ctx
-        self._site = site
+        self._services = services
         self._time = time
         self._flusher = flusher
         self._keys_max = ctx.config.link_queue_keys_max
-        self._channels: dict[tuple[bytes, RegionId], ReplicationChannel] = {}
+        self._channels: dict[tuple[bytes, RegionId], ReplicationStream] = {}
         self._outboxes: list[tuple[bytes, Outbox]] = []
 
     def handlers(self) -> Handlers:
         return {
-            ReadPasses: answered_by(self._passes),
-            ReadDelivered: answered_by(lambda asked: Delivered(self._delivered_ms(asked.region))),
+            ReadComparisonProgress: immediate_handler(self._passes),
+            ReadDeliveryProgress: immediate_handler(
+                lambda asked: DeliveryProgress(self._delivered_ms(asked.region))
+            ),
         }
 
-    def __iter__(self) -> Iterator[ReplicationChannel]:
+    def __iter__(self) -> Iterator[ReplicationStream]:
         return iter(self._channels.values())
 
     def follow_config(self) -> list[Tasks]:
         """Make the channels match the region config. Returns the dropped channels' tasks."""
-        region_config, before = self._site.local.config, self._channels
+        region_config, before = self._services.local.config, self._channels
         self._channels = {
             (origin, region): before.pop((origin, region))
             if (origin, region) in before
-            else ReplicationChannel(self._ctx, self._site, self._flusher, share, region)
+            else ReplicationStream(self._ctx, self._services, self._flusher, share, region)
             for origin, share in region_config.shares.items()
-            for region in region_config.others(share)
+            for region in region_config.other_regions_of(share)
         }
         self._outboxes = []
         for (origin, region), channel in self._channels.items():
-            channel.outbox.keys_max = max(self._keys_max // len(self.to_region(region)), 1)
+            channel.outbox.keys_max = max(self._keys_max // len(self.streams_to_region(region)), 1)
             self._outboxes.append((region_config.shares[origin].prefix, channel.outbox))
         return [channel.tasks for channel in before.values()]
 
-    def of(self, origin: bytes, region: str) -> ReplicationChannel:
+    def stream_of(self, origin: bytes, region: str) -> ReplicationStream:
         """The channel that replicates the shared bucket with the id `origin` to a region.
 
         Raises:
@@ -86,10 +100,10 @@ class ReplicationChannels(Part):
         """
         channel = self._channels.get((origin, RegionId(region)))
         if channel is None:
-            raise NotReady(f"{self._site.view.me} has not heard of that share")
+            raise NotReady(f"{self._services.view.me} has not heard of that share")
         return channel
 
-    def to_region(self, region: str) -> list[ReplicationChannel]:
+    def streams_to_region(self, region: str) -> list[ReplicationStream]:
         """The channels that replicate shared buckets to a region."""
         return [channel for (_, other), channel in self._channels.items() if other == region]
 
@@ -100,7 +114,7 @@ class ReplicationChannels(Part):
                 if key.startswith(prefix):
                     outbox.enqueue(key)
 
-    def enqueue_detached(self, key: bytes) -> None:
+    def request_comparison_for_key(self, key: bytes) -> None:
         """Request a full comparison for a key written or restored here without a local copy."""
         now_s = self._ctx.clock_s()
         for prefix, outbox in self._outboxes:
@@ -109,23 +123,25 @@ class ReplicationChannels(Part):
 
     def lag_s(self, region: str) -> float:
         """The age of the oldest write that a region may lack; infinite if that is unknown."""
-        return max((channel.outbox.lag_s for channel in self.to_region(region)), default=0.0)
+        return max(
+            (channel.outbox.lag_s for channel in self.streams_to_region(region)), default=0.0
+        )
 
     def _delivered_ms(self, region: str) -> int:
         lag_s = self.lag_s(region)
-        if lag_s == math.inf or not self.to_region(region):
+        if lag_s == math.inf or not self.streams_to_region(region):
             return 0
         return self._time.now_ms() - math.ceil(1000 * lag_s)
 
-    def _passes(self, request: ReadPasses) -> Passes:
-        channel = self.of(request.origin, request.region)
+    def _passes(self, request: ReadComparisonProgress) -> ComparisonProgress:
+        channel = self.stream_of(request.origin, request.region)
         comparing = channel.anti_entropy
-        comparing.request_passes(request.wanted)
-        has_hints = not self._site.stores.hints.is_empty
-        return Passes(
+        comparing.request_full_comparisons(request.wanted)
+        has_hints = not self._services.stores.hints.is_empty
+        return ComparisonProgress(
             channel.number,
             comparing.passes_begun,
             comparing.passes_done,
             has_hints,
-            comparing.obstacle,
+            comparing.why_delayed,
         )

@@ -21,7 +21,7 @@ from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.sending.outbox import Outbox
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.rpc.messages.regions import ReadPasses
+from dynamo.rpc.messages.regions import ReadComparisonProgress
 
 POLL_S: Final = 0.25
 RETRY_S: Final = 1.0
@@ -85,7 +85,7 @@ class SyncBarriers:
     async def _sync_barrier(self) -> None:
         view = self._view
         same = view.ring.epoch, view.peers()
-        read = ReadPasses(self._origin, self._region, 0)
+        read = ReadComparisonProgress(self._origin, self._region, 0)
 
         async def wait_for(what: str) -> None:
             self.obstacle = what
@@ -100,7 +100,10 @@ class SyncBarriers:
                 break
             await wait_for(f"{hinting[0]} of {self._local.config.name} has hints to deliver")
         before = await self._local.ask_all(read)
-        wanted = {n: ReadPasses(self._origin, self._region, p.begun + 1) for n, p in before.items()}
+        wanted = {
+            n: ReadComparisonProgress(self._origin, self._region, p.begun + 1)
+            for n, p in before.items()
+        }
         while True:
             now = await self._local.ask_each(wanted)
             if any(passes.process != before[node].process for node, passes in now.items()):

@@ -17,7 +17,7 @@ from unittest import mock
 
 import pytest
 
-from dynamo.errors import NoRoom
+from dynamo.errors import NoDiskSpace
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log import log_files
 from dynamo.storage.disk.log.logged_store import LoggedStore, LogLimits
@@ -87,7 +87,7 @@ class FaultyDisk:
     def _write_lmdb(self, *given, **how):
         with self._lock:
             if self.is_full and self._rng.random() < 0.4:
-                raise NoRoom("the disk is full")
+                raise NoDiskSpace("the disk is full")
             self._transact(*given, **how)
             self._image()
 
@@ -140,7 +140,7 @@ def live(path, rng, state):
                 state = after
             disk.allowed = [state]
             if rng.random() < 0.1:
-                store.rest()
+                store.do_idle_step()
             assert state_of(store) == state
     return disk.images
 

@@ -11,7 +11,7 @@ from dynamo.storage.disk.log.frames import (
     BLOCK_BYTES,
     empty_file,
     encode_body,
-    frame,
+    encode_frame,
     read_generation,
 )
 from dynamo.storage.engine import DeleteRow, PutRow
@@ -30,7 +30,7 @@ BATCHES = [
 def file_of(batches, generation=GENERATION, over=bytes(10 * BLOCK_BYTES)):
     content = empty_file(SALT)[:BLOCK_BYTES]
     for batch in batches:
-        content += frame(SALT, generation, len(content), 0, encode_body([batch]))
+        content += encode_frame(SALT, generation, len(content), 0, encode_body([batch]))
     return content + over[len(content) :]
 
 
@@ -44,7 +44,7 @@ LAST, END = 4 * BLOCK_BYTES, 6 * BLOCK_BYTES
 
 
 def test_the_bytes_of_a_frame_are_those_of_format_5():
-    written = frame(SALT, 7, 4096, 8192, encode_body(BATCHES[:1]))
+    written = encode_frame(SALT, 7, 4096, 8192, encode_body(BATCHES[:1]))
     assert written == bytes.fromhex(
         "73616c7473616c74000000000000000700000000000010000000000000002000000000000000002c"
         "364758a898e7143e23f42b9636a52039919294a150a76f626a65637473c40161c4013193a144b268"
@@ -103,6 +103,6 @@ def test_the_log_of_another_store_is_refused():
 
 @given(st.binary())
 def test_any_body_is_read_or_refused(body):
-    written = frame(SALT, GENERATION, BLOCK_BYTES, 0, body)
+    written = encode_frame(SALT, GENERATION, BLOCK_BYTES, 0, body)
     with suppress(Corrupted):
         read(WHOLE[:BLOCK_BYTES] + written + bytes(BLOCK_BYTES))

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import lmdb
 import pytest
 
-from dynamo.errors import NoRoom, Overloaded, StartupError, StorageError, if_unused
+from dynamo.errors import NoDiskSpace, Overloaded, StartupError, StorageError, if_unused
 from dynamo.storage.disk import lmdb_copy
 from dynamo.storage.disk.lmdb_copy import Snapshot
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
@@ -219,7 +219,7 @@ async def test_a_log_that_no_longer_fits_is_read_and_deletes_let_it_in(store):
         await engine.close()
         engine = LmdbEngine(store, log_limits=LogLimits(rest_s=0))
         assert engine.count(OBJECTS) == 50
-        assert isinstance(await committed(engine, PutRow(OBJECTS, b"0", b"more")), NoRoom)
+        assert isinstance(await committed(engine, PutRow(OBJECTS, b"0", b"more")), NoDiskSpace)
         assert await committed(engine, PutRow(Table.META, b"fact", b"of a start")) is None
         for number in range(10, 40):
             assert await committed(engine, DeleteRow(OBJECTS, b"%04d" % number)) is None
@@ -233,7 +233,7 @@ async def test_lack_of_space_is_definite_unless_the_log_may_have_the_frame(
     store, monkeypatch, is_in_frame
 ):
     def refuse(*_):
-        raise NoRoom("no room on the disk")
+        raise NoDiskSpace("no room on the disk")
 
     engine = LmdbEngine(store, log_limits=RESTLESS)
     await write(engine, [0])
@@ -241,7 +241,7 @@ async def test_lack_of_space_is_definite_unless_the_log_may_have_the_frame(
         patch.setattr(LmdbStore, "write", refuse)
         patch.setattr(*((log_files, "_write") if is_in_frame else (LogWriter, "_grow")), refuse)
         error = await committed(engine, PutRow(OBJECTS, b"0001", b"more"))
-    assert type(error) is NoRoom
+    assert type(error) is NoDiskSpace
     assert if_unused(error).definite is not is_in_frame
     await engine.close()
 
