@@ -75,10 +75,14 @@ class PageMiss(BaseException):
 
     Attributes:
         prefetch: reads the missing pages, and calls its argument then.
+        keys: the keys whose pages are missing; none for a scan.
     """
 
-    def __init__(self, prefetch: Callable[[Callable[[], None]], None]) -> None:
+    def __init__(
+        self, prefetch: Callable[[Callable[[], None]], None], keys: Sequence[bytes] = ()
+    ) -> None:
         self.prefetch = prefetch
+        self.keys = keys
 
 
 class _Restart:
@@ -180,7 +184,7 @@ class StepRunner:
         that they are fetched side by side, and it restarts only once.
         """
         if self.may_restart and (missing := self._engine.uncached_keys(table, keys)):
-            raise PageMiss(partial(self._engine.prefetch, {table: missing}, _BYTES_MAX))
+            raise PageMiss(partial(self._engine.prefetch, {table: missing}, _BYTES_MAX), missing)
 
     def require_ranges_cached(self, *ranges: KeyRange) -> None:
         """As `require_cached`, for scans."""

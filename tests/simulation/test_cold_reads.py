@@ -3,6 +3,7 @@
 import asyncio
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 
 import pytest
 
@@ -11,10 +12,12 @@ from chaos.simulation.world import Options
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
+from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.plans import draw
+from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.trial import follow
 from tests.unit.storage.samples import objects_read_on_loop
@@ -199,3 +202,40 @@ def test_the_promises_hold_in_drawn_worlds_with_cold_stores(seed):
     plan = draw(seed)
     result = follow(seed, replace(plan, options=replace(plan.options, read_s=(0.0001, 0.05))))
     assert not [str(violation) for violation in result.violations], result.trace
+
+
+FIELDS = [f"f{number}" for number in range(12_000)]
+SOME_FIELDS = FIELDS[::40]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ["HMGET", "k", *SOME_FIELDS],
+        ["HSET", "k", *(word for field in SOME_FIELDS for word in (field, "new"))],
+        pytest.param(["HDEL", "k", *SOME_FIELDS[:100]], marks=pytest.mark.thorough),
+        pytest.param(["ZPOPMIN", "k", "300"], marks=pytest.mark.thorough),
+    ],
+    ids=lambda command: command[0],
+)
+def test_the_chunks_of_a_large_collection_are_read_side_by_side(command):
+    page_s = 0.002
+
+    async def scenario(world):
+        await world.start_all()
+        for start in range(0, len(FIELDS), 1000):
+            pairs = [(str(at), FIELDS[at]) for at in range(start, start + 1000)]
+            words = chain(*pairs) if command[0] == "ZPOPMIN" else chain(*map(reversed, pairs))
+            await redis(world, "n1", ["ZADD" if command[0] == "ZPOPMIN" else "HSET", "k", *words])
+        await asyncio.sleep(10)
+        for name, machine in world.machines.items():
+            machine.engine.is_cold, machine.engine.read_s = True, lambda: page_s
+            machine.engine.cache.evict_all()
+            vars(world.node(name).stores.objects.chunks.cache).update(vars(ChunkCache()))
+        began_s = world.loop.time()
+        [reply] = await redis(world, "n1", command)
+        assert not isinstance(reply, str), reply
+        assert world.loop.time() - began_s < 150 * page_s
+        assert not world.stalls.broken_rules()
+
+    in_world(1, Options(), scenario)

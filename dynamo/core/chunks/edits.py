@@ -46,7 +46,8 @@ def edit_trie_in_steps(
     """
     group: list[_Edit] = []
     size_bytes, only_removes = 0, all(value is None for value in changes.values())
-    for count, key in enumerate(sorted(changes), 1):
+    workspace.announce_lookups(trie, keys := sorted(changes))
+    for count, key in enumerate(keys, 1):
         group.append((path_of(key), key, changes[key]))
         size_bytes += len(key)
         if count == len(changes) or (only_removes and size_bytes >= REMOVAL_BYTES):

@@ -7,7 +7,7 @@ and repeats the request with the same `progress`, which has the result.
 
 import math
 from collections import Counter
-from collections.abc import Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol, TypeVar, cast
 
@@ -105,6 +105,8 @@ class ChunkWorkspace:
         made: the newly created chunks, including any that a later change has replaced. A caller may
             remove the chunks that `source` can load.
         steps: the units of work done since the last yield to the event loop.
+        on_lookups: called with a trie's root and the keys that will be looked up in it next, so
+            that the source can read their chunks side by side.
         budget: limits `load` while an update applies its operations.
         progress: the saved state of long computations, from which the request's retry resumes.
         searched: for each text searched for, whether each visited subtree contains it; for a leaf
@@ -119,6 +121,7 @@ class ChunkWorkspace:
             may reuse that dot.
     """
 
+    on_lookups: Callable[[ChunkId, Iterable[bytes]], None] | None = None
     budget: LoadBudget | None = None
     is_editing = False
     pauses_commands = True
@@ -156,6 +159,11 @@ class ChunkWorkspace:
         if type(chunk) is InnerChunk and len(chunk.path) > LEAF_BYTES:
             self._charge(ref.id, len(chunk.path) // 2)
         return chunk
+
+    def announce_lookups(self, trie: ChunkRef | None, keys: Iterable[bytes]) -> None:
+        """Tell the source which keys will be looked up in a trie next, in this order."""
+        if trie is not None and self.on_lookups is not None:
+            self.on_lookups(trie.id, keys)
 
     def _charge(self, chunk_id: ChunkId, size_bytes: int) -> None:
         self.steps += size_bytes // _LOADED_BYTES_PER_STEP

@@ -8,7 +8,7 @@ share one rewrite.
 from collections.abc import Iterator, Sequence
 from copy import copy
 from functools import partial
-from itertools import accumulate, groupby
+from itertools import accumulate, chain, groupby
 from typing import Final, cast
 
 from msgspec import Struct
@@ -246,7 +246,9 @@ class _MemberParts(Struct):
                 self.by_name.setdefault(name, []).append((at, part))
                 base.workspace.steps += _SPLIT_STEPS
                 yield None
-        for _, keys in sorted(by_first_byte.items()):
+        groups = [keys for _, keys in sorted(by_first_byte.items())]
+        base.workspace.announce_lookups(base.trie_roots.members, chain.from_iterable(groups))
+        for keys in groups:
             yield from sorted(keys)
 
     def apply(

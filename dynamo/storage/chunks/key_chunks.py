@@ -19,12 +19,13 @@ or from it, or are read in slices. It is filled from the roots down, so it reach
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from typing import Final, TypeAlias
 
-from dynamo.core.chunks.chunk import ChunkId, InnerChunk, TrieChunk
+from dynamo.core.chunks.chunk import ChunkId, InnerChunk, TrieChunk, path_of
 from dynamo.errors import ChunksMissing, DynamoError, StorageError
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.rows import chunk_in, row_of, row_prefix
@@ -163,11 +164,11 @@ class KeyChunks:
     def next_slice(self, walk: TrieWalk, others: TrieSet) -> dict[ChunkId, bytes]:
         """Continue a walk for one turn of the event loop. Returns the chunks that `others` lack."""
         found: dict[ChunkId, bytes] = {}
+        self._require_walk_cached(walk, others, SLICE_CHUNKS)
         try:
             found.update(islice(walk.next_chunks_not_in(others, self, SLICE_BYTES), SLICE_CHUNKS))
         except PageMiss:
             if not found:  # otherwise the slice ends here, since the walk has passed these chunks
-                self.require_cached(islice(reversed(walk.waiting), SLICE_CHUNKS))
                 raise
         return found
 
@@ -175,6 +176,26 @@ class KeyChunks:
         """`StepRunner.require_cached` for some chunks."""
         if (steps := self._table.engine.steps).may_restart:
             steps.require_cached(Table.CHUNKS, [self.prefix + chunk_id for chunk_id in ids])
+
+    def require_paths_cached(self, root: ChunkId, keys: Iterable[bytes]) -> None:
+        """Like `require_cached`, for the paths to the first of some keys, level by level."""
+        if not self._table.engine.steps.may_restart:
+            return
+        level = {root: [*map(path_of, islice(keys, SLICE_CHUNKS))]}
+        while level:
+            self.require_cached([one for one in level if self._cache.get_decoded(one) is None])
+            above, level = level, {}
+            for chunk_id, paths in above.items():
+                with suppress(ChunksMissing):  # it is new, or the lookup itself will report it
+                    if type(chunk := self.load(chunk_id)) is InnerChunk:
+                        for path in paths:
+                            if child := chunk.child_for_path(path):
+                                level.setdefault(child.id, []).append(path)
+
+    def _require_walk_cached(self, walk: TrieWalk, others: TrieSet, count: int) -> None:
+        if (steps := self._table.engine.steps).may_restart:
+            rows = walk.find_uncached_rows(others, self, count, SLICE_BYTES)
+            steps.require_cached(Table.CHUNKS, rows)
 
     def add(self, chunk_id: ChunkId, data: bytes, chunk: TrieChunk) -> None:
         """Cache a chunk made by an update. It is stored and sent with a head that refers to it."""
@@ -244,8 +265,9 @@ class KeyChunks:
         return found
 
     def _added(self, before: Roots, after: Roots) -> dict[ChunkId, bytes]:
-        walk, added, foreign = TrieWalk(after), {}, 0
-        for chunk_id, data in walk.next_chunks_not_in(self._trusted(before), self):
+        walk, trusted, added, foreign = TrieWalk(after), self._trusted(before), {}, 0
+        self._require_walk_cached(walk, trusted, RECEIVED_MAX)
+        for chunk_id, data in walk.next_chunks_not_in(trusted, self):
             added[chunk_id] = data
             foreign += chunk_id not in self._cache.receivers
             if walk.lacking or foreign > RECEIVED_MAX:

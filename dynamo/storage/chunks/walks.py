@@ -6,11 +6,11 @@ neither marks nor reference counts are stored.
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import filterfalse
+from itertools import filterfalse, islice
 from typing import Protocol
 
 from dynamo.core.chunks.chunk import ChunkId, ChunkRef, InnerChunk, TrieChunk
-from dynamo.errors import ChunksMissing, CodecError
+from dynamo.errors import ChunksMissing, CodecError, DynamoError
 from dynamo.storage.steps import PageMiss
 
 _Subtries = dict[ChunkId, bool]
@@ -105,6 +105,30 @@ class TrieWalk:
         for chunk_id in ids:
             if chunk_id in self.lacking:
                 self.waiting[chunk_id] = self.lacking.pop(chunk_id)
+
+    def find_uncached_rows(
+        self, others: TrieSet, chunks: ChunkFinder, count: int, bytes_max: float
+    ) -> list[bytes]:
+        """The rows on the disk that the next `count` visits would wait for.
+
+        The walk stays as it is.
+
+        It leaves out what lies below a missing chunk, so each call gets one level further down.
+        """
+        scout, rows = TrieWalk(), []
+        scout.waiting = dict(reversed([*islice(reversed(self.waiting.items()), count)]))
+        while scout.waiting and count > 0 and bytes_max > 0:
+            try:
+                for _, data in islice(scout.next_chunks_not_in(others, chunks, bytes_max), count):
+                    count, bytes_max = count - 1, bytes_max - len(data)
+                break
+            except PageMiss as miss:
+                scout.waiting.popitem()
+                rows += miss.keys
+                count -= 1
+            except DynamoError:  # the walk itself will report it
+                break
+        return rows
 
     def next_chunks_not_in(
         self, others: TrieSet, chunks: ChunkFinder, bytes_max: float = math.inf

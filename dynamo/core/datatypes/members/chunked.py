@@ -13,7 +13,7 @@ the members, so it is never joined.
 
 import math
 import struct
-from collections.abc import Iterator, Mapping, MutableMapping
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping
 from hashlib import blake2b
 from itertools import takewhile
 from typing import Final
@@ -147,6 +147,11 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
     def member_name_in(self, key: bytes) -> bytes:
         """The inverse of `trie_key_of`."""
         return key[HASH_BYTES:] if self.kind in HASHED_KINDS else key
+
+    def announce_lookups(self, names: Iterable[bytes]) -> None:
+        """See `ChunkWorkspace.announce_lookups`."""
+        if self._workspace is not None:
+            self._workspace.announce_lookups(self._tries.members, map(self.trie_key_of, names))
 
     def trie_keys(self, rank: int = 0) -> Iterator[bytes]:
         """Yield the members' trie keys in order, skipping the first `rank` members."""

@@ -93,6 +93,8 @@ class MemberSelector:
             case InRange():
                 return self._in_range(query)
             case ByName():
+                if type(root.children) is ChunkedMembers:
+                    root.children.announce_lookups(islice(query.names, self._taken, None))
                 names = islice(query.names, self._taken, None)
                 return ((n, root.children[n]) if n in root.children else None for n in names)
             case RankOf(_, name):

@@ -108,6 +108,8 @@ class WorkspaceProvider(Part):
         """A view of a key's chunks for a read, with the saved results of background work."""
         chunks = self._store.chunks_of(key)
         workspace = ChunkWorkspace(chunks, refusal=refusal)
+        if self._store.engine.is_cold:
+            workspace.on_lookups = chunks.require_paths_cached
         if (
             (work := self._work.get(key))
             and work.ended.is_set()
