@@ -26,12 +26,15 @@ from typing import Final
 
 import msgspec
 
-from dynamo.errors import Corrupted, StorageError
+from dynamo.errors import Corrupted, Overloaded, StorageError
 from dynamo.storage.engine import TREES_PREFIX, DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.records import PARTITION_BYTES, next_storage_key, seal, unseal
 from dynamo.storage.tables import Table
 
 PREFIX: Final = TREES_PREFIX + b"j"
+
+BEHIND_BYTES_MAX: Final = 48 * 2**20
+"""How far checkpoints may lag behind the rows. This bounds the entries in memory."""
 
 _NUMBER_BYTES: Final = 8
 _ROW_BYTES: Final = 32
@@ -74,7 +77,12 @@ class TreeJournal:
     # -- rows ------------------------------------------------------------------------------------
 
     def make_row(self, changes: Sequence[IndexChange]) -> tuple[PutRow, Callable[[], OnCommit]]:
-        """The next row, and what to call if its batch is queued (see `DerivedTable`)."""
+        """The next row, and what to call if its batch is queued (see `DerivedTable`).
+
+        Raises `Overloaded` while checkpoints lag. They then have the disk to themselves.
+        """
+        if self.new_bytes > BEHIND_BYTES_MAX:
+            raise Overloaded("the disk does not keep up with the writes; try again later")
         storage_key = row_key(self.next_number)
         record = seal(storage_key, b"", _encode(changes))
         return PutRow(Table.META, storage_key, record), partial(self._queued, changes, len(record))

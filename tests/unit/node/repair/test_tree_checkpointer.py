@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.core import merkle
+from dynamo.errors import Overloaded
 from dynamo.node.pacing import Pacer
 from dynamo.node.repair.scrubber import Scrubber
 from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
@@ -120,6 +121,23 @@ def test_a_power_cut_at_any_moment_leaves_the_trees_of_a_rebuild(history, journa
         assert kept.trees.unloaded_partitions() == []
 
     run(scenario, journal_bytes)
+
+
+def test_writes_are_refused_while_checkpoints_lag_and_taken_again_afterwards(monkeypatch):
+    monkeypatch.setattr(tree_journal, "BEHIND_BYTES_MAX", 2 * JOURNAL_BYTES)
+
+    async def scenario(kept):
+        await kept.filled()
+        with patch.object(kept.checkpointer, "checkpoint", side_effect=Overloaded("queue")):
+            with pytest.raises(Overloaded, match="does not keep up") as refusal:
+                await kept.filled(MANY)
+            assert refusal.value.definite
+            assert kept.trees.index.journal.new_bytes < 3 * JOURNAL_BYTES
+        await asyncio.sleep(2)
+        await kept.filled(MANY)
+        assert kept.wrongs() == []
+
+    run(scenario)
 
 
 def test_a_start_reads_no_entry_of_the_index_and_a_bounded_journal():
