@@ -253,7 +253,7 @@ def collect_findings(found: Iterable[Finding], trial: str = "") -> Findings:
     return Findings(**fields)
 
 
-def measure(group: str = "", /, **numbers: float | None) -> list[Measurement]:
+def make_measurements(group: str = "", /, **numbers: float | None) -> list[Measurement]:
     """Measurements without a prediction, by name."""
     return [Measurement(name, number, group=group) for name, number in numbers.items()]
 

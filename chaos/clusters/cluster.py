@@ -196,7 +196,7 @@ class Cluster(ABC):
             for node, shown in state.nodes.items():
                 if shown.state == ProcessState.STARTING and self._can_serve(node):
                     return f"{node} is still starting"
-            for node in state.serving:
+            for node in state.serving_nodes:
                 up = await self._ask_peers_up(node)
                 for other in (one for one in state.nodes if region_of(one) == region_of(node)):
                     if state.expects_up(node, other) not in (None, other in up):
@@ -210,7 +210,7 @@ class Cluster(ABC):
 
         async def why_undelivered() -> str:
             state = self.state()
-            for holder in state.serving:
+            for holder in state.serving_nodes:
                 for target in await self._ask_hint_targets(holder):
                     if state.expects_up(holder, target):
                         return f"{holder} still holds hints for {target}"

@@ -81,25 +81,27 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         )
 
     @property
-    def sides(self) -> list[list[str]]:
+    def split_sides(self) -> list[list[str]]:
         """The sides of a network split: groups of serving nodes that cannot reach other groups."""
-        sides, left = [], self.serving
+        sides, left = [], self.serving_nodes
         while left:
             side = left[:1]
             for node in side:
-                side += [other for other in left if other not in side and self.reaches(node, other)]
+                side += [
+                    other for other in left if other not in side and self.can_reach(node, other)
+                ]
             sides.append([node for node in left if node in side])
             left = [node for node in left if node not in side]
         return sides
 
     @property
-    def serving(self) -> list[str]:
+    def serving_nodes(self) -> list[str]:
         """The nodes that are neither paused nor down."""
         return [name for name, node in self.nodes.items() if node.state == "serving"]
 
-    def reaches(self, source: str, target: str) -> bool:
+    def can_reach(self, source: str, target: str) -> bool:
         """Whether `source` gets answers from `target`."""
-        return {source, target} <= set(self.serving) and (
+        return {source, target} <= set(self.serving_nodes) and (
             source,
             target,
         ) not in self.unanswered_pairs
@@ -109,7 +111,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
 
         None if their link or a disk is so bad that either opinion is possible.
         """
-        if not self.reaches(source, target):
+        if not self.can_reach(source, target):
             return False
         is_unsure = (source, target) in self.unsteady or {source, target} & {*self.bad_disks}
         return None if is_unsure else True
@@ -148,7 +150,9 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             risks = ["Such slow links may act like cut ones."] * bool(self.unsteady)
             risks += ["A node with such a disk may be of no use."] * bool(self.bad_disks)
             return f"{' '.join(risks)} At worst: {worst.describe_quorums(primaries)}"
-        sloppy = [node for node in self.serving if self._percent(node, primaries, sloppy=True)]
+        sloppy = [
+            node for node in self.serving_nodes if self._percent(node, primaries, sloppy=True)
+        ]
         if not sloppy:
             return "No node reaches a quorum."
         strict = _grouped((self._percent(node, primaries, sloppy=False), node) for node in sloppy)
@@ -157,7 +161,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         else:
             shares = (f"{percent} % at {','.join(nodes)}" for percent, nodes in strict.items())
             sentence = f"Sloppy quorums work for all keys, strict ones for {' and '.join(shares)}"
-        alone = [node for node in self.serving if node not in sloppy]
+        alone = [node for node in self.serving_nodes if node not in sloppy]
         return f"{sentence}; no quorum works at {','.join(alone)}." if alone else f"{sentence}."
 
     def _percent(self, node: str, primaries: Sequence[Sequence[str]], *, sloppy: bool) -> int:
@@ -170,7 +174,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
                 stand_ins=tuple(other for other in self.nodes if other not in replicas),
             )
             mode = ConsistencyMode(r=majority, w=majority, sloppy=sloppy)
-            return can_be_answered(placement, mode, READ, node, self.reaches)
+            return can_be_answered(placement, mode, READ, node, self.can_reach)
 
         return round(100 * sum(map(has_quorum, primaries)) / len(primaries))
 

@@ -148,16 +148,16 @@ class ClusterControl:
         """One line that lists the active faults, and says where quorums can still be reached."""
         await self._require_proxies()
         state = self.show()
-        refilling = await self.observer.find_refilling_nodes(state.serving)
+        refilling = await self.observer.find_refilling_nodes(state.serving_nodes)
         state = structs.replace(
             state,
             others=[*state.others, *(f"{node} is being refilled" for node in refilling)],
             bad_disks=[*state.bad_disks, *refilling],
         )
         faults = "; ".join(state.describe_faults()) or "All nodes reach each other"
-        if not state.serving:
+        if not state.serving_nodes:
             return f"{faults}. No node serves."
-        primaries = await self.observer.read_primaries(state.serving[0])
+        primaries = await self.observer.read_primaries(state.serving_nodes[0])
         return f"{faults}. {state.describe_quorums(primaries)}"
 
     # -- faults ----------------------------------------------------------------------------------
@@ -203,7 +203,7 @@ class ClusterControl:
         """End all faults, start all nodes, and wait until all replicas are equal."""
         async with self._one_at_a_time():
             faults, state = self._cluster.faults, self.show()
-            before = await self.observer.read_stats(state.serving)
+            before = await self.observer.read_stats(state.serving_nodes)
             # A refill counts as anti-entropy too, and a paused node cannot say what it has counted.
             uncounted = {node for node, of in before.items() if of["refill_nodes_left"]} | {
                 node for node in self.nodes if faults.faults_of_node(node).keys() & _UNCOUNTED_KINDS
@@ -333,23 +333,25 @@ class ClusterControl:
         with siblings. Reading those repairs replicas. `also` is as in `Cluster.apply`.
         """
         try:
-            before = await self.observer.read_stats(self.show().serving)
+            before = await self.observer.read_stats(self.show().serving_nodes)
         finally:
             await self._cluster.apply(also)
         ON_CHANGE_APPLIED.get()()
         await self._cluster.wait_for_handoff()
         state = self.show()
-        after = await self.observer.read_stats(state.serving)
+        after = await self.observer.read_stats(state.serving_nodes)
         delivered = _count_increase(before, after, ["hints_delivered_total"])
         lines = [
             await self.describe() if state.describe_faults() else "All nodes reach each other."
         ]
         lines.append(f"{pluralize(delivered, 'hint was', 'hints were')} delivered.")
-        held = [sum((await self.observer.count_hints(node)).values()) for node in state.serving]
+        held = [
+            sum((await self.observer.count_hints(node)).values()) for node in state.serving_nodes
+        ]
         if waiting := sum(held):
             lines.append(f"{pluralize(waiting, 'hint still waits', 'hints still wait')}.")
-        if reports_conflicts and len(state.sides) == 1:
-            lines.append(await describe_conflicts(self.observer.client(state.serving[0])))
+        if reports_conflicts and len(state.split_sides) == 1:
+            lines.append(await describe_conflicts(self.observer.client(state.serving_nodes[0])))
         return " ".join(lines)
 
 

@@ -61,7 +61,7 @@ class SimulatedCluster(Cluster):
             return ProcessState.DIED
         if machine.is_paused:
             return ProcessState.PAUSED
-        return ProcessState.SERVING if machine.serving else ProcessState.STARTING
+        return ProcessState.SERVING if machine.is_serving else ProcessState.STARTING
 
     def describe_exit(self, node: str) -> str:
         return f"{node} exited by itself: {self._machine(node).gave_up}"
@@ -71,7 +71,7 @@ class SimulatedCluster(Cluster):
 
     def count_delivered_hints(self) -> int:
         """How many hints the running nodes have delivered."""
-        return sum(node.stores.hints.counts.delivered for node in self._world.running())
+        return sum(node.stores.hints.counts.delivered for node in self._world.running_nodes())
 
     def _machine(self, node: str) -> Machine:
         return self._world.machines[NodeId(node)]
@@ -155,9 +155,9 @@ class SimulatedCluster(Cluster):
         world = self._world
         if world.disagreements():
             return "the nodes do not agree on the cluster"
-        if any(node.time.why_unsynchronised for node in world.running()):
+        if any(node.time.why_unsynchronised for node in world.running_nodes()):
             return "the nodes do not agree on the time"
-        if any(node.stores.refill.nodes_left for node in world.running()):
+        if any(node.stores.refill.nodes_left for node in world.running_nodes()):
             return "a wiped node is still being refilled"
         report = await world.call(
             self.nodes[0],

@@ -435,7 +435,7 @@ def _stalled_steps(
         for name, toxic in wanted.items()
         if name not in actual and toxic.kind is ToxicKind.TIMEOUT
     ]
-    return found + [ChangeToxic(name, opened_stall(actual[name])) for name in stalls]
+    return found + [ChangeToxic(name, stall_without_delay(actual[name])) for name in stalls]
 
 
 def _can_become(a: Toxic, b: Toxic | None) -> bool:
@@ -443,7 +443,7 @@ def _can_become(a: Toxic, b: Toxic | None) -> bool:
     return b is not None and a.kind is b.kind and a.stream is b.stream and not b.is_stall
 
 
-def opened_stall(stall: Toxic) -> Toxic:
+def stall_without_delay(stall: Toxic) -> Toxic:
     """A stall without its delay, which can be removed safely."""
     return latency(stall.stream, 0)
 

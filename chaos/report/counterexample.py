@@ -85,8 +85,8 @@ class _Case:
         self.trial, self.breaches, self.breach = trial, breaches, breaches[0]
         self._by_index = {one.index: one for one in trial.operations}
         self.named = self._requests(self.breach)
-        self.place = self.breach.place or self.named[-1].place
-        self.history = [one for one in trial.operations if one.place == self.place]
+        self.place = self.breach.place or self.named[-1].bucket_and_key
+        self.history = [one for one in trial.operations if one.bucket_and_key == self.place]
         self.acked = [one for one in self.history if one.is_write and one.outcome is Outcome.OK]
         self.last = self.named[-1] if self.named and self.breach.at_s is None else None
 
@@ -143,7 +143,7 @@ class _Case:
         until_s = end_s if last and last.is_write else then.until_s
         from_s = next((one.invoked_s for one in (*self.named, write) if one), 0.0)
         work = {
-            name: counters.counter_rise(self.trial, names, from_s, until_s)
+            name: counters.counter_increase(self.trial, names, from_s, until_s)
             for name, names in _WORK.items()
         }
         done = ", ".join(f"{name}: {count:.0f}" for name, count in work.items() if count)
@@ -236,7 +236,9 @@ class _Case:
         last = [
             named[-1] for one in self.breaches if not one.at_s and (named := self._requests(one))
         ]
-        places = {one.place for one in last} | {one.place for one in self.breaches if one.place}
+        places = {one.bucket_and_key for one in last} | {
+            one.place for one in self.breaches if one.place
+        }
         text = [f"{len(self.breaches)} in this trial, on {pluralize(len(places), 'key')}"]
         if last:
             sent_s = [one.invoked_s for one in last]

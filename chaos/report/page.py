@@ -19,7 +19,7 @@ from chaos.report.sentences import describe_findings, describe_outcome
 from chaos.report.style import Chart
 from chaos.report.svg import render_svg
 from chaos.report.tables import format_table
-from chaos.report.times import load_requests
+from chaos.report.times import requests_under_load
 from chaos.report.words import (
     SIGNS,
     SIMULATED_RUN_NOTE,
@@ -166,7 +166,7 @@ def _facts_of(trial: Trial) -> dict[str, str]:
         "lasted": format_number(head.duration_s, "s"),
         "requests": f"{len(trial.operations):,}",
     }
-    if others := len(trial.operations) - len(load_requests(trial)):
+    if others := len(trial.operations) - len(requests_under_load(trial)):
         facts["requests"] += (
             f", of which {others:,} come before or after the load and are not drawn"
         )

@@ -104,7 +104,7 @@ def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType
     if found.availability:
         yield _heading("Answered once the fault was detected, % (predicted)")
         yield from _availability(found.availability)
-    trials = [trial for trial in recording.trials if times.load_requests(trial)]
+    trials = [trial for trial in recording.trials if times.requests_under_load(trial)]
     for trial in trials[:_TRIALS_MAX]:
         yield _heading(f"Answered over time, {make_printable(trial.name)}")
         yield _sparklines(trial)
@@ -217,7 +217,10 @@ def _cell(one: Availability | None) -> Text:
 
 
 def _sparklines(trial: Trial) -> Table:
-    load, bins = times.load_requests(trial), times.make_bins(times.trial_end_s(trial), _BINS_MAX)
+    load, bins = (
+        times.requests_under_load(trial),
+        times.make_bins(times.trial_end_s(trial), _BINS_MAX),
+    )
     table = _plain_table()
     table.add_column(no_wrap=True)
     table.add_column(no_wrap=True)

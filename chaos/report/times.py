@@ -48,14 +48,14 @@ def trial_end_s(trial: Trial) -> float:
 
 def chart_start_s(trial: Trial) -> float:
     """Where pictures begin: shortly before anything is asked or broken."""
-    begins = [one.invoked_s for one in load_requests(trial)]
+    begins = [one.invoked_s for one in requests_under_load(trial)]
     if not begins:
         return 0.0
     begins += [fault.began.from_s for fault in trial.head.faults]
     return max(0.0, min(begins) - _LEAD_SHARE * (trial_end_s(trial) - min(begins)))
 
 
-def load_requests(trial: Trial) -> tuple[Operation, ...]:
+def requests_under_load(trial: Trial) -> tuple[Operation, ...]:
     """What clients asked under load, without preparations and the reads in the end."""
     return tuple(one for one in trial.operations if one.note not in _PREPARATIONS)
 
@@ -91,7 +91,7 @@ def choose_windows(trial: Trial) -> CountedWindows:
 
 def sides_of(trial: Trial) -> tuple[str, ...]:
     """Sides whose clients asked for something, in the order of the plan; "" for all as one."""
-    seen = {operation.side for operation in load_requests(trial)}
+    seen = {operation.side for operation in requests_under_load(trial)}
     known = [side for side in trial.head.sides if side in seen]
     sides = (*known, *sorted(seen - set(known)))
     return sides if 1 < len(sides) <= _SIDES_MAX else ("",)
@@ -132,7 +132,7 @@ def answered_by_bin(operations: Iterable[Operation], bins: TimeBins) -> list[flo
 
 def modes_of(trial: Trial) -> tuple[str, ...]:
     """Names of the modes that were used, in the order in which the trial has them."""
-    seen = {operation.mode for operation in load_requests(trial)}
+    seen = {operation.mode for operation in requests_under_load(trial)}
     known = [mode.name for mode in trial.head.modes if mode.name in seen]
     return (*known, *sorted(seen - set(known)))
 

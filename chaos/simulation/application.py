@@ -127,13 +127,13 @@ class Application:
             end = await self._world.network.connect(self._host(), address, protocol_factory)
         except BaseException as error:
             if tap:
-                tap.closed()
+                tap.on_closed()
             if all_errors and isinstance(error, OSError):
                 raise ExceptionGroup("create_connection failed", [error]) from None
             raise
         if tap:
             end.tap = tap
-            tap.opened(end)
+            tap.on_opened(end)
         end.set_extra_info("socket", SocketInfo(end.get_extra_info("sockname"), address))
         return end, end.get_protocol()
 

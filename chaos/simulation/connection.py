@@ -41,10 +41,10 @@ _OF_NO_PROCESS = Context()
 class Tap(Protocol):
     """Observes the bytes that one end of a connection sends and receives, and its closing."""
 
-    def opened(self, end: "Endpoint") -> None: ...
-    def sent(self, data: bytes) -> None: ...
-    def received(self, data: bytes) -> None: ...
-    def closed(self) -> None: ...
+    def on_opened(self, end: "Endpoint") -> None: ...
+    def on_sent(self, data: bytes) -> None: ...
+    def on_received(self, data: bytes) -> None: ...
+    def on_closed(self) -> None: ...
 
 
 class Host:
@@ -240,7 +240,7 @@ class Endpoint(asyncio.Transport):
         if data and not self._closing:
             self._out.send(bytes(data))
             if self.tap:
-                self.tap.sent(bytes(data))
+                self.tap.on_sent(bytes(data))
             self._pause_writing()
 
     def writelines(self, list_of_data: Iterable[bytes | bytearray | memoryview]) -> None:
@@ -319,9 +319,9 @@ class Endpoint(asyncio.Transport):
             self._finished = True
             self._pump_soon()
         else:
-            self.break_off(ConnectionResetError("connection reset by peer"))
+            self.on_kernel_reset(ConnectionResetError("connection reset by peer"))
 
-    def break_off(self, error: OSError) -> None:
+    def on_kernel_reset(self, error: OSError) -> None:
         """The kernel ended the connection: what was not read yet is lost."""
         self._inbox.clear()
         self._out.stop()
@@ -331,7 +331,7 @@ class Endpoint(asyncio.Transport):
     def reset(self) -> None:
         """Reset the connection at both ends, as a proxy between them would."""
         for end in (self, self._out.receiver):
-            end.break_off(ConnectionResetError("connection reset by peer"))
+            end.on_kernel_reset(ConnectionResetError("connection reset by peer"))
 
     def end_with_process(self, *, silent: bool) -> None:
         """The process is dead, and with it, unless `silent`, its side of the connection is over."""
@@ -364,7 +364,7 @@ class Endpoint(asyncio.Transport):
             self._trace.mark(f"{self._name} {len(data)} {zlib.crc32(data):08x}")
             self._in.sender.note_bytes_read()
             if self.tap:
-                self.tap.received(data)
+                self.tap.on_received(data)
             self._tell(self._protocol.data_received, data)
             self._pump_soon()
         elif self._finished:
@@ -408,5 +408,5 @@ class Endpoint(asyncio.Transport):
     def _say_lost(self, error: Exception | None) -> None:
         self._is_loss_told = True
         if self.tap:
-            self.tap.closed()
+            self.tap.on_closed()
         self._protocol.connection_lost(error)

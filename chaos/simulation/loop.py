@@ -162,7 +162,7 @@ class VirtualLoop(ProcessLoop):
             if held:
                 process = process_in(handle._context)  # type: ignore[attr-defined]
                 if process is not None and process.is_paused:
-                    process.park(handle)
+                    process.defer_callback(handle)
                     continue
             self._callbacks += 1
             handle._run()
@@ -288,7 +288,7 @@ def simulate(
         RealIoError: something inside reached for the real world.
         AssertionError: an exception inside that nobody retrieved.
     """
-    with collector_off(), forbid_real_io() as seal:
+    with disable_garbage_collector(), forbid_real_io() as seal:
         loop = VirtualLoop(seal, limit_s=limit_s)
         try:
             result = loop.run_until_complete(main(loop))
@@ -319,7 +319,7 @@ _simulations = count(1)
 
 
 @contextmanager
-def collector_off() -> Iterator[None]:
+def disable_garbage_collector() -> Iterator[None]:
     """Inside the block, the garbage collector runs only where the loop calls it."""
     was_on = gc.isenabled()
     gc.disable()

@@ -118,7 +118,7 @@ class Network:
             for end in self._ends_between(host, other):
                 error = ConnectionResetError("connection reset by peer")
                 self.link(other, host).changed_s = self.loop.time()
-                self.loop.call_later(self.link(other, host).latency_s(), end.break_off, error)
+                self.loop.call_later(self.link(other, host).latency_s(), end.on_kernel_reset, error)
 
     def cut_stream(self, stream: Stream, mode: Cut | None) -> None:
         """Cut a stream, or restore it if `mode` is None.

@@ -125,7 +125,7 @@ class Process:
                 answer.set_exception(ProcessDied(self.name))
         self._callers.clear()
 
-    def park(self, handle: asyncio.Handle) -> None:
+    def defer_callback(self, handle: asyncio.Handle) -> None:
         """Keep what became due while nothing may run."""
         self._parked.append(handle)
 

@@ -89,7 +89,7 @@ class RequestLog:
         self.on_ended: Callable[[SeenRequest], None] = lambda request: None
         self.next_connection = count(1).__next__
         self.now_s = world.loop.time
-        self._ring = next(world.running()).ring
+        self._ring = next(world.running_nodes()).ring
 
     def watch(self, address: Address, beside: str) -> "RequestTap":
         """Create the tap that parses a new connection to a node. Used as `Application.watch`."""
@@ -121,16 +121,16 @@ class RequestTap:
         """Whether a reply is due, and depends on the nodes alone."""
         return bool(self._waiting) and not (self._waiting[0] and self._waiting[0].is_blocking)
 
-    def opened(self, end: Endpoint) -> None:
+    def on_opened(self, end: Endpoint) -> None:
         self._end = end
 
-    def sent(self, data: bytes) -> None:
+    def on_sent(self, data: bytes) -> None:
         raise NotImplementedError
 
-    def received(self, data: bytes) -> None:
+    def on_received(self, data: bytes) -> None:
         raise NotImplementedError
 
-    def closed(self) -> None:
+    def on_closed(self) -> None:
         shown = [request for request in self._waiting if request]
         if not shown and (self._waiting or not self._has_received_reply):
             shown = [self._seen("connect", self._dialled_s)]
@@ -194,11 +194,11 @@ class _HttpTap(RequestTap):
         self._answers = httptools.HttpResponseParser(_Message(self._on_answer))
         self._is_head_request = False
 
-    def sent(self, data: bytes) -> None:
+    def on_sent(self, data: bytes) -> None:
         with suppress(httptools.HttpParserError, httptools.HttpParserUpgrade):
             self._requests.feed_data(data)
 
-    def received(self, data: bytes) -> None:
+    def on_received(self, data: bytes) -> None:
         with suppress(httptools.HttpParserError, httptools.HttpParserUpgrade):
             self._answers.feed_data(data)
         # A response to HEAD has a Content-Length but no body, so the parser would wait for ever.
@@ -241,7 +241,7 @@ class _RedisTap(RequestTap):
         self._database = b"0"
         self._unread = b""
 
-    def sent(self, data: bytes) -> None:
+    def on_sent(self, data: bytes) -> None:
         self._commands.feed(data)
         with suppress(MalformedCommand):
             while words := self._commands.next_command(_NO_COMMAND_LIMITS):
@@ -266,7 +266,7 @@ class _RedisTap(RequestTap):
             request.lease_s += _LEASE_UNITS_S.get(unit, 0) * _parse_amount(amount)
         self._asked(request, key, _shown(keys[0]) if key else "")
 
-    def received(self, data: bytes) -> None:
+    def on_received(self, data: bytes) -> None:
         self._unread += data
         with suppress(ValueError):  # the reply is incomplete; wait for more bytes
             while self._unread:

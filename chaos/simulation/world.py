@@ -168,7 +168,7 @@ class Machine:
         self.is_retired = False
 
     @property
-    def serving(self) -> bool:
+    def is_serving(self) -> bool:
         """Whether its node would take a client's request now."""
         return self.node is not None and self.node.is_serving
 
@@ -350,7 +350,7 @@ class World:
         """
         try:
             async with asyncio.timeout(within_s):
-                for node in self.running():
+                for node in self.running_nodes():
                     await self.call(node.view.me, lambda node: node.wait_until_joined())
                 await until(lambda: not self.disagreements(), within_s=within_s)
         except TimeoutError as error:
@@ -366,7 +366,7 @@ class World:
         machine.process.kill()
         machine.engine.crash(self._crashes.randint(0, machine.engine.pending_commit_count))
         if silent and machine.lies:
-            self.lose_tail(name)
+            self.lose_unsynced_commits(name)
         if machine.node is not None:
             self.counts.update(_counted(machine.node))
         machine.node = machine.api = machine.process = machine.engine = machine.gave_up = None
@@ -413,7 +413,7 @@ class World:
         machine.disk.start_losing_fsyncs()
         machine.lies = True
 
-    def lose_tail(self, name: str) -> None:
+    def lose_unsynced_commits(self, name: str) -> None:
         """Take away what a disk that lies has stored since it began to."""
         machine = self.machines[NodeId(name)]
         self.trace.note(f"{machine.name} loses the tail of its disk")
@@ -473,7 +473,7 @@ class World:
         await self.supervise()
         await self._start_stopped()
 
-    def add_twin(self, of: str, *, copied: bool = False) -> NodeId:
+    def add_duplicate_node(self, of: str, *, copied: bool = False) -> NodeId:
         """Another machine, given the node_id of the machine `of`; returns its host name.
 
         Args:
@@ -538,11 +538,11 @@ class World:
     def sum_counters(self) -> Counter[str]:
         """What all nodes have counted since the world began, those that died included."""
         counts = self.counts.copy()
-        for node in self.running():
+        for node in self.running_nodes():
             counts.update(_counted(node))
         return counts
 
-    def running(self) -> Iterator[Node]:
+    def running_nodes(self) -> Iterator[Node]:
         """All nodes that run."""
         for machine in self.machines.values():
             if machine.node is not None:
@@ -554,10 +554,10 @@ class World:
 
     def disagreements(self) -> list[str]:
         """What nodes think and know of each other that is not so."""
-        running = [node.view.me for node in self.running()]
+        running = [node.view.me for node in self.running_nodes()]
         found = [
             f"{node.view.me} thinks that {name} is {opinion}"
-            for node in self.running()
+            for node in self.running_nodes()
             for name in running
             if (opinion := node.links.heartbeats.peer_status(name)) != "up"
         ]
@@ -568,8 +568,8 @@ class World:
     def describe_unsettled(self) -> list[str]:
         """Describe the unfinished joins and partition moves that do not wait for a stopped node."""
         found = []
-        running = {node.view.me for node in self.running()}
-        for node in self.running():
+        running = {node.view.me for node in self.running_nodes()}
+        for node in self.running_nodes():
             placement = node.ring.placement
             if placement is None or not running.issuperset(
                 placement.replica_nodes - node.view.removed_members()
@@ -588,7 +588,7 @@ class World:
 
     def view_hashes(self) -> set[bytes]:
         """The hashes of what the running nodes know; one, if they all know the same."""
-        return {node.view.facts.hash for node in self.running()}
+        return {node.view.facts.hash for node in self.running_nodes()}
 
 
 def _counted(node: Node) -> dict[str, int]:

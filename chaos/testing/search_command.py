@@ -146,7 +146,7 @@ def search_commands(
                 return CommandVerdict(f"No failure: {report.describe_passed_replay(failed)}")
         elif not (found := search.find_failure()):
             summary = report.format_coverage(search.coverage, settings.budget_s)
-            return CommandVerdict(report.wrap(f"No failure: {summary}"))
+            return CommandVerdict(report.wrap_text(f"No failure: {summary}"))
         else:
             failed = found
         finding = search.shrink_failure(failed, shrinks=replay is None)

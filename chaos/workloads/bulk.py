@@ -12,7 +12,7 @@ from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Workload, assign_writers
 
 
-class ManyWrites(Workload):
+class BulkWrites(Workload):
     """A step reads a key, and every second one replaces all its siblings by one value."""
 
     is_sequential = True

@@ -50,7 +50,7 @@ async def test_it_breaks_connections_as_the_experiments_rely_on(proxy_api: Toxip
 async def test_a_fault_that_does_nothing_is_not_taken_for_one_that_works(
     proxy_api: ToxiproxyClient,
 ) -> None:
-    async with EchoServer().running(proxy_api) as echo:
+    async with EchoServer().run_server(proxy_api) as echo:
         seen = await observe_fault(echo, LinkEffect(), ANSWER_S_MAX)
     assert not any(primitive.matches(seen) for primitive in PRIMITIVES)
 

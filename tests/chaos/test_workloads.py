@@ -66,7 +66,7 @@ async def test_on_a_healthy_cluster_all_is_answered_and_no_element_is_lost(tmp_p
             for client in clients.values()
         ]
         load = LoadGenerator(streams, history, Random(7))
-        async with load.running():
+        async with load.run_in_background():
             await asyncio.sleep(LOAD_S)
         places = [place for workload in workloads for place in workload.object_keys()]
         observer = await put_away.enter_async_context(Observer(urls))
@@ -76,7 +76,7 @@ async def test_on_a_healthy_cluster_all_is_answered_and_no_element_is_lost(tmp_p
 
     lost_by_key = defaultdict[tuple[str, str], list[Operation]](list)
     for operation in history.operations():
-        lost_by_key[operation.place].append(operation)
+        lost_by_key[operation.bucket_and_key].append(operation)
         assert operation.outcome is Outcome.OK, operation
     assert set(lost_by_key) <= {(bucket, key) for _, bucket, key in places}
     assert (load.never_sent, history.count_in_flight) == (0, 0)

@@ -48,7 +48,7 @@ class Names(NamedTuple):
 
 async def cluster(world: World) -> Names:
     await world.start_all()
-    preferred = next(world.running()).view.preference_list(encode_key(K), 3)
+    preferred = next(world.running_nodes()).view.preference_list(encode_key(K), 3)
     return Names(*preferred.primaries, *preferred.stand_ins)
 
 

@@ -63,7 +63,10 @@ def test_the_load_of_a_node_that_is_gone_is_evenly_dispersed_over_those_that_rem
 
 
 def test_a_new_node_accepts_a_roughly_equivalent_load_from_all_others():
-    before, after = cluster(8).partition_counts(3), with_seats(cluster(8), t=PlacementMember()).partition_counts(3)
+    before, after = (
+        cluster(8).partition_counts(3),
+        with_seats(cluster(8), t=PlacementMember()).partition_counts(3),
+    )
     assert {before[node] - after[node] for node in before} == {10, 11}
 
 

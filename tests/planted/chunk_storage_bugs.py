@@ -25,7 +25,9 @@ def trusts_a_stored_chunk():
     """A root that is on the disk counts with all below it."""
 
     def wrong(right):
-        return lambda it, before, after: right(it, [*before, *filter(it.stored, after)], after)
+        return lambda it, before, after: right(
+            it, [*before, *filter(it.stored_chunk, after)], after
+        )
 
     return replaced(KeyChunks, "_added", wrong)
 

@@ -60,7 +60,7 @@ def differing(world: World, names: Iterable[Key], n: int = 3) -> list[str]:
     found = []
     for key in names:
         copies = {name: copy for name, (copy, _) in held(world, key).items() if copy is not None}
-        wanted = primaries(next(world.running()), key, n)
+        wanted = primaries(next(world.running_nodes()), key, n)
         if set(copies) != set(wanted) or len(set(copies.values())) > 1:
             found.append(f"{key.key.decode()} is held by {sorted(copies)}, wanted: {wanted}")
     return found
@@ -72,14 +72,14 @@ async def healed(world: World, names: Iterable[Key], n: int = 3) -> None:
 
 
 def counted(world: World, count: Callable[[Node], int]) -> int:
-    return sum(count(node) for node in world.running())
+    return sum(count(node) for node in world.running_nodes())
 
 
 def moved(world: World) -> int:
     """How many keys comparisons have repaired."""
     return sum(
         node.stats.counters.exchange_keys_pulled + node.stats.counters.exchange_keys_pushed
-        for node in world.running()
+        for node in world.running_nodes()
     )
 
 
@@ -89,12 +89,12 @@ def repaired(world: World, name: str) -> object:
 
 async def compared(world: World) -> None:
     """Wait until every node has compared itself with every other since now."""
-    before = {node.view.me: node.stats.counters.exchanges for node in world.running()}
+    before = {node.view.me: node.stats.counters.exchanges for node in world.running_nodes()}
     rounds = len(before)
     await until(
         lambda: all(
             node.stats.counters.exchanges >= before[node.view.me] + rounds
-            for node in world.running()
+            for node in world.running_nodes()
         ),
         within_s=HEALED_S,
         every_s=0.5,

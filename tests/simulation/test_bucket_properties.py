@@ -31,7 +31,7 @@ def cut_off(world: World, name: str) -> None:
 
 def everywhere(world: World) -> dict[str, object]:
     """The properties of the bucket, which all nodes agree upon."""
-    known = [node.properties.properties_of(BUCKET) for node in world.running()]
+    known = [node.properties.properties_of(BUCKET) for node in world.running_nodes()]
     assert known[0] is not None
     assert all(properties == known[0] for properties in known)
     return dict(known[0].everything)

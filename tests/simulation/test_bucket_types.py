@@ -73,7 +73,7 @@ class Watch:
 
     def check(self) -> None:
         """Nobody that serves lacks what anybody uses."""
-        running = list(self._world.running())
+        running = list(self._world.running_nodes())
         used = {n_val for node in running if (n_val := uses(node)) is not None}
         self.used |= used
         if used:
@@ -82,7 +82,7 @@ class Watch:
 
     async def done(self) -> None:
         """Everybody uses the type alike."""
-        await until(lambda: all(uses(node) for node in self._world.running()), within_s=30)
+        await until(lambda: all(uses(node) for node in self._world.running_nodes()), within_s=30)
         self.check()
         assert len(self.used) == 1
         if self._task.done():
@@ -96,8 +96,8 @@ def test_a_type_is_used_by_nobody_before_it_is_activated_and_then_by_all() -> No
         watch = Watch(world)
         await create(world, "n1", 2)
         await create(world, "n2", 1)
-        await until(lambda: all(knows(node) == 1 for node in world.running()), within_s=5)
-        assert not any(uses(node) for node in world.running())
+        await until(lambda: all(knows(node) == 1 for node in world.running_nodes()), within_s=5)
+        assert not any(uses(node) for node in world.running_nodes())
         assert await activate(world, "n3")
         assert not await activate(world, "n3")
         await watch.done()
@@ -120,7 +120,7 @@ def test_a_node_that_is_down_stands_in_the_way_until_it_is_back_or_removed(seed:
         status = await world.call("n1", lambda node: node.bucket_types.status(NAME))
         assert status is not None
         assert (status.active, set(status.unaware)) == (False, {NodeId("n4")})
-        assert not any(uses(node) for node in world.running())
+        assert not any(uses(node) for node in world.running_nodes())
         if seed < 2:
             await world.start("n4")
             await world.wait_until_healthy()
@@ -167,7 +167,7 @@ def test_a_confirmation_is_not_forgotten_by_a_node_that_loses_power(seed: int) -
         world.crash("n4", silent=True)
         # Alone, and with nobody to ask.
         await world.start("n4")
-        await until(lambda: world.machines[NodeId("n4")].serving, within_s=30)
+        await until(lambda: world.machines[NodeId("n4")].is_serving, within_s=30)
         assert knows(world.node("n4"))
 
     in_world(seed, SLOW_DISKS, scenario)
@@ -225,7 +225,7 @@ def test_a_disk_of_the_day_before_is_told_of_the_type_before_its_node_serves() -
         assert await activate(world, "n1")
         world.crash("n4", silent=True)  # with all that it stored since
         await world.start("n4")
-        await until(lambda: world.machines[NodeId("n4")].serving, within_s=30)
+        await until(lambda: world.machines[NodeId("n4")].is_serving, within_s=30)
         assert uses(world.node("n4"))
         await watch.done()
 
@@ -287,11 +287,11 @@ def test_a_node_that_only_one_other_knows_of_serves_no_sooner_than_it_knows_all_
         making = asyncio.create_task(make())
         await asyncio.sleep(rng.uniform(0.4, 0.6))
         await world.start(late)
-        await until(lambda: world.machines[late].serving, within_s=30, every_s=LOOK_S)
+        await until(lambda: world.machines[late].is_serving, within_s=30, every_s=LOOK_S)
         for _ in range(int(0.5 / LOOK_S)):
             used = {
                 name
-                for node in world.running()
+                for node in world.running_nodes()
                 for name, is_active in node.properties.activity_by_type().items()
                 if is_active
             }
@@ -330,7 +330,7 @@ def test_whoever_activates_first_decides_what_the_type_is(seed: int) -> None:
         watch = Watch(world)
 
         async def make(at: NodeId) -> None:
-            while not any(uses(node) for node in world.running()):
+            while not any(uses(node) for node in world.running_nodes()):
                 try:
                     await until_activated(world, at, rng)
                 except (DynamoError, ProcessDied):
@@ -377,7 +377,7 @@ def test_a_creation_that_was_acknowledged_is_not_lost_to_an_activation_of_what_w
         await world.start_all()
         watch = Watch(world)
         await create(world, "n1", 3)
-        await until(lambda: all(knows(node) == 3 for node in world.running()), within_s=5)
+        await until(lambda: all(knows(node) == 3 for node in world.running_nodes()), within_s=5)
         activating = asyncio.create_task(activate(world, "n1"))
         await asyncio.sleep(wait_ms / 1000)
         created = activated = True
@@ -422,7 +422,7 @@ def test_a_type_is_created_anew_only_where_all_hear_of_it() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await create(world, "n1", 3)
-        await until(lambda: all(knows(node) == 3 for node in world.running()), within_s=5)
+        await until(lambda: all(knows(node) == 3 for node in world.running_nodes()), within_s=5)
         world.crash("n4")
         with pytest.raises(OutcomeUnknown, match=r"not every node knows .* n4: ") as caught:
             await create(world, "n1", 2)

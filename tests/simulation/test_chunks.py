@@ -72,11 +72,11 @@ def chunks_at(world, name):
 
 
 def chunks_copied(world):
-    return sum(node.chunks.copied for node in world.running())
+    return sum(node.chunks.copied for node in world.running_nodes())
 
 
 def replicas(world):
-    return primaries(next(world.running()), KEY)
+    return primaries(next(world.running_nodes()), KEY)
 
 
 def story(options=THREE, excused=()):

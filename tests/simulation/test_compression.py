@@ -41,7 +41,7 @@ async def stored(world, key):
     """The state of a key, once all replicas have the same bytes."""
 
     def copies():
-        return {node.stores.objects.get(encode_key(key)) for node in world.running()}
+        return {node.stores.objects.get(encode_key(key)) for node in world.running_nodes()}
 
     await until(lambda: len(copies()) == 1, within_s=1)
     return copies().pop()

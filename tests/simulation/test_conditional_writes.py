@@ -166,7 +166,7 @@ def test_each_side_of_a_split_has_one_winner_also_without_a_primary():
         assert len(won) == 2
         await world.heal_all()
         await until(
-            lambda: all(node.stores.hints.is_empty for node in world.running()), within_s=60
+            lambda: all(node.stores.hints.is_empty for node in world.running_nodes()), within_s=60
         )
         assert bodies(await read(world, "n1", KEY, r=3)) == sorted(won)
 

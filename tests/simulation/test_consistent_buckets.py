@@ -72,7 +72,7 @@ async def is_stale(world, node, view):
 
 async def cut_off(world, node, cut=Cut.REFUSE):
     split(world, [node], cut)
-    others = [one for one in world.running() if one is not world.node(node)]
+    others = [one for one in world.running_nodes() if one is not world.node(node)]
     await until(lambda: all(node not in one.view.reachable for one in others), within_s=10)
 
 

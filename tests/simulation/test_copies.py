@@ -28,7 +28,7 @@ async def stop_all(world: World) -> None:
 
 def copy_all(world: World) -> list[NodeId]:
     """Copy all disks to other machines; the nodes there have each other for seeds."""
-    twins = [world.add_twin(name, copied=True) for name in NAMES]
+    twins = [world.add_duplicate_node(name, copied=True) for name in NAMES]
     for twin in twins:
         world.machines[twin].seeds = dict(zip(map(NodeId, NAMES), twins, strict=True))
     return twins
@@ -60,7 +60,7 @@ async def gives_up(world: World, name: str) -> None:
     machine = world.machines[NodeId(name)]
     await world.start(name)
     await until(lambda: machine.gave_up is not None, within_s=GIVES_UP_S_MAX)
-    assert not machine.serving
+    assert not machine.is_serving
     world.crash(name)
 
 
@@ -115,7 +115,7 @@ def test_a_detached_copy_and_its_original_are_two_clusters(seed: int, *, at_work
         world.crash("n1")
         for twin in twins:  # one by one: the first finds the original alone
             await world.start(twin)
-            await until(lambda twin=twin: world.machines[twin].serving, within_s=20)
+            await until(lambda twin=twin: world.machines[twin].is_serving, within_s=20)
         await meet(world, twins)
         await write(world, twins[0], "copy")
         await world.start("n1")
@@ -147,17 +147,17 @@ def test_a_new_node_of_a_detached_copy_does_not_join_the_original(down: str | No
         for twin in twins[:2]:
             detach(world, twin)
             await world.start(twin)
-        await until(lambda: all(world.machines[twin].serving for twin in twins[:2]), within_s=20)
+        await until(lambda: all(world.machines[twin].is_serving for twin in twins[:2]), within_s=20)
         if down is not None:
             world.crash(down)
         for node in ("n2", "n4"):  # one that lost its disk, and one that nobody knows
             if node == "n2":
                 world.crash(twins[1])
                 world.wipe(twins[1])
-            newcomer = twins[1] if node == "n2" else world.add_twin(node)
+            newcomer = twins[1] if node == "n2" else world.add_duplicate_node(node)
             world.machines[newcomer].seeds = {NodeId("n1"): twins[0]}
             await world.start(newcomer)
-            await until(lambda at=newcomer: world.machines[at].serving, within_s=30)
+            await until(lambda at=newcomer: world.machines[at].is_serving, within_s=30)
             await asyncio.sleep(30)
             assert "n3" not in world.node(newcomer).links.peers.connected_peers
         assert {host for host, _ in known(world, "n3").values()} == set(NAMES)
@@ -177,7 +177,7 @@ def test_a_whole_cluster_goes_on_from_copies_once_its_original_is_gone(*, detach
             if detach_all:
                 detach(world, twin)
             await world.start(twin)
-        await until(lambda: all(world.machines[twin].serving for twin in twins), within_s=20)
+        await until(lambda: all(world.machines[twin].is_serving for twin in twins), within_s=20)
         await meet(world, twins)
         assert await read(world, twins[2]) == {"old"}
 
@@ -190,7 +190,7 @@ def test_copies_made_one_after_the_other_of_restarting_nodes_need_to_be_detached
         twins = []
         for name in NAMES:
             await world.stop(name)
-            twins.append(world.add_twin(name, copied=True))
+            twins.append(world.add_duplicate_node(name, copied=True))
             await world.start(name)
             await world.wait_until_healthy()
         await stop_all(world)
@@ -224,7 +224,7 @@ def test_a_node_may_move_and_two_may_swap_places(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         await world.stop("n3")
-        moved = world.add_twin("n3", copied=True)
+        moved = world.add_duplicate_node("n3", copied=True)
         await world.start(moved)
         await until(lambda: known(world, "n1")["n3"][0] == moved, within_s=20)
         await meet(world, ("n1", "n2", moved))

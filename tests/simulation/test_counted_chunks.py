@@ -54,13 +54,15 @@ def story(options=ONLY_HINTS, excused=()):
 
 async def down(world, name):
     world.crash(name)
-    await until(lambda: all(name not in n.view.reachable for n in world.running()), within_s=30)
+    await until(
+        lambda: all(name not in n.view.reachable for n in world.running_nodes()), within_s=30
+    )
 
 
 async def hints_wait(world):
     """Start all nodes, and do what `dynamo hints wait` does."""
     await world.start_all()
-    for name in [node.view.me for node in world.running()]:
+    for name in [node.view.me for node in world.running_nodes()]:
         assert not (
             await world.call(name, lambda it: it.maintenance.handoff.wait_for_delivery(120))
         ).held
@@ -103,7 +105,7 @@ def test_a_hint_whose_chunks_are_gone_brings_the_later_state(then, is_hinted):
         await down(world, "n3")
         await redis(world, "n1", HSET)
         await until(lambda: hints(world, KEY), within_s=1)
-        for node in () if is_hinted else world.running():
+        for node in () if is_hinted else world.running_nodes():
             node.stores.hints.merge = lambda *_: None
         await redis(world, "n2", then)
         await asyncio.sleep(5)
@@ -229,7 +231,7 @@ def test_background_copies_keep_the_pace_at_both_ends(slow_pacers, by):
             assert metric(world.node(new), "refill_bytes_per_second") > HUGE_BYTES / 100
         await until(lambda: held(world, KEY)[new][0], within_s=300)
         assert asyncio.get_running_loop().time() - began_s > slow_pacers / 2
-        sent = sum(node.ctx.pacer.units for node in world.running() if node.view.me != new)
+        sent = sum(node.ctx.pacer.units for node in world.running_nodes() if node.view.me != new)
         assert sent > HUGE_BYTES / UNIT_BYTES
 
 

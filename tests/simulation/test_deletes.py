@@ -63,7 +63,7 @@ def rows(world: World, *tables: Table) -> int:
 
 def reasons(world: World) -> set[str]:
     """What the owners of tombstones say that these wait for."""
-    reports = [node.maintenance.tombstones.report() for node in world.running()]
+    reports = [node.maintenance.tombstones.report() for node in world.running_nodes()]
     return {wait.reason for report in reports for wait in report.waits}
 
 
@@ -73,13 +73,13 @@ async def collected(world: World, key: Key = KEY) -> None:
 
 def primaries_and_others(world: World, key: Key = KEY) -> tuple[list[NodeId], list[NodeId]]:
     """The primaries of a key, and the other nodes."""
-    first = primaries(next(world.running()), key)
+    first = primaries(next(world.running_nodes()), key)
     return first, [name for name in world.names if name not in first]
 
 
 def keys_at(world: World, first: list[NodeId]) -> Iterator[Key]:
     """Keys that have these primaries, in this order."""
-    node = next(world.running())
+    node = next(world.running_nodes())
     keys = (key_of(f"k{number}") for number in itertools.count())
     return (key for key in keys if primaries(node, key) == first)
 

@@ -33,7 +33,9 @@ async def start_with_sentinels(world):
 
 def naming(world, name):
     return [
-        node.view.me for node in world.running() if name in node.redis_addresses.ready_addresses()
+        node.view.me
+        for node in world.running_nodes()
+        if name in node.redis_addresses.ready_addresses()
     ]
 
 

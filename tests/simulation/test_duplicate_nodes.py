@@ -43,7 +43,7 @@ def test_a_second_machine_with_the_id_of_a_running_node_is_refused_and_stops(
     async def scenario(world: World) -> None:
         await world.start_all()
         before = incarnation(world, "n2", of)
-        twin = world.add_twin(of, copied=copied)
+        twin = world.add_duplicate_node(of, copied=copied)
         await world.start(twin)
         if not copied:  # a copy is refused before it reaches the others
             await until(lambda: bool(seen_twice(world, "n2")), within_s=5)
@@ -52,7 +52,7 @@ def test_a_second_machine_with_the_id_of_a_running_node_is_refused_and_stops(
         await until(lambda: machine.gave_up is not None, within_s=REFUSED_S_MAX)
         assert machine.gave_up is not None
         assert f"{of} runs already at {rpc(of)}" in machine.gave_up
-        assert not machine.serving
+        assert not machine.is_serving
         world.crash(twin)
         assert incarnation(world, "n2", of) == before
         assert not world.disagreements()
@@ -78,10 +78,10 @@ def test_a_node_that_restarts_at_once_is_let_in(seed: int, silent: bool) -> None
 async def both_join(world: World) -> NodeId:
     """A second n1 joins while the network is split, which then heals."""
     await world.start_all()
-    twin = world.add_twin("n1")
+    twin = world.add_duplicate_node("n1")
     split(world, ("n1", "n2"), (twin, "n3"), Cut.DROP)
     await world.start(twin)
-    await until(lambda: world.machines[twin].serving, within_s=20)
+    await until(lambda: world.machines[twin].is_serving, within_s=20)
     world.network.heal_all()
     return twin
 
@@ -93,7 +93,7 @@ def test_of_two_that_joined_while_the_network_was_split_the_one_with_the_listed_
         await asyncio.sleep(60)
         listed = world.node("n2").view.placement.members["n1"].voter
         for name in ("n1", twin):
-            assert world.machines[name].serving == (
+            assert world.machines[name].is_serving == (
                 world.node(name).rebalancing.voter.disk_id == listed
             )
 
@@ -114,7 +114,7 @@ def test_two_that_joined_both_say_so_and_do_not_fight_while_nothing_is_decided(m
         await asyncio.sleep(watched_s := sized(120, thorough=600))
         assert incarnation(world, "n2", "n1") - before <= 2 * watched_s / 60 + 2
         for name in ("n1", twin):
-            assert world.machines[NodeId(name)].serving
+            assert world.machines[NodeId(name)].is_serving
         world.crash(twin)
         await world.wait_until_healthy()
 
@@ -125,11 +125,11 @@ def test_a_node_whose_place_was_taken_while_it_stood_still_stops() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         world.pause("n1")
-        twin = world.add_twin("n1")
+        twin = world.add_duplicate_node("n1")
         await world.start(twin)
-        await until(lambda: world.machines[twin].serving, within_s=30)
+        await until(lambda: world.machines[twin].is_serving, within_s=30)
         world.resume("n1")
         await until(lambda: world.machines[NodeId("n1")].gave_up is not None, within_s=30)
-        assert world.machines[twin].serving
+        assert world.machines[twin].is_serving
 
     in_world(1, Options(nodes=3), scenario)

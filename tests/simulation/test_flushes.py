@@ -69,7 +69,7 @@ async def isolate(world, *side):
 
 async def heal(world):
     world.network.heal_all()
-    nodes = [*world.running()]
+    nodes = [*world.running_nodes()]
     await until(lambda: all(len(one.view.reachable) == len(nodes) for one in nodes), within_s=30)
 
 
@@ -88,7 +88,9 @@ async def all_of(pages):
 
 def rows_on_disks(world):
     tables = {*Table} - {Table.META}
-    return sum(node.stores.engine.count(table) for node in world.running() for table in tables)
+    return sum(
+        node.stores.engine.count(table) for node in world.running_nodes() for table in tables
+    )
 
 
 def through_a_node_that_was_away(ask):
@@ -333,7 +335,7 @@ def test_a_dump_has_no_key_from_both_sides_of_a_flush(monkeypatch, selection, fl
 
         async def between():
             if lines:
-                for node in world.running():
+                for node in world.running_nodes():
                     node.stores.objects.dot_generator.renew_actor()
                 await redis(world, "n2", *lines)
                 lines.clear()
@@ -355,14 +357,14 @@ def test_a_dump_has_no_key_from_both_sides_of_a_flush(monkeypatch, selection, fl
 @pytest.mark.slow
 def test_hundreds_of_flushes_leave_nothing_behind_whatever_the_clocks_say():
     async def scenario(world):
-        actors = [node.stores.objects.dot_generator.actor for node in world.running()]
+        actors = [node.stores.objects.dot_generator.actor for node in world.running_nodes()]
         for number in range(200):
             world.set_clock(at := world.names[number % 3], -3 * number)
             assert await redis(world, at, "INCR n", "SET lock 1 NX") == [1, "OK"]
             both = [redis(world, name, "FLUSHDB") for name in ("n1", "n2")]
             assert await asyncio.gather(*both) == [["OK"], ["OK"]]
         await until(lambda: not rows_on_disks(world), within_s=5, every_s=0.5)
-        assert actors == [node.stores.objects.dot_generator.actor for node in world.running()]
+        assert actors == [node.stores.objects.dot_generator.actor for node in world.running_nodes()]
 
     run(scenario)
 

@@ -80,7 +80,7 @@ async def has_left(world: World, name: str) -> None:
 
 def is_held_by(world: World, *names: str) -> bool:
     """Whether exactly these nodes hold partitions, and all running nodes know it."""
-    return {node.ring.nodes for node in world.running()} == {names}
+    return {node.ring.nodes for node in world.running_nodes()} == {names}
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -414,7 +414,7 @@ def test_the_only_seed_returns_with_an_empty_disk_to_its_old_replica_slots(is_cu
         assert len({born_ms for born_ms, _ in world.placements}) == 1 + is_cut_off
         await world.heal_all()
         await check_all_there(world)
-        assert all(node.ring.placement.replicas == before for node in world.running())
+        assert all(node.ring.placement.replicas == before for node in world.running_nodes())
 
     in_world(1, Options(nodes=4, seeds=1), scenario)
 
@@ -479,7 +479,10 @@ def test_a_node_of_another_cluster_with_a_wrong_seed_changes_no_placement():
         await asyncio.sleep(5)
         assert world.node("n5").gate.foreign_nodes == ["n1"]
         assert world.node("n1").view.peers() == {"n2", "n3"}
-        assert {node.ring.nodes for node in world.running()} == {("n1", "n2", "n3"), ("n4", "n5")}
+        assert {node.ring.nodes for node in world.running_nodes()} == {
+            ("n1", "n2", "n3"),
+            ("n4", "n5"),
+        }
         await check_all_there(world)
 
     in_world(1, Options(nodes=3), scenario)

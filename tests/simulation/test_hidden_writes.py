@@ -62,7 +62,7 @@ async def cut(world, *sides):
 
 async def heal_and_read(world, keys):
     await world.heal_all()
-    hints = [node.stores.hints for node in world.running()]
+    hints = [node.stores.hints for node in world.running_nodes()]
     await until(lambda: not any(one.hint_count for one in hints), within_s=60)
     for name in world.names:
         for key in keys:
@@ -71,7 +71,7 @@ async def heal_and_read(world, keys):
 
 
 def counted(world):
-    return sum(node.statistics.read()["hidden_writes_total"] for node in world.running())
+    return sum(node.statistics.read()["hidden_writes_total"] for node in world.running_nodes())
 
 
 async def reported(world, node="n2"):

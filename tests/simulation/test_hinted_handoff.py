@@ -56,7 +56,7 @@ MANY = [key_of(f"m{number}") for number in range(800)]  # more than go out at on
 
 async def write(world: World, keys: Sequence[Key], quorum: WriteQuorum = W2) -> None:
     """Write each key at the node that is its turn."""
-    up = [node.view.me for node in world.running()]
+    up = [node.view.me for node in world.running_nodes()]
     await asyncio.gather(
         *(
             put(world, up[number % len(up)], key, key.key.decode(), quorum)
@@ -77,7 +77,7 @@ def hints_for(world: World, target: str) -> int:
     """How many hints the running nodes hold for a node."""
     return sum(
         row.hints
-        for node in world.running()
+        for node in world.running_nodes()
         for row in node.reports.own.hints().hints
         if row.target == target
     )
@@ -95,7 +95,7 @@ def lacking(world: World, keys: Sequence[Key] = KEYS) -> list[str]:
         copies = held(world, key)
         found += [
             f"{name} lacks {key.key.decode()}"
-            for name in primaries(next(world.running()), key)
+            for name in primaries(next(world.running_nodes()), key)
             if name not in copies or copies[name][0] is None
         ]
     return found
@@ -103,12 +103,12 @@ def lacking(world: World, keys: Sequence[Key] = KEYS) -> list[str]:
 
 def hints_bytes(world: World) -> list[float]:
     """How many bytes of hints each running node holds."""
-    return [values_by_name(node.metrics)["hints_bytes"] for node in world.running()]
+    return [values_by_name(node.metrics)["hints_bytes"] for node in world.running_nodes()]
 
 
 def total(world: World, name: str) -> float:
     """A metric of all running nodes together."""
-    return sum(values_by_name(node.metrics)[name] for node in world.running())
+    return sum(values_by_name(node.metrics)[name] for node in world.running_nodes())
 
 
 async def all_arrived(world: World, keys: Sequence[Key] = KEYS) -> None:
@@ -139,7 +139,7 @@ def test_a_holder_that_starts_after_its_target_came_back_still_delivers() -> Non
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n5")
-        holding = [node.view.me for node in world.running() if node.reports.own.hints().hints]
+        holding = [node.view.me for node in world.running_nodes() if node.reports.own.hints().hints]
         for name in holding:
             world.crash(name)
         await world.start("n5")
@@ -175,7 +175,9 @@ def test_a_holder_that_dies_in_the_middle_delivers_the_rest_when_it_is_back() ->
     async def scenario(world: World) -> None:
         await world.start_all()
         await without(world, "n5", MANY)
-        [holder, *_] = [node.view.me for node in world.running() if node.reports.own.hints().hints]
+        [holder, *_] = [
+            node.view.me for node in world.running_nodes() if node.reports.own.hints().hints
+        ]
         before = hints_at(world, holder)
         await world.start("n5")
         await until(lambda: hints_at(world, holder) < before, within_s=30, every_s=0.001)
@@ -234,10 +236,10 @@ def test_a_strict_write_is_remembered_and_no_hint_counts_for_it() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = KEYS[0]
-        away = primaries(next(world.running()), key)[2]
+        away = primaries(next(world.running_nodes()), key)[2]
         world.crash(away)
         await asyncio.sleep(NOTICED_S)
-        coordinator = primaries(next(world.running()), key)[0]
+        coordinator = primaries(next(world.running_nodes()), key)[0]
         with pytest.raises(QuorumError) as caught:
             await put(world, coordinator, key, "x", replace(STRICT, w=3))
         assert caught.value.definite
@@ -281,7 +283,7 @@ def test_no_hint_that_may_be_the_only_copy_is_dropped_for_want_of_space() -> Non
         for name in away:
             world.crash(name)
         await asyncio.sleep(NOTICED_S)
-        [coordinator, _] = [node.view.me for node in world.running()]
+        [coordinator, _] = [node.view.me for node in world.running_nodes()]
         written = []
         for key in keys:
             try:
@@ -310,7 +312,7 @@ def test_a_write_that_needs_the_space_of_a_full_coordinator_is_not_begun() -> No
         for name in away:
             world.crash(name)
         await asyncio.sleep(NOTICED_S)
-        [coordinator, _] = [node.view.me for node in world.running()]
+        [coordinator, _] = [node.view.me for node in world.running_nodes()]
         refused: dict[Key, QuorumError] = {}
         took_s = 0.0
         for key in keys:
@@ -392,7 +394,7 @@ def test_a_hint_stays_however_old_while_another_replica_is_away_too() -> None:
         for name in away:
             world.crash(name)
         await asyncio.sleep(NOTICED_S)
-        [coordinator, _] = [node.view.me for node in world.running()]
+        [coordinator, _] = [node.view.me for node in world.running_nodes()]
         await put(world, coordinator, key, "x", W2)
         await asyncio.sleep(1)
         kept = hints(world, key)

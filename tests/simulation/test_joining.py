@@ -43,7 +43,7 @@ def rings(world: World) -> set[Placement]:
             node.ring.preference_list(partition, 3).primaries
             for partition in range(world.options.partitions)
         )
-        for node in world.running()
+        for node in world.running_nodes()
     }
 
 
@@ -130,7 +130,7 @@ def test_a_node_that_was_away_while_others_came_loses_no_write_when_it_returns(s
         await asyncio.gather(*(world.start(name) for name in others[2:]))
         await world.wait_until_healthy()
         await world.start(late)
-        await until(lambda: world.machines[late].serving, within_s=10, every_s=0.0005)
+        await until(lambda: world.machines[late].is_serving, within_s=10, every_s=0.0005)
         keys = [key_of(f"k{number}") for number in range(50)]
         # At once, on what it takes for the ring.
         written = await asyncio.gather(
@@ -167,7 +167,7 @@ def test_a_node_rises_above_whatever_is_said_of_it_and_all_believe_it() -> None:
         hear(world, "n2", incarnation=INCARNATION_HEARD_MAX - 1)
         answer = replace(true, incarnation=INCARNATION_HEARD_MAX)
         await until(
-            lambda: all(node.view.membership.get(N1) == answer for node in world.running()),
+            lambda: all(node.view.membership.get(N1) == answer for node in world.running_nodes()),
             within_s=10,
         )
         assert rings(world) == before
@@ -179,7 +179,7 @@ def test_a_node_rises_above_whatever_is_said_of_it_and_all_believe_it() -> None:
         world.crash(N1)
         await until(lambda: world.peer_status("n2", N1) != "up", within_s=20)
         await world.call("n2", lambda node: node.removal.remove(N1, even_if_up=False))
-        await until(lambda: all(N1 not in n.ring.nodes for n in world.running()), within_s=10)
+        await until(lambda: all(N1 not in n.ring.nodes for n in world.running_nodes()), within_s=10)
 
     in_world(1, FIVE, scenario)
 
@@ -311,7 +311,7 @@ def test_a_node_serves_no_sooner_than_it_knows_all_that_the_others_do(
         if kind == "an empty disk":
             world.wipe("n4")
         make_many_facts(world.node("n1"))
-        await until(lambda: all(map(knows_all, world.running())), within_s=10)
+        await until(lambda: all(map(knows_all, world.running_nodes())), within_s=10)
         assert len(world.view_hashes()) == 1
         pieces.left = 3
         await world.start("n4")
@@ -376,7 +376,7 @@ def test_nodes_that_each_accepted_what_fills_a_registry_agree_in_the_end(seed: i
             assert number > 200
         world.network.heal_all()
         await world.wait_until_healthy(within_s=60)
-        for node in world.running():
+        for node in world.running_nodes():
             assert node.properties.size_bytes > 1.9 * REGISTRY_BYTES_MAX
             with pytest.raises(BadRequest, match="together"):
                 node.properties.change_fact(BUCKETS[0], {"n_val": 1}, node.view.me)

@@ -40,7 +40,7 @@ async def values(world: World, at: str, key: Key = KEY) -> set[str]:
 
 def primaries_and_others(world: World) -> tuple[list[NodeId], list[NodeId]]:
     """The primaries of the key, and the other nodes."""
-    first = primaries(next(world.running()), KEY)
+    first = primaries(next(world.running_nodes()), KEY)
     return first, [name for name in world.names if name not in first]
 
 
@@ -82,7 +82,7 @@ def test_dataloss_fb_a_fallback_that_coordinates_and_is_wiped_between_writes_los
         world.crash(fallback)
         world.wipe(fallback)
         await world.start(fallback)
-        await until(lambda: world.machines[fallback].serving, within_s=20)
+        await until(lambda: world.machines[fallback].is_serving, within_s=20)
         await until(lambda: world.peer_status(fallback, other) == "up", within_s=10)
         await put(world, fallback, KEY, "c", TWO)
         await world.heal_all()
@@ -169,7 +169,7 @@ def test_tombstone2_a_tombstone_on_a_crashed_primary_does_not_eat_a_newer_value(
             world.crash(first[0])
             world.wipe(first[0])
             await world.start(first[0])
-            await until(lambda: world.machines[first[0]].serving, within_s=20)
+            await until(lambda: world.machines[first[0]].is_serving, within_s=20)
         await put(world, first[0], KEY, "new", TWO, context=context if with_context else None)
         await world.start(first[1])
         await world.wait_until_healthy()

@@ -28,7 +28,7 @@ async def settled(world):
     await until(
         lambda: (
             len(world.view_hashes()) == 1
-            and all(node.is_serving for node in world.running())
+            and all(node.is_serving for node in world.running_nodes())
             and not world.disagreements()
         ),
         within_s=60,
@@ -38,10 +38,11 @@ async def settled(world):
 
 async def requests_per_s(world, for_s=10):
     """What the median node sends at rest. Over less time, it depends on which jobs are due."""
-    before = [node.links.peers.requests_out for node in world.running()]
+    before = [node.links.peers.requests_out for node in world.running_nodes()]
     await asyncio.sleep(for_s)
     sent = [
-        n.links.peers.requests_out - was for n, was in zip(world.running(), before, strict=True)
+        n.links.peers.requests_out - was
+        for n, was in zip(world.running_nodes(), before, strict=True)
     ]
     return sorted(sent)[len(sent) // 2] / for_s
 
@@ -78,9 +79,9 @@ def test_a_frozen_node_is_suspected_by_all_although_heartbeats_take_turns():
     async def scenario(world):
         await born(world)
         others = [name for name in world.names if name != "n7"]
-        changes = sum(node.links.heartbeats.changes for node in world.running())
+        changes = sum(node.links.heartbeats.changes for node in world.running_nodes())
         await asyncio.sleep(4)
-        assert changes == sum(node.links.heartbeats.changes for node in world.running())
+        assert changes == sum(node.links.heartbeats.changes for node in world.running_nodes())
         world.pause("n7")
         await until(lambda: all(world.peer_status(n, "n7") != "up" for n in others), within_s=5)
         world.resume("n7")
@@ -94,7 +95,8 @@ def test_sentinels_follow_a_restart_at_once_although_steady_peers_are_seldom_ask
     async def scenario(world):
         def all_name(count):
             return all(
-                len(node.redis_addresses.ready_addresses()) == count for node in world.running()
+                len(node.redis_addresses.ready_addresses()) == count
+                for node in world.running_nodes()
             )
 
         for machine in world.machines.values():

@@ -68,7 +68,7 @@ async def buckets(world: World, at: str, quorum: ReadQuorum = R2) -> list[bytes]
 
 async def listed_by_all(world: World, quorum: ReadQuorum = R2) -> list[list[str]]:
     """What the nodes that serve list, all at the same time."""
-    names = [name for name, machine in world.machines.items() if machine.serving]
+    names = [name for name, machine in world.machines.items() if machine.is_serving]
     return await asyncio.gather(*(listed(world, name, quorum) for name in names))
 
 
@@ -76,7 +76,7 @@ async def write(
     world: World, names: Sequence[str], quorum: WriteQuorum, at: Sequence[str] = ()
 ) -> None:
     """Write each key at the node that is its turn."""
-    up = at or [node.view.me for node in world.running()]
+    up = at or [node.view.me for node in world.running_nodes()]
     await asyncio.gather(
         *(
             put(world, up[number % len(up)], key_of(name), name, quorum)
@@ -106,7 +106,7 @@ def test_what_a_strict_quorum_has_is_listed_by_all_while_nodes_die_and_return(se
             fresh = [f"{round_}-{number}" for number in range(30)]
             await write(world, fresh, STRICT_W2)
             live.extend(fresh)
-            up = [node.view.me for node in world.running()]
+            up = [node.view.me for node in world.running_nodes()]
             for _ in range(8):
                 gone = live.pop(rng.randrange(len(live)))
                 await delete(world, rng.choice(up), key_of(gone), STRICT_R2, STRICT_W2)
@@ -198,7 +198,7 @@ def test_what_only_stand_ins_took_is_listed_where_none_of_the_primaries_can_be_r
         for name in lost:
             world.crash(name)
         await asyncio.sleep(NOTICED_S)
-        up = [node.view.me for node in world.running()]
+        up = [node.view.me for node in world.running_nodes()]
         long = ["l" * 600 + f"{number}" for number in range(20)]
         names = sorted([f"k{number}" for number in range(100)] + long)
         await write(world, names, W2)
@@ -268,7 +268,7 @@ def test_a_key_is_listed_though_one_of_the_copies_that_were_acknowledged_cannot_
     async def scenario(world: World) -> None:
         await world.start_all()
         key = key_of(name)
-        rotten, empty, _ = primaries(next(world.running()), key)
+        rotten, empty, _ = primaries(next(world.running_nodes()), key)
         world.crash(empty)
         await asyncio.sleep(NOTICED_S)
         await put(world, rotten, key, "x", STRICT_W2)

@@ -19,7 +19,9 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 
 def slices(world):
-    return sum(values_by_name(node.metrics)["collection_slices_total"] for node in world.running())
+    return sum(
+        values_by_name(node.metrics)["collection_slices_total"] for node in world.running_nodes()
+    )
 
 
 def adding(numbers):

@@ -110,10 +110,10 @@ def test_what_is_not_compared_yet_is_remembered_over_a_restart():
 def test_a_new_cluster_and_a_node_that_was_merely_restarted_know_what_they_hold():
     async def scenario(world):
         await world.start_all()
-        assert all(node.stores.refill.is_over for node in world.running())
+        assert all(node.stores.refill.is_over for node in world.running_nodes())
         world.crash("n2")
         await world.start_all()
-        assert all(node.stores.refill.is_over for node in world.running())
+        assert all(node.stores.refill.is_over for node in world.running_nodes())
 
     in_world(1, Options(nodes=3), scenario)
 

@@ -39,9 +39,11 @@ def test_every_key_is_read_and_written_when_one_of_three_machines_with_four_node
             await put(world, "n1", key, "before", WriteQuorum(n=3, w=3, node_confirms=3))
         for name in ("n3", "n6", "n9", "n12"):
             world.crash(name, silent=True)
-        await until(lambda: all(len(n.view.reachable) == 8 for n in world.running()), within_s=30)
+        await until(
+            lambda: all(len(n.view.reachable) == 8 for n in world.running_nodes()), within_s=30
+        )
         for number, key in enumerate(KEYS):
-            at = [*world.running()][number % 8].view.me
+            at = [*world.running_nodes()][number % 8].view.me
             seen = seen_in(await get(world, at, key, replace(READ, pr=2, node_confirms=2)))
             assert seen.values == {"before"}
             await put(world, at, key, "after", replace(WRITE, pw=2), context=seen.context)

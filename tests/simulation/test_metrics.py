@@ -210,7 +210,7 @@ def test_listings_at_work_are_told() -> None:
 def test_a_write_shows_in_the_commits_of_all_its_replicas() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        nodes = list(world.running())
+        nodes = list(world.running_nodes())
         before = [values_by_name(node.metrics) for node in nodes]
         await _write(nodes[0])
         for node, then in zip(nodes, before, strict=True):

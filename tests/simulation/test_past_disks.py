@@ -54,8 +54,8 @@ async def values(world, at, quorum=R2):
 async def is_refused(world, name):
     machine = world.machines[name]
     await world.start(name)
-    await until(lambda: machine.gave_up or machine.serving, within_s=10)
-    return not machine.serving and "dynamo detach" in machine.gave_up
+    await until(lambda: machine.gave_up or machine.is_serving, within_s=10)
+    return not machine.is_serving and "dynamo detach" in machine.gave_up
 
 
 async def on_an_empty_disk(world, name):
@@ -64,7 +64,7 @@ async def on_an_empty_disk(world, name):
     old = snapshot_of(world.machines[name])
     world.wipe(name)
     await world.start(name)
-    await until(lambda: world.machines[name].serving, within_s=10)
+    await until(lambda: world.machines[name].is_serving, within_s=10)
     return old
 
 
@@ -100,7 +100,7 @@ def test_an_old_disk_whose_successor_was_never_listed_is_refilled():
         await put(world, "n1", KEYS[0], "new", W2)
         go_back(world, "n3", old)
         await world.start("n3")
-        await until(lambda: world.machines["n3"].serving, within_s=10)
+        await until(lambda: world.machines["n3"].is_serving, within_s=10)
         with pytest.raises(QuorumError):  # its answer does not count
             await get(world, "n3", KEYS[0], R2)
         await world.heal_all()
@@ -178,7 +178,7 @@ def test_a_removed_node_does_not_refill_an_empty_disk():
         world.network.heal_all()
         await until(lambda: world.node("n3").stores.refill.is_over, within_s=30)
         await until(lambda: world.peer_status("n1", "n3") == "up", within_s=5)
-        assert not world.machines["n4"].serving
+        assert not world.machines["n4"].is_serving
         assert not await values(world, "n1", replace(R2, r=3))
 
     in_world(1, replace(THREE, nodes=4), scenario)
@@ -218,7 +218,7 @@ def test_a_restored_cluster_refuses_a_single_backup_from_before_the_restore():
         await delete_for_good(world)
         put_back(world, monday)
         assert await is_refused(world, "n3")
-        assert world.machines["n1"].serving
+        assert world.machines["n1"].is_serving
         assert not await values(world, "n1")
 
     in_world(1, THREE, scenario)

@@ -368,7 +368,7 @@ def stays_removed(seed: int) -> bool:
 
 def removed_in(world: World, of: NodeId) -> set[str]:
     """The nodes that know a node to be removed."""
-    return {node.view.me for node in world.running() if node.view.is_removed(of)}
+    return {node.view.me for node in world.running_nodes() if node.view.is_removed(of)}
 
 
 def test_gossip_that_revives_a_removed_node_is_found() -> None:

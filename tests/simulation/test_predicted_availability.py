@@ -30,7 +30,7 @@ MODES += [ConsistencyMode(r=2, w=2, sloppy=True, pr=q, pw=q) for q in (1, 2)]
 
 
 def _placement(world: World, key: Key) -> Placement:
-    found = next(world.running()).view.preference_list(encode_key(key), 3)
+    found = next(world.running_nodes()).view.preference_list(encode_key(key), 3)
     return Placement(
         bucket="b", key=key.key.decode(), primaries=found.primaries, stand_ins=found.stand_ins
     )

@@ -193,7 +193,7 @@ def test_a_fast_clock_that_nobody_contradicts_only_hides():
             world.crash(name)
         world.set_clock("n1", HOUR_MS)
         await world.start("n1")
-        await until(lambda: world.machines["n1"].serving, within_s=30)
+        await until(lambda: world.machines["n1"].is_serving, within_s=30)
         await add(b"new", ttl_s=1800, w=1, dw=1)
         await world.heal_all()
         everywhere = RequestOptions(r=3)

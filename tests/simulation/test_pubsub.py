@@ -24,7 +24,9 @@ def in_cluster(story):
         for machine in world.machines.values():
             machine.settings = {"redis_port": 6379}
         await world.start_all()
-        await until(lambda: all(node.view.level >= 4 for node in world.running()), within_s=30)
+        await until(
+            lambda: all(node.view.level >= 4 for node in world.running_nodes()), within_s=30
+        )
         await asyncio.sleep(0.1)
         await story(world)
 

@@ -129,7 +129,9 @@ def test_a_row_at_the_end_of_a_page_is_listed_once(monkeypatch):
 def test_a_surplus_entry_is_struck_unless_a_pending_write_needs_it(is_written_again):
     async def scenario(world):
         await world.start_all()
-        await until(lambda: all(n.stores.terms.is_complete for n in world.running()), within_s=20)
+        await until(
+            lambda: all(n.stores.terms.is_complete for n in world.running_nodes()), within_s=20
+        )
         await store(world, "k", "ann", w=3)
         key, first, of_ann = encode_key(key_of("k")), world.node("n1"), entries(world, "n1")[-1]
         await store(world, "k", "bob", w=3)
@@ -171,7 +173,9 @@ def test_values_from_before_the_switch_are_found_after_it_and_queries_are_never_
             await found(world, "ann")
         assert "still indexing" in refused.value.reason
         await install(world, "n1", LEVEL_MAX)
-        await until(lambda: all(n.stores.terms.is_complete for n in world.running()), within_s=10)
+        await until(
+            lambda: all(n.stores.terms.is_complete for n in world.running_nodes()), within_s=10
+        )
         assert (await found(world, "ann"), await found(world, "bob")) == (["a1", "b"], ["a2"])
 
     index_all = IndexBuilder._index_all

@@ -76,7 +76,7 @@ def test_a_node_that_is_being_refilled_sends_clients_away_only_while_another_has
             world.crash(name)
             world.wipe(name)
             await world.start(name)
-            await until(lambda name=name: world.machines[name].serving, within_s=20)
+            await until(lambda name=name: world.machines[name].is_serving, within_s=20)
             await asyncio.sleep(3)
             assert await passing(world, ["n2", "n3"]) == (expected, expected)
             assert await named(world, ["n2", "n3"]) == sentinels

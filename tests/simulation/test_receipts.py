@@ -92,7 +92,7 @@ async def read(
 
 
 def primaries_and_others(world: World, key: Key) -> tuple[list[NodeId], list[NodeId]]:
-    first = primaries(next(world.running()), key)
+    first = primaries(next(world.running_nodes()), key)
     return first, [name for name in world.names if name not in first]
 
 

@@ -38,7 +38,7 @@ def test_a_write_is_acknowledged_in_one_epoch_and_keeps_its_dot(ahead, together)
         await world.start_all()
         epoch = advance(world.node(ahead))
         await asyncio.gather(*(put(world, "n1", KEY, "x", W3) for _ in range(together)))
-        assert {node.ring.epoch for node in world.running()} == {epoch}
+        assert {node.ring.epoch for node in world.running_nodes()} == {epoch}
         assert len(await get(world, "n3", KEY, R3)) == together
 
     in_world(1, replace(CALM, commit_s=(0.05, 0.05)), scenario)
@@ -50,7 +50,7 @@ def test_a_read_learns_the_epoch_of_a_replica_that_refuses():
         await put(world, "n1", KEY, "x", W3)
         epoch = advance(world.node("n2"))
         assert len(await get(world, "n1", KEY, R3)) == 1
-        assert {node.ring.epoch for node in world.running()} == {epoch}
+        assert {node.ring.epoch for node in world.running_nodes()} == {epoch}
 
     in_world(1, CALM, scenario)
 
@@ -100,7 +100,7 @@ def test_a_slow_forwarded_write_is_told_by_both_nodes():
     async def scenario(world):
         await world.start_all()
         told = []
-        for node in world.running():
+        for node in world.running_nodes():
             node.coordinator.on_notable.append(told.append)
         [outsider] = set(world.names) - set(primaries(world.node("n1"), KEY))
         await put(world, outsider, KEY, "x", W3)

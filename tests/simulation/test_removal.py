@@ -33,7 +33,7 @@ async def remove_down(world: World, name: str, at: str = "n1") -> None:
 
 def states(world: World, of: NodeId) -> set[MemberState]:
     """What the running nodes know of one."""
-    records = [node.view.membership.get(of) for node in world.running()]
+    records = [node.view.membership.get(of) for node in world.running_nodes()]
     return {record.state for record in records if record is not None}
 
 
@@ -42,7 +42,9 @@ def test_everybody_hears_of_a_removal_and_the_ring_goes_on_without_the_node() ->
         await world.start_all()
         await remove_down(world, N3)
         await until(lambda: states(world, N3) == {MemberState.REMOVED}, within_s=10)
-        await until(lambda: all(N3 not in node.ring.nodes for node in world.running()), within_s=10)
+        await until(
+            lambda: all(N3 not in node.ring.nodes for node in world.running_nodes()), within_s=10
+        )
 
     in_world(1, FOUR, scenario)
 

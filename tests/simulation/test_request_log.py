@@ -49,7 +49,9 @@ def test_primaries_and_stand_ins_log_the_id_of_a_forwarded_write_with_its_versio
         primaries = world.node("n1").view.preference_list(encode_key(KEY), 3).primaries
         at = min(set(world.names) - set(primaries))
         world.crash(primaries[2])
-        await until(lambda: all(len(n.view.reachable) == 4 for n in world.running()), within_s=9)
+        await until(
+            lambda: all(len(n.view.reachable) == 4 for n in world.running_nodes()), within_s=9
+        )
         await put_with_id(world, at, "r-1", ALL)
         await asyncio.sleep(1)
         return at, primaries[2]

@@ -29,7 +29,7 @@ async def values(world: World, at: str, key: Key, quorum: ReadQuorum = READ) -> 
 
 
 def primaries_and_others(world: World, key: Key) -> tuple[list[NodeId], list[NodeId]]:
-    first = primaries(next(world.running()), key)
+    first = primaries(next(world.running_nodes()), key)
     return first, [name for name in world.names if name not in first]
 
 
@@ -255,7 +255,7 @@ def test_every_acknowledged_write_is_there_after_all_nodes_died_at_once(seed: in
 
         writing = [asyncio.ensure_future(write(number)) for number in range(50)]
         await asyncio.sleep(0.5)
-        for node in list(world.running()):
+        for node in list(world.running_nodes()):
             world.crash(node.view.me, silent=True)
         await asyncio.gather(*writing, return_exceptions=True)
         assert 0 < len(acknowledged) < 50

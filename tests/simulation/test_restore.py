@@ -42,7 +42,7 @@ def test_backups_made_around_a_move_restore_every_key_and_no_read_misses_one(joi
             await put(world, "n1", key, "v", WriteQuorum(n=n, w=n, sloppy=False))
         old, new = world.names, [world.add_machine() for _ in range(joiners)]
         await asyncio.gather(*map(world.start, new))
-        await until(lambda: all(world.machines[name].serving for name in new), within_s=10)
+        await until(lambda: all(world.machines[name].is_serving for name in new), within_s=10)
         copies = backed_up(world, new)
         await asyncio.sleep(WINDOW_S - 0.1)
         assert not world.disagreements(), "the move is over"
@@ -76,7 +76,7 @@ def test_a_backup_from_another_day_stops_its_node_and_brings_no_key_back(first):
         await asyncio.sleep(4)
         await asyncio.gather(*(world.start(name) for name in world.names if name not in first))
         await asyncio.sleep(8)
-        assert [name for name in world.names if world.machines[name].serving] == ["n1", "n2"]
+        assert [name for name in world.names if world.machines[name].is_serving] == ["n1", "n2"]
         assert "backup.json" in world.machines["n3"].gave_up
         assert all(holders(world, key) == {"n3"} for key in KEYS)
 

@@ -20,7 +20,7 @@ R1, W1 = ReadQuorum(n=3, r=1, notfound_ok=False), WriteQuorum(n=3, w=1)
 
 
 def serving(world):
-    return [name for name in world.names if world.machines[name].serving]
+    return [name for name in world.names if world.machines[name].is_serving]
 
 
 async def after_the_heal(world, stays, stops, removed):

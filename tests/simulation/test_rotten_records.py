@@ -88,7 +88,7 @@ def test_hints_that_rot_are_accounted_for_and_hide_no_others(tables: Iterable[Ta
 
 def storage_key_in(world: World, key: Key) -> bytes:
     encoded = encode_key(key)
-    partition = next(world.running()).ring.partition_of(encoded)
+    partition = next(world.running_nodes()).ring.partition_of(encoded)
     return storage_key_of(partition.to_bytes(2, "big"), encoded)
 
 
@@ -96,7 +96,7 @@ def test_a_replica_that_lost_its_record_does_not_vote_for_nothing() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = KEYS[0]
-        rotten, slow, away = primaries(next(world.running()), key)
+        rotten, slow, away = primaries(next(world.running_nodes()), key)
         world.crash(away)
         await asyncio.sleep(3)
         await put(world, rotten, key, "acked", WriteQuorum(n=3, w=2, sloppy=False))
@@ -183,7 +183,7 @@ def test_a_record_whose_key_rots_costs_no_write() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
         key = KEYS[0]
-        first, second, _ = primaries(next(world.running()), key)
+        first, second, _ = primaries(next(world.running_nodes()), key)
         await put(world, first, key, "a", WriteQuorum(n=3, w=3))
         disk, storage_key = world.machines[first].disk, storage_key_in(world, key)
         record = disk.get(Table.OBJECTS, storage_key)

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.simulation
 def test_a_node_gives_no_message_more_time_than_tombstone_collection_allows():
     async def scenario(world):
         await world.start_all()
-        assert {node.config.replica_timeout_s for node in world.running()} == {1.0}
+        assert {node.config.replica_timeout_s for node in world.running_nodes()} == {1.0}
 
     settings = NodeConfig(node_id="any", data_dir=Path("any"), replica_timeout_s=20.0)
     in_world(1, Options(cluster=ClusterConfig(stragglers_s_max=1.0), settings=settings), scenario)

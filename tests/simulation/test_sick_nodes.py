@@ -43,7 +43,7 @@ def death(world, name):
 
 
 def lagging(world):
-    return [node.view.lagging for node in world.running()]
+    return [node.view.lagging for node in world.running_nodes()]
 
 
 def key_of(world, first):

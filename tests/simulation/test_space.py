@@ -91,14 +91,14 @@ async def say(world, node, command):
 async def only(world, *running):
     """Let just these nodes run, and know it."""
     for name in world.names:
-        if name not in running and world.machines[name].serving:
+        if name not in running and world.machines[name].is_serving:
             world.crash(name)
     for name in running:
-        if not world.machines[name].serving:
+        if not world.machines[name].is_serving:
             await world.start(name)
     await until(
         lambda: all(
-            world.machines[name].serving
+            world.machines[name].is_serving
             and world.node(name).view.reachable | {name} == {*running}
             and not world.node(name).time.why_unsynchronised
             for name in running
@@ -137,7 +137,7 @@ def test_expired_keys_make_way_while_a_node_is_down(level):
             await asyncio.sleep(0.15)
         await only(world, *world.names)
         await until(
-            lambda: not any(node.stores.trees.key_count() for node in world.running()),
+            lambda: not any(node.stores.trees.key_count() for node in world.running_nodes()),
             within_s=90,
             every_s=0.5,
         )

@@ -55,7 +55,7 @@ async def stalled(world: World, held_s: float) -> tuple[NodeId, int]:
         Its target, and how many requests had expired there when all was delivered.
     """
     await world.start_all()
-    sender, target, *_ = primaries(next(world.running()), KEY)
+    sender, target, *_ = primaries(next(world.running_nodes()), KEY)
     await asyncio.sleep(0.2)  # between two heartbeats, or behind one
     world.network.cut(sender, target, Cut.STALL)
     send_put(world, sender, target)
@@ -91,7 +91,7 @@ def test_a_write_that_reached_a_process_standing_still_is_not_applied_when_it_go
 ) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        sender, target, *_ = primaries(next(world.running()), KEY)
+        sender, target, *_ = primaries(next(world.running_nodes()), KEY)
         world.pause(target)
         send_put(world, sender, target)
         await asyncio.sleep(TIMEOUT_S * 2)

@@ -45,7 +45,7 @@ def test_a_node_of_another_cluster_at_a_members_address_changes_nothing(same_ins
         world.crash("n2")
         world.crash("n1")
         await world.start("n1")  # it reaches only the stranger, and goes on
-        await until(lambda: world.machines["n1"].serving, within_s=5)
+        await until(lambda: world.machines["n1"].is_serving, within_s=5)
 
     def founded(right):
         return lambda *given: right(*given[:-1], 1 if same_instant else given[-1])
@@ -61,7 +61,7 @@ def test_a_node_that_has_founded_a_cluster_joins_another_only_if_it_holds_nothin
         machine = world.machines[world.add_machine()]
         seeds, machine.seeds = machine.seeds, {"n4": "n4"}
         await world.start("n4")
-        await until(lambda: machine.serving, within_s=5)
+        await until(lambda: machine.is_serving, within_s=5)
         if holds == "a key":
             await put(world, "n4", KEY, "own", W1)
         elif holds == "a property":
@@ -86,7 +86,7 @@ def test_a_founder_that_lost_its_disk_and_took_writes_alone_stays_out():
         world.wipe("n1")
         split(world, ["n1"], ["n2", "n3"])
         await world.start("n1")
-        await until(lambda: world.machines["n1"].serving, within_s=10)
+        await until(lambda: world.machines["n1"].is_serving, within_s=10)
         await put(world, "n1", KEY, "alone", W1)
         world.network.heal_all()
         await until(lambda: world.machines["n1"].gave_up, within_s=5)
@@ -110,7 +110,9 @@ def test_a_founder_that_lost_its_disk_makes_no_second_cluster_with_a_newcomer(ne
         with pytest.raises(QuorumError):
             await put(world, "n1", KEY, "apart", WriteQuorum(n=3, w=2))
         world.network.heal_all()
-        await until(lambda: all(len(node.ring.nodes) == 4 for node in world.running()), within_s=60)
+        await until(
+            lambda: all(len(node.ring.nodes) == 4 for node in world.running_nodes()), within_s=60
+        )
         assert seen_in(await get(world, "n4", KEY, R2)).values == {"old"}
 
     in_world(1, SMALL, scenario)
@@ -124,6 +126,6 @@ def test_a_new_node_with_a_misspelt_cluster_name_says_so_and_stops():
         await world.start("n4")
         await until(lambda: machine.gave_up, within_s=5)
         assert "[cluster] name" in machine.gave_up
-        assert world.machines["n1"].serving
+        assert world.machines["n1"].is_serving
 
     in_world(1, SMALL, scenario)

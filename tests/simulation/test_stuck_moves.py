@@ -102,7 +102,7 @@ def test_a_move_ends_although_refused_writes_keep_the_trees_of_full_nodes_from_l
     async def scenario(world):
         await world.start_all()
         await write(world, KEYS)
-        for node in world.running():
+        for node in world.running_nodes():
             node.stores.trees.load_page = lambda *_: False
             node.stores.trees.unload(range(THREE.partitions))
         await world.start(world.add_machine())
@@ -195,7 +195,7 @@ def test_a_refill_brings_all_keys_back_although_n_val_is_lowered_meanwhile():
         world.network.heal("n3", "n2")
         await set_n_val(world, 2)
         await world.start("n2")
-        await until(lambda: world.machines["n2"].serving, within_s=30)
+        await until(lambda: world.machines["n2"].is_serving, within_s=30)
         await until(lambda: world.node("n2").stores.refill.is_over, within_s=30)
         assert all("n2" in holders(world, key) for key in KEYS)
 
@@ -206,17 +206,19 @@ def test_a_refill_brings_all_keys_back_although_n_val_is_lowered_meanwhile():
 def test_writes_of_three_of_five_outlive_two_nodes_that_die_while_n_val_rises():
     async def scenario(world):
         await world.start_all()
-        for node in world.running():  # copying takes long, as with much data
+        for node in world.running_nodes():  # copying takes long, as with much data
             node.maintenance.puller.pause = lambda *_: asyncio.sleep(5)
         await set_n_val(world, 5)
-        await until(lambda: all(n.ring.placement.resizing for n in world.running()), within_s=10)
+        await until(
+            lambda: all(n.ring.placement.resizing for n in world.running_nodes()), within_s=10
+        )
         split(world, ["n3"], [name for name in world.names if name != "n3"])
         await asyncio.sleep(1)
         await write(world, KEYS, WriteQuorum(n=5, w=3, sloppy=False))
         world.retire("n1")
         world.retire("n2")
         world.network.heal_all()
-        for node in world.running():
+        for node in world.running_nodes():
             del node.maintenance.puller.pause
         await asyncio.sleep(2)
         await changed(world, Changes(dead=["n1", "n2"]), at="n4")

@@ -18,7 +18,7 @@ NOTICED_S = 3.0
 def everybody_thinks(world: World, of: str, opinion: str) -> Callable[[], bool]:
     return lambda: all(
         world.peer_status(node.view.me, of) == opinion
-        for node in world.running()
+        for node in world.running_nodes()
         if node.view.me != of
     )
 

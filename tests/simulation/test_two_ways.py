@@ -101,7 +101,7 @@ def history(seed, *, falls_back):
     async def scenario(world):
         await world.start_all()
         contexts, now_ms = {}, world.node("n1").cluster_ms()
-        for node in world.running():
+        for node in world.running_nodes():
             batcher = node.coordinator.batcher
             # The ways differ in speed, and so in the time of a write and in the order of the keys.
             node.time.now_ms = node.time.majority_passed_ms = lambda: now_ms
@@ -114,14 +114,14 @@ def history(seed, *, falls_back):
         for number in range(12):
             await world.call(rng.choice(world.names), lambda node: wave(node, contexts))
             await asyncio.sleep(0.5)
-            stores = [node.stores.objects for node in world.running()]
+            stores = [node.stores.objects for node in world.running_nodes()]
             told.append([store.get(encode_key(key)) for store in stores for key in KEYS])
             missed = EMPTY.write(bytes([number + 1]) * 8, encode_value(VALUES[0]), {}, 0)
             for name in rng.sample(primaries(world.node("n1"), KEYS[0]), 2):
                 merge = world.node(name).stores.objects.merge
                 merge(encode_key(KEYS[0]), encode_siblings(missed), lambda _: None)
             await asyncio.sleep(0.1)
-        for node in world.running():
+        for node in world.running_nodes():
             metrics.update(values_by_name(node.coordinator.batcher.metrics()))
 
     settings = replace(Options().settings, anti_entropy=False, siblings_max=4)

@@ -24,7 +24,7 @@ KEY = key_of("k")
 
 
 def levels(world):
-    return {node.view.level for node in world.running()}
+    return {node.view.level for node in world.running_nodes()}
 
 
 def locks(world):
@@ -55,8 +55,10 @@ def upgrade(world, name="n1"):
 def test_a_new_cluster_has_the_highest_level_before_it_serves():
     async def scenario(world):
         await asyncio.gather(*map(world.start, world.names))
-        while not all(node.is_serving for node in world.running()):
-            assert all(node.view.level == LEVEL_MAX for node in world.running() if node.is_serving)
+        while not all(node.is_serving for node in world.running_nodes()):
+            assert all(
+                node.view.level == LEVEL_MAX for node in world.running_nodes() if node.is_serving
+            )
             await asyncio.sleep(0.005)
         assert levels(world) == {LEVEL_MAX}
         assert locks(world) == [LEVEL_MAX] * 3
@@ -150,7 +152,7 @@ def test_a_kill_at_any_step_leaves_a_cluster_that_serves_and_can_be_upgraded_aga
     """The steps are told apart by what is prepared and who knows the level."""
 
     def state(world):
-        return locks(world), [node.view.level for node in world.running()]
+        return locks(world), [node.view.level for node in world.running_nodes()]
 
     async def scenario(world, steps):
         await at_level_1(world)
@@ -239,7 +241,7 @@ def test_the_only_seed_that_has_founded_anew_does_not_upgrade_its_old_cluster():
             world.crash(name)
         world.wipe("n1")
         await world.start("n1")
-        await until(lambda: world.machines["n1"].serving, within_s=5)
+        await until(lambda: world.machines["n1"].is_serving, within_s=5)
         await asyncio.gather(world.start("n2"), world.start("n3"))
         await asyncio.sleep(3)
         assert locks(world) == [LEVEL_MAX, 1, 1]

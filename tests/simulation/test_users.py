@@ -48,7 +48,7 @@ def test_changes_on_both_sides_of_a_split_are_joined_and_survive_restarts():
         await publish(world, "n3", grant_write("stays"))
         await publish(world, "n3", grant_write("goes"))
         await world.start_all()
-        for node in world.running():
+        for node in world.running_nodes():
             assert {name: user.info.grants for name, user in node.view.users.users.items()} == {
                 "stays": [WRITE]
             }

@@ -39,9 +39,9 @@ def search_orders(history: History, suspects: Iterable[Breach]) -> OrderResults:
     for (_, key), own in sorted(keys.items(), key=lambda item: len(item[1])):
         result: Result = SearchGivenUp(steps=0)
         if key in proofs:
-            result = history_check.check(_on_these_values(history, own, proofs[key]))
+            result = history_check.check_linearizable(_on_these_values(history, own, proofs[key]))
         if not isinstance(result, NotLinearizable) and len(found.undecided) < GIVEN_UP_MAX:
-            result = history_check.check(own)
+            result = history_check.check_linearizable(own)
         if isinstance(result, SearchGivenUp):
             found.undecided.append(key)
         if isinstance(result, NotLinearizable):

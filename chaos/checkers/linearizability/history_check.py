@@ -66,7 +66,7 @@ class SearchGivenUp:
 Result = Linearizable | NotLinearizable | SearchGivenUp
 
 
-def check(
+def check_linearizable(
     operations: Iterable[Operation], initial: str | None = None, *, steps_max: int = STEPS_MAX
 ) -> Result:
     """Search for an order of all operations on one key, whose first value is `initial`."""
@@ -94,4 +94,4 @@ def check_each_key(
     Registers are linearizable together if each of them is (Herlihy and Wing, 3.1).
     """
     objects = group_by_key(operations)
-    return {place: check(own, steps_max=steps_max) for place, own in objects.items()}
+    return {place: check_linearizable(own, steps_max=steps_max) for place, own in objects.items()}

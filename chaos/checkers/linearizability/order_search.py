@@ -66,7 +66,7 @@ class OrderSearch(ABC, Generic[_Call, _State]):
             self._next[event], self._previous[after] = after, event
 
     @abstractmethod
-    def moves(self, state: _State, ready: list[int]) -> Iterable[Move[_State]]:
+    def possible_moves(self, state: _State, ready: list[int]) -> Iterable[Move[_State]]:
         """The steps to try, best first. `ready` has the calls that may be next, oldest first."""
 
     def run(self, steps_max: int) -> SearchResult[_Call] | None:
@@ -85,10 +85,10 @@ class OrderSearch(ABC, Generic[_Call, _State]):
                 if not path:
                     return SearchResult(complete=False, order=self._calls_of(longest))
                 untried.pop()
-                self.take_back(path.pop())
+                self.undo_move(path.pop())
                 continue
             numbers, state = move
-            self.place(numbers)
+            self.place_next(numbers)
             first = self._first_missing()
             if first >= self._bounded:
                 return SearchResult(complete=True, order=self._calls_of([*path, numbers]))
@@ -96,14 +96,14 @@ class OrderSearch(ABC, Generic[_Call, _State]):
             # placed, so the key in `tried` stays small.
             bounded = (self.placed & self._returned_calls_mask) >> first
             if (here := (first, bounded, self.placed >> self._bounded, state)) in tried:
-                self.take_back(numbers)
+                self.undo_move(numbers)
             else:
                 tried.add(here)
                 path.append(numbers)
                 untried.append(self._moves_from(state))
         return None
 
-    def place(self, numbers: Sequence[int]) -> None:
+    def place_next(self, numbers: Sequence[int]) -> None:
         """Append calls to the order."""
         for number in numbers:
             self.placed ^= 1 << number
@@ -111,8 +111,8 @@ class OrderSearch(ABC, Generic[_Call, _State]):
                 before, after = self._previous[event], self._next[event]
                 self._next[before], self._previous[after] = after, before
 
-    def take_back(self, numbers: Sequence[int]) -> None:
-        """Undo the last `place`."""
+    def undo_move(self, numbers: Sequence[int]) -> None:
+        """Undo the last `place_next`."""
         for number in reversed(numbers):
             self.placed ^= 1 << number
             for event in (number + len(self.calls), number):
@@ -125,7 +125,7 @@ class OrderSearch(ABC, Generic[_Call, _State]):
         ready, event, count = [], self._head, len(self.calls)
         while (event := self._next[event]) < count:
             ready.append(event)
-        return iter(self.moves(state, ready))
+        return iter(self.possible_moves(state, ready))
 
     def _calls_of(self, path: Iterable[Sequence[int]]) -> list[_Call]:
         return [self.calls[number] for numbers in path for number in numbers]

@@ -92,7 +92,7 @@ class RegisterSearch(OrderSearch[Call, State]):
         self._readers = Counter(call.state for call in calls if not call.is_write)
         self._writers = Counter(call.state for call in calls if call.is_write)
 
-    def moves(self, state: State, ready: list[int]) -> Sequence[Move[State]]:
+    def possible_moves(self, state: State, ready: list[int]) -> Sequence[Move[State]]:
         writes = []
         for number in ready:
             call = self.calls[number]
@@ -105,12 +105,12 @@ class RegisterSearch(OrderSearch[Call, State]):
         unread = [write for write in writes if not self._readers.get(write[1])]
         return unread[-1:] or writes
 
-    def place(self, numbers: Sequence[int]) -> None:
-        super().place(numbers)
+    def place_next(self, numbers: Sequence[int]) -> None:
+        super().place_next(numbers)
         self._count(self.calls[numbers[0]], -1)
 
-    def take_back(self, numbers: Sequence[int]) -> None:
-        super().take_back(numbers)
+    def undo_move(self, numbers: Sequence[int]) -> None:
+        super().undo_move(numbers)
         self._count(self.calls[numbers[0]], 1)
 
     def _count(self, call: Call, change: int) -> None:

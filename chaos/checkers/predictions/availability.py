@@ -132,7 +132,7 @@ def reachability_in_trial(trial: Trial) -> Reaches:
 def count_targets(operations: Iterable[Operation], action: str) -> Counter[RequestTarget]:
     """Counts the requests that were sent, so that the prediction is for exactly these."""
     return Counter(
-        RequestTarget(operation.place, operation.node)
+        RequestTarget(operation.bucket_and_key, operation.node)
         for operation in operations
         if (operation.action is Action.GET) == (action == READ)
     )

@@ -123,7 +123,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     note: str = ""
 
     @property
-    def place(self) -> tuple[str, str]:
+    def bucket_and_key(self) -> tuple[str, str]:
         """Bucket and key."""
         return self.bucket, self.key
 
@@ -183,7 +183,7 @@ class CopyCount(msgspec.Struct, frozen=True, kw_only=True):
     silent: tuple[str, ...] = ()
 
     @property
-    def place(self) -> tuple[str, str]:
+    def bucket_and_key(self) -> tuple[str, str]:
         """Bucket and key."""
         return self.bucket, self.key
 

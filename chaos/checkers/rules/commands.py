@@ -45,7 +45,8 @@ class UnexplainedReply(NamedTuple):
     def description(self) -> str:
         one = self.operation
         return (
-            f"{one.note} of {key_path(one.place)} through {one.node} at {one.invoked_s:.3f} s"
+            f"{one.note} of {key_path(one.bucket_and_key)} through {one.node}"
+            f" at {one.invoked_s:.3f} s"
             f" answered {' '.join(one.shown or ('nothing',))}, but the commands before it leave"
             f" {self.value_before or 'nothing'}"
         )
@@ -78,8 +79,8 @@ def commands_by_key(trial: Trial, modes: Sequence[str]) -> dict[Place, list[Oper
         one for one in trial.operations if one.mode in modes and one.note in COMMANDS
     )
     for read in trial.last_reads:
-        if read.place in keys:
-            keys[read.place].append(replace(read, note=RedisCommand.GET))
+        if read.bucket_and_key in keys:
+            keys[read.bucket_and_key].append(replace(read, note=RedisCommand.GET))
     return keys
 
 
@@ -117,7 +118,7 @@ class _CommandSearch(OrderSearch[Operation, int]):
         self._answered_count = len(answered)
         self.furthest: UnexplainedReply | None = None
 
-    def moves(self, state: int, ready: list[int]) -> Iterator[Move[int]]:
+    def possible_moves(self, state: int, ready: list[int]) -> Iterator[Move[int]]:
         options = {call: self.calls[call] for call in ready if call < self._answered_count}
         unknown = {call: self.calls[call] for call in ready if call >= self._answered_count}
         due = min(options.values(), key=attrgetter("returned_s"))

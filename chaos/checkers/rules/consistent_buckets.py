@@ -36,7 +36,7 @@ def check(trial: Trial) -> RuleOutcome:
             if one.is_write and one.outcome is Outcome.OK
         ]
         history = [*own, *last_reads.get(place, ())]
-        match history_check.check([*history, *conditions]):
+        match history_check.check_linearizable([*history, *conditions]):
             case history_check.NotLinearizable(description=description):
                 breaches.append(Breach(description, place=place))
             case history_check.SearchGivenUp():

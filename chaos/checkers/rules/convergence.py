@@ -21,7 +21,7 @@ def check(trial: Trial) -> RuleOutcome:
     """Compare the replicas of every key, and the time that it took with its limit."""
     placed, states = objects.placements_by_key(trial), objects.states_by_key(trial)
     n = max((mode.n for mode in trial.head.modes), default=1)
-    asked = {operation.place for operation in trial.operations}
+    asked = {operation.bucket_and_key for operation in trial.operations}
     endings = {
         place: objects.final_state_of(place, states.get(place, ()), placed.get(place), n)
         for place in sorted(asked | placed.keys() | states.keys())

@@ -19,12 +19,12 @@ KEPT_IN_MOVE: Final = Rule(
 def check_w_copies(trial: Trial) -> RuleOutcome:
     """Compare the first count of each key with the W of its write. Hints count."""
     modes = {mode.name: mode for mode in trial.head.modes}
-    writes = {write.place: write for write in acknowledged_writes(trial.operations)}
-    first = {one.place: one for one in reversed(trial.copies)}
+    writes = {write.bucket_and_key: write for write in acknowledged_writes(trial.operations)}
+    first = {one.bucket_and_key: one for one in reversed(trial.copies)}
     breaches = [
         Breach(f"{write.label} was acknowledged with W={w}, but {_found(one)}", (write.index,))
         for one in sorted(first.values(), key=lambda one: one.from_s)
-        for write in [writes[one.place]]
+        for write in [writes[one.bucket_and_key]]
         if _most(one, trial) < (w := modes[write.mode].w)
     ]
     return ON_W_NODES.judge(trial, len(first), breaches=breaches)
@@ -33,16 +33,17 @@ def check_w_copies(trial: Trial) -> RuleOutcome:
 def check_copies_in_move(trial: Trial) -> RuleOutcome:
     """Compare the counts since the members were changed with the last one before."""
     ordered_s = trial.head.mark_s("ordered") or 0.0
-    before = {one.place: one for one in trial.copies if one.until_s < ordered_s}
-    later = [one for one in trial.copies if one.from_s > ordered_s and one.place in before]
+    before = {one.bucket_and_key: one for one in trial.copies if one.until_s < ordered_s}
+    later = [one for one in trial.copies if one.from_s > ordered_s and one.bucket_and_key in before]
     breaches: dict[tuple[str, str], Breach] = {}
     for one in later:
-        if _most(one, trial) < len(holders := before[one.place].holders):
-            text = f"{key_path(one.place)} was on {join_words(holders)} before the move"
+        if _most(one, trial) < len(holders := before[one.bucket_and_key].holders):
+            text = f"{key_path(one.bucket_and_key)} was on {join_words(holders)} before the move"
             breaches.setdefault(
-                one.place, Breach(f"{text}, but {_found(one)}", place=one.place, at_s=one.from_s)
+                one.bucket_and_key,
+                Breach(f"{text}, but {_found(one)}", place=one.bucket_and_key, at_s=one.from_s),
             )
-    keys = len({one.place for one in later})
+    keys = len({one.bucket_and_key for one in later})
     return KEPT_IN_MOVE.judge(trial, keys, {"counts": len(later)}, breaches=breaches.values())
 
 

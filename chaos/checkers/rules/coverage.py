@@ -8,7 +8,7 @@ from typing import Final
 
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.support.counters import KEYS_REPAIRED, READ_REPAIRS, counter_rise
+from chaos.checkers.support.counters import KEYS_REPAIRED, READ_REPAIRS, counter_increase
 
 RULE: Final = Rule("the run reached the situations that it tests", "trial")
 
@@ -21,7 +21,7 @@ UNMET: Final = "unmet-quorum"
 _MET: Final[Mapping[str, Callable[[Trial], bool]]] = {
     SIBLINGS: lambda trial: any(len(one.shown or ()) > 1 for one in trial.operations),
     HINT: lambda trial: trial.head.hints.get("stored", 0) > 0,
-    REPAIR: lambda trial: counter_rise(trial, (*KEYS_REPAIRED, *READ_REPAIRS)) > 0,
+    REPAIR: lambda trial: counter_increase(trial, (*KEYS_REPAIRED, *READ_REPAIRS)) > 0,
     UNMET: lambda trial: any(one.status in (503, 507) for one in trial.operations),
 }
 

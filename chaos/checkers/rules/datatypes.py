@@ -27,7 +27,7 @@ def check(trial: Trial) -> RuleOutcome:
         breach
         for read in reads
         for breach in (_of_counter if kinds[read.mode] is Conflicts.COUNTER else _of_set)(
-            read, updates.get(read.place, ())
+            read, updates.get(read.bucket_and_key, ())
         )
     ]
     acknowledged = sum(one.outcome is Outcome.OK for some in updates.values() for one in some)
@@ -40,8 +40,8 @@ def _of_counter(read: Operation, updates: Sequence[Operation]) -> Iterator[Breac
     acknowledged = sum(update.outcome is Outcome.OK for update in updates)
     if not acknowledged <= shown <= len(updates):
         yield Breach(
-            f"{key_path(read.place)} is {shown} at {read.node}, after {acknowledged} acknowledged"
-            f" and {len(updates) - acknowledged} unknown increments",
+            f"{key_path(read.bucket_and_key)} is {shown} at {read.node}, after {acknowledged}"
+            f" acknowledged and {len(updates) - acknowledged} unknown increments",
             read=read,
         )
 
@@ -50,8 +50,10 @@ def _of_set(read: Operation, updates: Sequence[Operation]) -> Iterator[Breach]:
     shown = set(read.shown or ())
     for update in updates:
         if update.outcome is Outcome.OK and update.written not in shown:
-            text = f"{key_path(read.place)} at {read.node} lacks {update.label}"
+            text = f"{key_path(read.bucket_and_key)} at {read.node} lacks {update.label}"
             yield Breach(text, (update.index,), read=read)
     for member in sorted(shown - {update.written for update in updates}):
-        text = f"{key_path(read.place)} at {read.node} has {member!r}, which was never added"
+        text = (
+            f"{key_path(read.bucket_and_key)} at {read.node} has {member!r}, which was never added"
+        )
         yield Breach(text, read=read)

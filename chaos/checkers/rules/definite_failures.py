@@ -32,7 +32,7 @@ def _failed(trial: Trial) -> Mapping[tuple[Place, str | None], Operation]:
     failed: dict[tuple[Place, str | None], Operation] = {}
     effective: set[tuple[Place, str | None]] = set()
     for write in (operation for operation in trial.operations if operation.is_write):
-        name = (write.place, None if write.action is Action.DELETE else write.written)
+        name = (write.bucket_and_key, None if write.action is Action.DELETE else write.written)
         if write.outcome is Outcome.FAIL:
             failed.setdefault(name, write)
         else:
@@ -53,7 +53,7 @@ def _shown(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) -
         if operation.shown_deleted:
             texts.append(None)
         for text in texts:
-            if write := failed.get((operation.place, text)):
+            if write := failed.get((operation.bucket_and_key, text)):
                 words = f"{write.label} was refused, and {operation.label} showed it"
                 is_last = operation in trial.last_reads  # these are numbered apart
                 evidence = (write.index,) if is_last else (write.index, operation.index)

@@ -32,11 +32,11 @@ def check_ttls(trial: Trial) -> RuleOutcome:
     alive_s: dict[Place, float] = {}
     early = []
     for op in answered:
-        if op.note in (expiry.EARLY, expiry.TOUCH) and op.returned_s < alive_s[op.place]:
+        if op.note in (expiry.EARLY, expiry.TOUCH) and op.returned_s < alive_s[op.bucket_and_key]:
             early.append(op)
         if op.note == expiry.WRITTEN or (op.note == expiry.TOUCH and op.status != 404):
             ttl_s = expiry.TOUCHED_S if op.note == expiry.TOUCH else expiry.TTL_S
-            alive_s[op.place] = op.invoked_s + ttl_s - expiry.SLACK_S
+            alive_s[op.bucket_and_key] = op.invoked_s + ttl_s - expiry.SLACK_S
     late = [op for op in answered if op.note == expiry.LATE]
     wrong = [op for op in early if op.status == 404] + [op for op in late if op.shown]
     touches = sum(op.note == expiry.TOUCH for op in early)
@@ -48,13 +48,22 @@ def check_ttls(trial: Trial) -> RuleOutcome:
 def check_longest_ttl(trial: Trial) -> RuleOutcome:
     """A short TTL that has not seen a long one ends nothing that the long one has seen."""
     done = [op for op in before_disk_loss(trial, trial.operations) if op.outcome is Outcome.OK]
-    unseen = {op.place for op in done if op.note == expiry.SHORT and _sum(op) < expiry.LONG_ADDS}
-    extended = {op.place: op for op in done if op.note == expiry.LONG and op.place in unseen}
-    reads = [op for op in trial.last_reads if op.place in extended and op.outcome is Outcome.OK]
+    unseen = {
+        op.bucket_and_key for op in done if op.note == expiry.SHORT and _sum(op) < expiry.LONG_ADDS
+    }
+    extended = {
+        op.bucket_and_key: op
+        for op in done
+        if op.note == expiry.LONG and op.bucket_and_key in unseen
+    }
+    reads = [
+        op for op in trial.last_reads if op.bucket_and_key in extended and op.outcome is Outcome.OK
+    ]
     breaches = []
     for read in reads:
-        if _sum(read) < _sum(long := extended[read.place]):
-            text = f"{key_path(read.place)} is {_sum(read)} at {read.node}, though {long.label}"
+        if _sum(read) < _sum(long := extended[read.bucket_and_key]):
+            path = key_path(read.bucket_and_key)
+            text = f"{path} is {_sum(read)} at {read.node}, though {long.label}"
             breaches.append(
                 Breach(f"{text} made it {_sum(long)} {expiry.LONG}", (long.index,), read=read)
             )
@@ -87,8 +96,8 @@ def _crowds(winners: Sequence[Operation]) -> Iterator[Breach]:
             if (took_s := last.returned_s - first.invoked_s) < before * _LEASE_S_MIN:
                 crowd = later[: before + 1]
                 text = (
-                    f"{key_path(first.place)} was leased {len(crowd)} times for {expiry.LEASE_S:g}"
-                    f" s, within {took_s:.3f} s from {first.label}"
+                    f"{key_path(first.bucket_and_key)} was leased {len(crowd)} times for"
+                    f" {expiry.LEASE_S:g} s, within {took_s:.3f} s from {first.label}"
                 )
                 yield Breach(text, tuple(op.index for op in crowd))
                 break

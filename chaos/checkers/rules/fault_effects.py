@@ -406,7 +406,7 @@ def _stamps(trial: Trial) -> Iterator[_Stamp]:
         for operation in trial.operations
         if operation.action is Action.PUT
         and operation.outcome is Outcome.OK
-        and (operation.place, operation.written) in held
+        and (operation.bucket_and_key, operation.written) in held
     ]
     plain = [operation for operation in stamped if operation.mode in siblings]
     for operation in plain or stamped:
@@ -414,7 +414,7 @@ def _stamps(trial: Trial) -> Iterator[_Stamp]:
         yield _Stamp(
             node=operation.node,
             at_s=at_s,
-            off_ms=held[operation.place, operation.written or ""] - 1000 * at_s,
+            off_ms=held[operation.bucket_and_key, operation.written or ""] - 1000 * at_s,
             doubt_ms=500 * (operation.returned_s - operation.invoked_s),
         )
 

@@ -30,10 +30,10 @@ class _Written:
             if not operation.is_write or operation.outcome is Outcome.FAIL:
                 continue
             if operation.action is Action.DELETE:
-                first_s = self.deleted_s.get(operation.place, operation.invoked_s)
-                self.deleted_s[operation.place] = min(first_s, operation.invoked_s)
+                first_s = self.deleted_s.get(operation.bucket_and_key, operation.invoked_s)
+                self.deleted_s[operation.bucket_and_key] = min(first_s, operation.invoked_s)
             elif operation.written is not None:
-                name, sent_s = (operation.place, operation.written), operation.invoked_s
+                name, sent_s = (operation.bucket_and_key, operation.written), operation.invoked_s
                 self.put_s[name] = min(self.put_s.get(name, sent_s), sent_s)
 
     def fault_of(self, place: Place, text: str, seen_s: float) -> _Flaw | None:
@@ -68,10 +68,10 @@ def check(trial: Trial) -> RuleOutcome:
 def _shown(trial: Trial, written: _Written) -> Iterator[Breach]:
     for operation in trial.operations:
         for text in operation.shown or ():
-            if fault := written.fault_of(operation.place, text, operation.returned_s):
-                yield _breach(operation, fault, _writer(trial, operation.place, text))
+            if fault := written.fault_of(operation.bucket_and_key, text, operation.returned_s):
+                yield _breach(operation, fault, _writer(trial, operation.bucket_and_key, text))
         if operation.shown_deleted:
-            deleted_s = written.deleted_s.get(operation.place)
+            deleted_s = written.deleted_s.get(operation.bucket_and_key)
             if deleted_s is None or deleted_s > operation.returned_s:
                 yield _breach(operation, ("deleted", '"deleted", though nobody had deleted it'))
 
@@ -83,7 +83,9 @@ def _breach(operation: Operation, fault: _Flaw, writer: tuple[int, ...] = ()) ->
 def _writer(trial: Trial, place: Place, text: str) -> tuple[int, ...]:
     """The write of a value, also of a damaged one whose name is intact, at the end of `text`."""
     name = text.rpartition(": ")[2]
-    return tuple(o.index for o in trial.operations if o.written == name and o.place == place)[:1]
+    return tuple(
+        o.index for o in trial.operations if o.written == name and o.bucket_and_key == place
+    )[:1]
 
 
 def _held(trial: Trial, written: _Written) -> Iterator[Breach]:

@@ -27,23 +27,24 @@ def check(trial: Trial) -> RuleOutcome:
         place: final_state_of(place, states.get(place, ()), placement, len(placement.primaries))
         for place, placement in placements_by_key(trial).items()
     }
-    settled = [one for one in trial.last_reads if endings[one.place].is_settled]
+    settled = [one for one in trial.last_reads if endings[one.bucket_and_key].is_settled]
     judged = [one for one in settled if one.outcome is Outcome.OK]
-    answered = {(one.place, one.node) for one in judged}
-    silent = [one for one in settled if (one.place, one.node) not in answered]
+    answered = {(one.bucket_and_key, one.node) for one in judged}
+    silent = [one for one in settled if (one.bucket_and_key, one.node) not in answered]
     breaches = [
         Breach(
-            f"{key_path(one.place)} read through {one.node} showed"
+            f"{key_path(one.bucket_and_key)} read through {one.node} showed"
             f" {pluralize(len(one.shown or ()), 'value')}, but the replicas hold"
-            f" {len(endings[one.place].texts)}",
+            f" {len(endings[one.bucket_and_key].texts)}",
             read=one,
         )
         for one in judged
-        if not _is_right(one, endings[one.place], modes[one.mode].conflicts)
+        if not _is_right(one, endings[one.bucket_and_key], modes[one.mode].conflicts)
     ]
     numbers = {"keys": len(group_by_key(judged)), "nodes": len({one.node for one in judged})}
     unknown = [
-        f"{key_path(one.place)} was not answered by {one.node}: {one.error}" for one in silent
+        f"{key_path(one.bucket_and_key)} was not answered by {one.node}: {one.error}"
+        for one in silent
     ]
     return RULE.judge(trial, len(judged), numbers, breaches=breaches, unknown=unknown)
 
@@ -52,7 +53,7 @@ def _is_right(read: Operation, end: FinalState, conflicts: Conflicts) -> bool:
     shown = set(read.shown or ())
     if conflicts is Conflicts.SIBLINGS:
         return shown == set(end.texts)
-    latest = end.latest
+    latest = end.latest_value
     if not shown:
         return not latest or any(value.deleted for value in latest)
     return len(shown) == 1 and shown <= {value.text for value in latest if not value.deleted}

@@ -52,7 +52,7 @@ def find_lost_updates(trial: Trial) -> LostUpdates:
         if one.final.why_incomplete:
             continue
         lost = frozenset(_lost(one))
-        for write in one.acked:
+        for write in one.acknowledged_writes:
             acked_so_far, lost_so_far = by_mode.get(write.mode, (0, 0))
             by_mode[write.mode] = (acked_so_far + 1, lost_so_far + (write.index in lost))
         if lost:
@@ -78,13 +78,13 @@ def check(trial: Trial) -> RuleOutcome:
 
 
 def _lost(one: KeyRecord) -> Iterator[int]:
-    latest = one.final.latest
+    latest = one.final.latest_value
     left = {i for value in latest if not value.deleted for i in one.writers_of(value.text)}
     if not latest or any(value.deleted for value in latest):
         # No value is left, so any delete may have won.
         left |= set(one.deletes)
     known = one.causality.possibly_before(left)
-    return (write.index for write in one.acked if write.index not in left | known)
+    return (write.index for write in one.acknowledged_writes if write.index not in left | known)
 
 
 def _breaches(one: KeyRecord, stamps: Mapping[int, int]) -> Iterator[Breach]:
@@ -92,8 +92,8 @@ def _breaches(one: KeyRecord, stamps: Mapping[int, int]) -> Iterator[Breach]:
         if operation.outcome is Outcome.OK and len(operation.shown or ()) > 1:
             text = f"{operation.label} showed {len(operation.shown or ())} values"
             yield Breach(text, (operation.index,))
-    latest = one.final.latest
-    puts = [write for write in one.acked if write.action is Action.PUT]
+    latest = one.final.latest_value
+    puts = [write for write in one.acknowledged_writes if write.action is Action.PUT]
     if not latest and puts and not one.deletes and not one.final.why_incomplete:
         yield Breach(
             f"nothing is left of {key_path(one.place)}, which nobody deleted", (puts[-1].index,)
@@ -106,7 +106,7 @@ def _breaches(one: KeyRecord, stamps: Mapping[int, int]) -> Iterator[Breach]:
             writers = one.causality.writers_of(value.text)
             yield Breach(f"{text} written", writers, one.place, kind="unwritten")
     latest_ms = latest[0].modified_at_ms if latest else 0
-    for write in one.acked:
+    for write in one.acknowledged_writes:
         if (
             later_ms := stamps.get(write.index, 0) - latest_ms
         ) > 0 and not one.final.why_incomplete:

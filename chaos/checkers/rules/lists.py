@@ -40,7 +40,7 @@ def _breaches(keys: KeyList, objects: Sequence[KeyRecord]) -> Iterator[Breach]:
     times = Counter(keys.keys)
     for one in (one for one in objects if one.place[0] == keys.bucket):
         key, order = one.place[1], one.causality
-        acked = [write for write in one.acked if write.returned_s < keys.invoked_s]
+        acked = [write for write in one.acknowledged_writes if write.returned_s < keys.invoked_s]
         begun = [write for write in one.writes if write.invoked_s <= keys.returned_s]
         if not (count := times.pop(key, 0)):
             deleted = order.possibly_before(w.index for w in begun if w.action is Action.DELETE)

@@ -27,7 +27,7 @@ def check(trial: Trial) -> RuleOutcome:
     """
     objects = key_histories(trial, Conflicts.SIBLINGS)
     judged = [one for one in objects if not one.final.is_hinted and not one.final.why_incomplete]
-    acked = sum(len(one.acked) for one in judged)
+    acked = sum(len(one.acknowledged_writes) for one in judged)
     numbers = {"keys": len(judged), "keys_left_out": len(objects) - len(judged)}
     writes = (write for one in judged for write in _lost(one))
     breaches = [Breach(f"{one.label} {_HOW_LOST[one.action]}", (one.index,)) for one in writes]
@@ -40,10 +40,10 @@ def find_lost_writes(trial: Trial) -> frozenset[int]:
 
 
 def _lost(one: KeyRecord) -> Iterator[Operation]:
-    stored, order = one.stored, one.causality
+    stored, order = one.surviving_writes, one.causality
     replaced = order.possibly_before(stored | set(one.deletes))
     replaced_by_values = order.possibly_before(stored)
-    for write in one.acked:
+    for write in one.acknowledged_writes:
         if write.action is Action.PUT:
             is_lost = write.index not in stored and write.index not in replaced
         else:

@@ -14,7 +14,7 @@ from chaos.faults.links import CutKind, Direction, unanswered_pairs
 RULE: Final = Rule("only primaries count towards PR and PW", "request")
 
 
-def applies_to(trial: Trial) -> bool:
+def is_applicable(trial: Trial) -> bool:
     """Whether some mode sets PR or PW, and no key's primaries changed during the trial."""
     has_moved = any(mark.name in ("ordered", "moved") for mark in trial.head.marks)
     return any(mode.pr or mode.pw for mode in trial.head.modes) and not has_moved
@@ -28,14 +28,14 @@ def check(trial: Trial) -> RuleOutcome:
     for request in trial.operations:
         mode = modes[request.mode]
         what, needed = ("PW", mode.pw) if request.is_write else ("PR", mode.pr)
-        if not needed or request.place not in primaries:
+        if not needed or request.bucket_and_key not in primaries:
             continue
-        reached = len(_reachable(trial, request).intersection(primaries[request.place]))
+        reached = len(_reachable(trial, request).intersection(primaries[request.bucket_and_key]))
         beyond_reach += reached < needed
         if reached < needed and request.outcome is Outcome.OK:
             text = (
                 f"{request.label} succeeded with {what}={needed}, though {request.node} could reach"
-                f" only {reached} of its primaries ({' '.join(primaries[request.place])})"
+                f" only {reached} of its primaries ({' '.join(primaries[request.bucket_and_key])})"
             )
             breaches.append(Breach(text, (request.index,)))
     # The probes test the fault injection. If a probe failed, traffic may have crossed a cut link,

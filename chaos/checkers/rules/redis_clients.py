@@ -32,7 +32,9 @@ def check(trial: Trial) -> RuleOutcome:
     writes = objects.effective_writes(trial)
     judged = (*before_disk_loss(trial, trial.operations), *trial.last_reads)
     reads = [one for one in judged if one.outcome is Outcome.OK and one.shown is not None]
-    breaches = [breach for read in reads for breach in check_read(read, writes.get(read.place, ()))]
+    breaches = [
+        breach for read in reads for breach in check_read(read, writes.get(read.bucket_and_key, ()))
+    ]
     won = 0
     for place, some in writes.items():
         tried = before_disk_loss(trial, (one for one in some if one.workload == "locks"))
@@ -51,7 +53,7 @@ def check_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]
     """What is wrong with a read, given the writes of its key that may have had an effect."""
     begun = [one for one in writes if one.invoked_s <= read.returned_s]
     done = [one for one in begun if one.outcome is Outcome.OK and one.returned_s < read.invoked_s]
-    shown, where = read.shown or (), f"{key_path(read.place)} at {read.node}"
+    shown, where = read.shown or (), f"{key_path(read.bucket_and_key)} at {read.node}"
     if writes and writes[0].workload == "counters":
         least = len(done) + read.is_write
         if not least <= sum(map(int, shown)) <= len(begun):

@@ -30,7 +30,7 @@ def check(trial: Trial) -> RuleOutcome:
 
 
 def _gone(one: KeyRecord, *, is_shown_kept: bool) -> frozenset[int]:
-    gone = one.causality.certainly_before(write.index for write in one.acked)
+    gone = one.causality.certainly_before(write.index for write in one.acknowledged_writes)
     return gone | one.causality.certainly_replaced() if is_shown_kept else gone
 
 

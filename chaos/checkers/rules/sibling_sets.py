@@ -41,10 +41,10 @@ def _wrong(one: KeyRecord) -> Iterator[Breach]:
 
 
 def _missing(one: KeyRecord) -> Iterator[Breach]:
-    stored, acked = one.stored, {write.index for write in one.acked}
+    stored, acked = one.surviving_writes, {write.index for write in one.acknowledged_writes}
     # A delete whose outcome is unknown may have been applied, and its tombstone collected.
     replaced = one.causality.possibly_before(stored | acked | set(one.deletes))
-    for write in one.acked:
+    for write in one.acknowledged_writes:
         if write.action is Action.PUT and write.index not in stored | replaced:
             text = f"{write.label} is missing in the end, though nobody replaced it"
             yield Breach(text, (write.index,), kind="missing")
@@ -53,7 +53,7 @@ def _missing(one: KeyRecord) -> Iterator[Breach]:
 def _surplus(one: KeyRecord) -> Iterator[Breach]:
     order = one.causality
     writers = {text: one.writers_of(text) for text in one.final.texts}
-    replaced = order.certainly_before(write.index for write in one.acked)
+    replaced = order.certainly_before(write.index for write in one.acknowledged_writes)
     for of_text in writers.values():
         replaced |= order.certainly_before_all(of_text)
     if one.final.tombstones:

@@ -68,7 +68,7 @@ def check_standard_rules(
         (datatypes.check, computed, computed.operations),
         (expiry.check_longest_ttl, trial, timed),
         (quorum_intersection.check, plain, intersecting & {op.mode for op in plain.operations}),
-        (primaries.check, trial, primaries.applies_to(trial)),
+        (primaries.check, trial, primaries.is_applicable(trial)),
         (sessions.check, plain, any(mode.token for mode in modes)),
         (expiry.check_ttls, plain, any(op.note == WRITTEN for op in plain.operations)),
         (convergence.check, trial, True),

@@ -21,9 +21,11 @@ def acknowledged_requests(trial: Trial, action: Action) -> list[Operation]:
 def find_lost_logins(trial: Trial) -> list[Operation]:
     """The acknowledged logins that no logout may have ended, and that a node lacks in the end."""
     logouts = (one for one in trial.operations if one.action is Action.DELETE)
-    ended = {one.place for one in logouts if one.outcome is not Outcome.FAIL}
-    missing = {read.place for read in trial.last_reads if read.shown == ()} - ended
-    return [one for one in acknowledged_requests(trial, Action.PUT) if one.place in missing]
+    ended = {one.bucket_and_key for one in logouts if one.outcome is not Outcome.FAIL}
+    missing = {read.bucket_and_key for read in trial.last_reads if read.shown == ()} - ended
+    return [
+        one for one in acknowledged_requests(trial, Action.PUT) if one.bucket_and_key in missing
+    ]
 
 
 def check(trial: Trial) -> RuleOutcome:
@@ -31,12 +33,12 @@ def check(trial: Trial) -> RuleOutcome:
     logins, logouts = (
         acknowledged_requests(trial, action) for action in (Action.PUT, Action.DELETE)
     )
-    shown = {read.place for read in trial.last_reads if read.shown}
+    shown = {read.bucket_and_key for read in trial.last_reads if read.shown}
     breaches = [Breach(f"{one.label} is lost", (one.index,)) for one in find_lost_logins(trial)]
     breaches += [
         Breach(f"the session is back after {one.label}", (one.index,))
         for one in logouts
-        if one.place in shown
+        if one.bucket_and_key in shown
     ]
     numbers = {"logouts": len(logouts)}
     return RULE.judge(
@@ -46,4 +48,6 @@ def check(trial: Trial) -> RuleOutcome:
 
 def describe_unread_logins(trial: Trial) -> list[str]:
     """The sessions of which nothing can be said."""
-    return describe_unread(trial, (one.place for one in acknowledged_requests(trial, Action.PUT)))
+    return describe_unread(
+        trial, (one.bucket_and_key for one in acknowledged_requests(trial, Action.PUT))
+    )

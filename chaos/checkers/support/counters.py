@@ -19,7 +19,7 @@ def hints_held(sample: Sample) -> float:
     return sum(figures.get("hints_held", 0.0) for figures in sample.nodes.values())
 
 
-def counter_rise(
+def counter_increase(
     trial: Trial,
     names: Sequence[str],
     from_s: float = 0.0,

@@ -54,7 +54,7 @@ class FinalState:
         return tuple(dict.fromkeys(value.text for value in self.values if not value.deleted))
 
     @property
-    def latest(self) -> tuple[HeldValue, ...]:
+    def latest_value(self) -> tuple[HeldValue, ...]:
         """What last write wins shows: any one of the values with the latest timestamp."""
         latest_ms = max((value.modified_at_ms for value in self.values), default=0)
         return tuple(value for value in self.values if value.modified_at_ms == latest_ms)
@@ -76,7 +76,7 @@ class KeyRecord:
         return tuple(w for w in self.causality.writes if w.outcome is not Outcome.FAIL)
 
     @property
-    def acked(self) -> tuple[Operation, ...]:
+    def acknowledged_writes(self) -> tuple[Operation, ...]:
         return tuple(w for w in self.writes if w.outcome is Outcome.OK)
 
     @property
@@ -90,7 +90,7 @@ class KeyRecord:
         return tuple(index for index in self.causality.writers_of(text) if index in effective)
 
     @property
-    def stored(self) -> set[int]:
+    def surviving_writes(self) -> set[int]:
         """Indexes of the writes whose values were left in the end."""
         return {index for text in self.final.texts for index in self.writers_of(text)}
 
@@ -148,7 +148,7 @@ def group_by_key(operations: Iterable[Operation]) -> dict[Place, list[Operation]
     """The operations on each key, in the order given; keys are sorted."""
     objects: dict[Place, list[Operation]] = defaultdict(list)
     for operation in operations:
-        objects[operation.place].append(operation)
+        objects[operation.bucket_and_key].append(operation)
     return {place: objects[place] for place in sorted(objects)}
 
 
@@ -161,7 +161,7 @@ def effective_writes(trial: Trial) -> dict[Place, list[Operation]]:
 
 def describe_unread(trial: Trial, places: Iterable[Place]) -> list[str]:
     """Which of these keys cannot be judged, because none of their last reads was answered."""
-    answered = {read.place for read in trial.last_reads if read.outcome is Outcome.OK}
+    answered = {read.bucket_and_key for read in trial.last_reads if read.outcome is Outcome.OK}
     return [f"{key_path(place)} was not read in the end" for place in sorted({*places} - answered)]
 
 

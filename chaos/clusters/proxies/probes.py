@@ -301,7 +301,7 @@ class EchoServer:
         self._cleanup = AsyncExitStack()
 
     @asynccontextmanager
-    async def running(self, api: ToxiproxyClient) -> AsyncIterator[Self]:
+    async def run_server(self, api: ToxiproxyClient) -> AsyncIterator[Self]:
         """Serve during the block, through a proxy of the server of `api`."""
         async with await asyncio.start_server(self._serve, HOST, 0) as server, self._cleanup:
             port = server.sockets[0].getsockname()[1]
@@ -381,7 +381,9 @@ async def run_probes(
     """
     try:
         async with asyncio.timeout(PROBES_S_MAX), AsyncExitStack() as stack:
-            echoes = {n: await stack.enter_async_context(EchoServer().running(api)) for n in names}
+            echoes = {
+                n: await stack.enter_async_context(EchoServer().run_server(api)) for n in names
+            }
             async with task_group() as group:
                 tasks = [group.create_task(_PROBES[name](echo)) for name, echo in echoes.items()]
     except (TimeoutError, OSError, MeshError) as error:

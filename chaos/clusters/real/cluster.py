@@ -128,7 +128,7 @@ class RealCluster(Cluster):
         return await self._observer.count_hints(node)
 
     async def _why_replicas_differ(self) -> str:
-        serving = self.state().serving
+        serving = self.state().serving_nodes
         if refilling := await self._observer.find_refilling_nodes(serving):
             return f"{refilling[0]} is still being refilled"
         return "" if await self._observer.are_replicas_equal(serving) else "replicas differ"

@@ -86,13 +86,13 @@ class LoadGenerator:
         if n != self._n:
             if n > len(cluster_state.nodes):
                 raise SettingError(f"N={n} needs {n} nodes: add a node first")
-            if cluster_state.cuts or len(cluster_state.serving) < len(cluster_state.nodes):
+            if cluster_state.cuts or len(cluster_state.serving_nodes) < len(cluster_state.nodes):
                 raise SettingError(
                     "A new N moves replicas, which needs all nodes and links: heal and start first."
                     " R and W can change at any time."
                 )
             for kind in {"consistent", "strict"} & {*self._kinds}:  # the sloppy share that bucket
-                bucket = self._open_bucket(cluster_state.serving[0], kind)
+                bucket = self._open_bucket(cluster_state.serving_nodes[0], kind)
                 await bucket.set_properties({"n_val": n})
         self._set_n_r_w(n, asked.r or self._r, asked.w or self._w)
         if asked.paused is not None:
@@ -108,7 +108,7 @@ class LoadGenerator:
                 kind: {"total": score.total(side), "seconds": score.counts_by_second(side, now_s)}
                 for kind, score in self._scores.items()
             }
-            for side in self._cluster.show().sides
+            for side in self._cluster.show().split_sides
         ]
         settings = {"n": self._n, "r": self._r, "w": self._w, "paused": self._is_paused}
         return {**settings, "sides": sides, "why_no_consistent": self.why_no_consistent}
@@ -169,7 +169,7 @@ class LoadGenerator:
 
     async def _request(self, kind: str, number: int) -> None:
         cluster_state, clients, sent_s = self._cluster.show(), self._clients[kind], time.monotonic()
-        if not (sides := cluster_state.sides):
+        if not (sides := cluster_state.split_sides):
             return
         side_number, side = divmod(number, len(sides))
         node = sides[side][side_number % len(sides[side])]
@@ -185,7 +185,7 @@ class LoadGenerator:
         is_predictable = not (cluster_state.unsteady or cluster_state.bad_disks)
         placement = self._placements[key]
         predicted = is_predictable and not can_be_answered(
-            placement, mode, action, node, cluster_state.reaches
+            placement, mode, action, node, cluster_state.can_reach
         )
         refused = stale = False
         try:

@@ -99,7 +99,7 @@ class _Page:
                     }
                     for name, node in cluster_state.nodes.items()
                 },
-                "groups": replace(cluster_state, nodes=all_serving).sides,
+                "groups": replace(cluster_state, nodes=all_serving).split_sides,
                 "cuts": cluster_state.cuts,
                 "delays": cluster_state.delays,
                 "other_faults": cluster_state.others,

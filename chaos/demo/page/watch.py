@@ -83,7 +83,7 @@ class NodePoller:
     @property
     def reports(self) -> dict[str, NodeReport]:
         """The latest report of each serving node that has answered within `_ANSWER_S_MAX`."""
-        serving, fresh_from_s = self._cluster.show().serving, time.monotonic() - _ANSWER_S_MAX
+        serving, fresh_from_s = self._cluster.show().serving_nodes, time.monotonic() - _ANSWER_S_MAX
         return {
             node: report
             for node, (at_s, report) in self._reports.items()
@@ -93,7 +93,7 @@ class NodePoller:
     def are_faults_detected(self) -> bool:
         """Whether the failure detector of every serving node agrees with the active faults."""
         cluster_state, reports = self._cluster.show(), self.reports
-        return len(reports) == len(cluster_state.serving) and all(
+        return len(reports) == len(cluster_state.serving_nodes) and all(
             cluster_state.expects_up(node, peer.node) in (None, peer.opinion == "up")
             for node, report in reports.items()
             for peer in report.gossip.members
@@ -114,7 +114,7 @@ class NodePoller:
         }
         asked = {
             node: asyncio.create_task(self._ask(node))
-            for node in self._cluster.show().serving
+            for node in self._cluster.show().serving_nodes
             if node not in self._polls_in_flight
         }
         self._polls_in_flight |= asked

@@ -9,7 +9,7 @@ from chaos.experiments.experiment import Experiment, conclude_from_all_trials
 from chaos.experiments.measurements.availability import latency_quantile_ms
 from chaos.experiments.trial.plan import TrialPlan, load_per_mode
 from chaos.report.times import percent_answered
-from chaos.workloads.bulk import ManyWrites
+from chaos.workloads.bulk import BulkWrites
 from chaos.workloads.claims import NameClaims
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
@@ -74,7 +74,7 @@ class Baseline(Experiment):
             *load_per_mode([SLOPPY], NameClaims, 20),
         )
         # A store that loses one write in some hundred is found only with thousands of writes.
-        bulk = load_per_mode([SLOPPY], ManyWrites, 5)
+        bulk = load_per_mode([SLOPPY], BulkWrites, 5)
         return tuple(
             TrialPlan(
                 name=name,

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Finding, RequestDiagram, make_observation, measure
+from chaos.checkers.findings import Finding, RequestDiagram, make_measurements, make_observation
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.modes import SLOPPY, STRICT, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
@@ -75,7 +75,9 @@ def check_cart_items(trial: Trial) -> Iterator[Finding]:
     for mode, of in found.items():
         name, lost_percent = describe_mode(mode), percent(len(of.lost), of.added)
         yield measure_loss("items_lost_percent", name, mode, lost_percent)
-        yield from measure(name, removed_items_that_came_back_percent=percent(of.back, of.removed))
+        yield from make_measurements(
+            name, removed_items_that_came_back_percent=percent(of.back, of.removed)
+        )
         if mode != STRICT:
             counts = {"added": of.added, "lost": len(of.lost), "removed": of.removed}
             yield make_observation(_OBSERVED, mode=name, back=of.back, **counts)

@@ -8,7 +8,7 @@ from typing import Final
 from chaos.checkers.findings import Finding, Measurement, make_observation
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.support.counters import counter_rise
+from chaos.checkers.support.counters import counter_increase
 from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements import tombstones
@@ -41,7 +41,9 @@ def check_deleted_keys(trial: Trial) -> Iterator[Finding]:
     )
     yield from tombstones.check_deletes(trial)
     yield Measurement("from_the_healing_until_the_last_tombstone_was_gone_s", after_s)
-    yield Measurement("tombstones_collected", counter_rise(trial, COLLECTED), predicted=expected)
+    yield Measurement(
+        "tombstones_collected", counter_increase(trial, COLLECTED), predicted=expected
+    )
     yield Measurement("tombstones_kept_while_a_primary_was_dead", trial.head.figures.get(BURIED))
     took = "Tombstones were still left" if after_s is None else "The last tombstone was gone"
     yield make_observation(
@@ -127,7 +129,7 @@ class Deletes(Experiment):
         if await wait_until(
             lambda: is_gauge_zero(stage, "tombstones_held"), within_s=FORGOTTEN_S_MAX
         ):
-            stage.mark(FORGOTTEN)
+            stage.record_event(FORGOTTEN)
         for each in quorums:
             await each.write(
                 stage.clients["script"], each.keys_in(KeyGroup.GONE)[:REVIVED], stage.rng

@@ -4,12 +4,12 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, make_observation, measure
+from chaos.checkers.findings import Finding, Measurement, make_measurements, make_observation
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.support.counters import HINTS_STORED, counter_rise
+from chaos.checkers.support.counters import HINTS_STORED, counter_increase
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_each_trial
@@ -53,7 +53,7 @@ def check_no_storm(trial: Trial) -> Iterator[Finding]:
     links, cuts = len(trial.head.faults[0].targets), len(trial.head.faults)
     writes = sum(operation.is_write for operation in window.select(trial))
     dials, changes, hints = (
-        counter_rise(trial, names, *window)
+        counter_increase(trial, names, *window)
         for names in (("peer_dials_total",), OPINIONS, HINTS_STORED)
     )
     counts = {"dials": dials, "changes": changes, "hints": hints}
@@ -65,7 +65,7 @@ def check_no_storm(trial: Trial) -> Iterator[Finding]:
     holds = all(count <= limits[f"{name}_max"] for name, count in counts.items())
     unknown = "" if dials and changes else "the nodes counted no dials or no suspicions"
     yield CALM.judge(trial, cuts, counts | limits, holds=holds, unknown=unknown)
-    yield from measure(
+    yield from make_measurements(
         cuts=cuts,
         dials_for_each_broken_link_hz=dials / links / lasted_s,
         changes_between_up_and_down_for_each_link_and_cut=changes / links / cuts,

@@ -5,7 +5,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, make_observation, measure
+from chaos.checkers.findings import Finding, Measurement, make_measurements, make_observation
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, STRICT, ConsistencyMode
 from chaos.checkers.recordings.recording import Outcome, Placement, RecordedFault, Trial
@@ -63,7 +63,9 @@ def measure_late_writes(trial: Trial) -> Iterator[Finding]:
     seen |= {text for op in trial.operations for text in op.shown or ()}
     seen -= {t for op in trial.operations if op.returned_s < paused.until_s for t in op.shown or ()}
     late = sum(write.written in seen for write in unheard)
-    yield from measure(writes_without_an_answer=len(unheard), writes_seen_only_afterwards=late)
+    yield from make_measurements(
+        writes_without_an_answer=len(unheard), writes_seen_only_afterwards=late
+    )
     yield make_observation(
         "{writes_without_an_answer:write} got no answer while {node} was paused;"
         " {writes_seen_only_afterwards} of them were first seen after it resumed.",
@@ -94,9 +96,11 @@ def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) ->
         if op.node != frozen and op.action in availability.ACTIONS[action]
     ]
     possible = sum(
-        can_write_without(frozen, placements_by_key(trial)[op.place], modes[op.mode], op.node)
+        can_write_without(
+            frozen, placements_by_key(trial)[op.bucket_and_key], modes[op.mode], op.node
+        )
         if op.is_write
-        else can_read_without(frozen, placements_by_key(trial)[op.place], modes[op.mode])
+        else can_read_without(frozen, placements_by_key(trial)[op.bucket_and_key], modes[op.mode])
         for op in asked
     )
     name = f"{action}s_answered_in_the_first_second_percent"

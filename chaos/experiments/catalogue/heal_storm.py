@@ -3,20 +3,25 @@
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, make_observation, measure
+from chaos.checkers.findings import Finding, Measurement, make_measurements, make_observation
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, fault_free_window
-from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_rise, hints_held
+from chaos.checkers.support.counters import (
+    HINTS_DELIVERED,
+    KEYS_REPAIRED,
+    counter_increase,
+    hints_held,
+)
 from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import (
-    blame_unanswered,
     latency_quantile_ms,
     load_end_s,
     measure_availability,
+    unanswered_breaches,
 )
 from chaos.experiments.measurements.moves import measure_phases
 from chaos.experiments.measurements.node_counters import is_gauge_zero
@@ -56,8 +61,10 @@ def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
     before_ms, after_ms = latency_quantile_ms(calm, 0.99), latency_quantile_ms(storm, 0.99)
     times = after_ms / before_ms if before_ms and after_ms else None
     numbers = {"answered_percent": percent_answered(storm)}
-    yield SERVED.judge(trial, len(storm), numbers, breaches=blame_unanswered(storm, ANSWERED_MIN))
-    yield from measure(p99_before_the_split_ms=before_ms, p99_after_the_split_ms=after_ms)
+    yield SERVED.judge(
+        trial, len(storm), numbers, breaches=unanswered_breaches(storm, ANSWERED_MIN)
+    )
+    yield from make_measurements(p99_before_the_split_ms=before_ms, p99_after_the_split_ms=after_ms)
     yield from (Measurement("ratio_of_the_p99s", times), *measure_availability([trial]))
     yield make_observation(
         "{answered_percent} of {requests:request} after the healing were answered. Their p99 was"
@@ -84,10 +91,12 @@ def check_hints_drain(trial: Trial) -> Iterator[Finding]:
     yield DRAINED.judge(trial, int(held), numbers, holds=after_s is not None)
     seconds = [Window(healed_s + n, healed_s + n + 1) for n in range(int(end_s - healed_s))]
     most = max(
-        (counter_rise(trial, (*HINTS_DELIVERED, *KEYS_REPAIRED), *one) for one in seconds),
+        (counter_increase(trial, (*HINTS_DELIVERED, *KEYS_REPAIRED), *one) for one in seconds),
         default=0.0,
     )
-    yield from measure(hints_held_at_the_healing=held, until_they_were_delivered_s=after_s)
+    yield from make_measurements(
+        hints_held_at_the_healing=held, until_they_were_delivered_s=after_s
+    )
     yield Measurement("most_keys_repaired_in_a_second", most)
     yield make_observation(
         "Of {hints_held_at_the_healing:hint}, {left} were left {after_s} after the healing; up to"

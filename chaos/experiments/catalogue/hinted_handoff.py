@@ -5,7 +5,7 @@ from contextlib import AsyncExitStack
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, make_observation, measure
+from chaos.checkers.findings import Finding, Measurement, make_measurements, make_observation
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.predictions.availability import reachability_without_nodes
 from chaos.checkers.recordings.modes import SLOPPY
@@ -49,15 +49,15 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
     rows = measure_availability([trial], reachability_without_nodes([dead]))
     yield from (*rows, check_all_sides_asked(trial, rows))
     helped = {
-        "by_anti_entropy": counters.counter_rise(trial, counters.KEYS_REPAIRED),
-        "by_read_repair": counters.counter_rise(trial, counters.READ_REPAIRS),
+        "by_anti_entropy": counters.counter_increase(trial, counters.KEYS_REPAIRED),
+        "by_read_repair": counters.counter_increase(trial, counters.READ_REPAIRS),
     }
     yield ALONE.judge(trial, numbers=helped, unknown="others helped" * any(helped.values()))
     uncounted = "the hints that were left were not counted" if left is None else ""
     yield AT_ONCE.judge(trial, numbers={"undelivered": left}, holds=not left, unknown=uncounted)
     yield SURVIVE.judge(trial, int(kept), {"delivered": delivered}, holds=delivered == kept)
     yield Measurement("hints_held_when_the_load_ended", hinted, expected, max(2.0, 0.02 * expected))
-    yield from measure(
+    yield from make_measurements(
         hints_stored=hints["stored"],
         hints_delivered=hints["delivered"],
         hints_merged_into_later_ones=hints["superseded"],
@@ -163,4 +163,6 @@ def _to_be_hinted(trial: Trial, hang: RecordedFault) -> set[Place]:
         key for key, one in placements_by_key(trial).items() if hang.targets[0] in one.primaries
     }
     writes = acknowledged_writes(trial.operations)
-    return there & {write.place for write in writes if write.invoked_s > hang.began.until_s}
+    return there & {
+        write.bucket_and_key for write in writes if write.invoked_s > hang.began.until_s
+    }

@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import Finding, Measurement, make_observation, measure
+from chaos.checkers.findings import Finding, Measurement, make_measurements, make_observation
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.predictions.availability import reachability_without_nodes
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
@@ -53,7 +53,7 @@ def check_restarts(trial: Trial) -> Iterator[Finding]:
     numbers = {"slowest_start_s": max(back_s), "limit_s": RECOVERS_S_MAX}
     yield RECOVERS.judge(trial, len(kills), numbers, breaches=late)
     yield Measurement("acknowledged_writes", acked)
-    yield from measure(median_start_s=median(back_s), slowest_start_s=max(back_s))
+    yield from make_measurements(median_start_s=median(back_s), slowest_start_s=max(back_s))
     yield make_observation(
         "{kills:kill} under load, and {acknowledged_writes:acknowledged write}. A restart took"
         " {median_start_s} (median), and {slowest_start_s} at most. With one node dead, the others"

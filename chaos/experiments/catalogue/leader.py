@@ -239,7 +239,7 @@ def measure_cost(trial: Trial) -> FaultCost:
     done = [one for one in sent if one.outcome is Outcome.OK]
     reads = [one for one in done if not one.is_write]
     sets = [one for one in done if one.is_write and one.workload != "locks"]
-    holders = Counter(one.place for one in done if one.workload == "locks")
+    holders = Counter(one.bucket_and_key for one in done if one.workload == "locks")
     broken_s = min(each.began.from_s for each in trial.head.faults)
     calm_s = [one.latency_s for one in sets if one.returned_s < broken_s]
     return FaultCost(

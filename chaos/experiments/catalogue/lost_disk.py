@@ -57,15 +57,15 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     [node], back_s = kill.targets, certain_fault_span(kill, kill.began.until_s).until_s
     held = {place for place, where in placements_by_key(trial).items() if node in where.primaries}
     later = Window(kill.began.from_s, trial.head.duration_s).select(trial)
-    missed = {op.place for op in later if op.is_write and op.outcome is not Outcome.FAIL}
+    missed = {op.bucket_and_key for op in later if op.is_write and op.outcome is not Outcome.FAIL}
     is_wiped = any(fault.kind == "wipe" for fault in trial.head.faults)
     differing, moved = (
         len(held if is_wiped else held & missed),
-        counters.counter_rise(trial, counters.KEYS_REPAIRED, back_s),
+        counters.counter_increase(trial, counters.KEYS_REPAIRED, back_s),
     )
     sent_kb = _sent_bytes(trial, kill.began.from_s, back_s) / 1000
     most_kb = (MOVED_MAX * differing + SHARE_MAX * len(held)) * VALUE_BYTES / 1000
-    helped = counters.counter_rise(trial, (*counters.READ_REPAIRS, *counters.HINTS_DELIVERED))
+    helped = counters.counter_increase(trial, (*counters.READ_REPAIRS, *counters.HINTS_DELIVERED))
     unknown = "others helped" if helped else ""
     yield ALONE.judge(trial, numbers={"by_hints_or_reads": helped}, unknown=unknown)
     holds, doubt = moved <= MOVED_MAX * differing, _doubt(trial, differing, moved)
@@ -86,9 +86,9 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
 def _sent_bytes(trial: Trial, broken_s: float, back_s: float) -> float:
     """What nodes sent each other from the restart on, above what they send when idle."""
     calm_s = trial.head.mark_s("warm") or 0.0
-    idle_hz = counters.counter_rise(trial, _SENT, calm_s, broken_s) / (broken_s - calm_s)
+    idle_hz = counters.counter_increase(trial, _SENT, calm_s, broken_s) / (broken_s - calm_s)
     sampled_s = trial.samples[-1].at_s - back_s  # the last sample is after convergence
-    return max(0.0, counters.counter_rise(trial, _SENT, back_s) - idle_hz * sampled_s)
+    return max(0.0, counters.counter_increase(trial, _SENT, back_s) - idle_hz * sampled_s)
 
 
 def _doubt(trial: Trial, differing: int, moved: float) -> str:
@@ -152,7 +152,7 @@ class LostDisk(Experiment):
             lambda: stage.observer.are_replicas_equal(nodes), within_s=EQUAL_S_MAX
         ):
             raise ClusterError(f"replicas differ {EQUAL_S_MAX:g} s after they were written")
-        stage.mark("warm")
+        stage.record_event("warm")
         await stage.run_for(IDLE_S, "the cluster is idle")
         async with stage.inject(Fault.of("wipe" if stage.plan.name == WIPED else "kill", node)):
             if stage.plan.name != WIPED:

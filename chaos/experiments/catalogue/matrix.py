@@ -175,14 +175,19 @@ def _additions(trial: Trial, mode: ConsistencyMode) -> Iterator[_Case]:
     # An increment is lost if another one returned the same total, or if its total is above the
     # counter's final value.
     last = {
-        op.place: sum(map(int, op.shown or ())) for op in trial.last_reads if op.mode == mode.name
+        op.bucket_and_key: sum(map(int, op.shown or ()))
+        for op in trial.last_reads
+        if op.mode == mode.name
     }
     seen = set()
     for op in select_workloads(trial, COUNTERS).operations:
         if op.shown:
             total = int(op.shown[0])
-            yield op.place, (op.place, total) in seen or total > last.get(op.place, 0)
-            seen.add((op.place, total))
+            yield (
+                op.bucket_and_key,
+                (op.bucket_and_key, total) in seen or total > last.get(op.bucket_and_key, 0),
+            )
+            seen.add((op.bucket_and_key, total))
 
 
 def select_workloads(trial: Trial, *workloads: str) -> Trial:

@@ -4,12 +4,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, make_observation, measure
+from chaos.checkers.findings import Finding, Measurement, make_measurements, make_observation
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import Window, detected_window, requests_in, steady_window
-from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_rise
+from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_increase
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import placements_by_key
 from chaos.clusters.local.waiting import wait_until
@@ -49,17 +49,17 @@ def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
     """How soon replicas were equal with the link still cut, and what repaired them."""
     window = detected_window(trial) or Window(0, 0)
     hinted, mended = (
-        counter_rise(trial, names, *window) for names in (HINTS_DELIVERED, KEYS_REPAIRED)
+        counter_increase(trial, names, *window) for names in (HINTS_DELIVERED, KEYS_REPAIRED)
     )
     equal = {mode.name: trial.head.figures.get(f"{EQUAL}{mode.name}") for mode in MODES}
     took = [s for s in equal.values() if s is not None]
     shared = {key for key, one in placements_by_key(trial).items() if PAIR.issubset(one.primaries)}
     writes = acknowledged_writes(requests_in(trial, steady_window(trial)))
-    count = sum(write.node in PAIR and write.place in shared for write in writes)
+    count = sum(write.node in PAIR and write.bucket_and_key in shared for write in writes)
     numbers = {f"{mode}, equal_after_s": after_s for mode, after_s in equal.items()}
     yield RELAYED.judge(trial, count, numbers, holds=len(took) == len(MODES))
     yield from (Measurement("equal_after_the_last_request_s", s, group=m) for m, s in equal.items())
-    yield from measure(hints_delivered_meanwhile=hinted, keys_repaired_meanwhile=mended)
+    yield from make_measurements(hints_delivered_meanwhile=hinted, keys_repaired_meanwhile=mended)
     when = "{equal_s} after the last request" if len(took) == len(MODES) else "not in time"
     yield make_observation(
         "With the link still cut, all replicas were equal " + when + ". Other nodes had delivered"

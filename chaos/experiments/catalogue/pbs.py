@@ -212,7 +212,7 @@ class _Expected:
     def chance(self, look: Operation, read_check: ReadCheck, mode: ConsistencyMode) -> float:
         assert read_check.newest_write is not None
         written_at = self._nodes[read_check.newest_write]
-        primaries = self._placements[look.place].primaries
+        primaries = self._placements[look.bucket_and_key].primaries
         curve = self._visibility(written_at, look.node, primaries, mode)
         return curve.consistent_read_chance(read_check.since_newest_s)
 

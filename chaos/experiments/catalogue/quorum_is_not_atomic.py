@@ -174,8 +174,10 @@ class QuorumIsNotAtomic(Experiment):
 
 
 def _tried(trial: Trial, mode: ConsistencyMode) -> RacedKeys:
-    raced = {op.place for op in requests_in(trial, fault_window(trial)) if op.mode == mode.name}
-    operations = tuple(op for op in trial.operations if op.place in raced)
+    raced = {
+        op.bucket_and_key for op in requests_in(trial, fault_window(trial)) if op.mode == mode.name
+    }
+    operations = tuple(op for op in trial.operations if op.bucket_and_key in raced)
     return RacedKeys(
         mode=mode,
         operations=operations,
@@ -198,7 +200,7 @@ def _drawn(
     trial: Trial, tried: RacedKeys, place: tuple[str, str], clearest: NotLinearizable
 ) -> RequestDiagram:
     """The requests of the proof, among the others for that key."""
-    own = [op for op in tried.operations if op.place == place]
+    own = [op for op in tried.operations if op.bucket_and_key == place]
     proof = sorted(
         (op for op in own if op.index in clearest.operations), key=attrgetter("invoked_s")
     )

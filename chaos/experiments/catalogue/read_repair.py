@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, make_observation, measure
+from chaos.checkers.findings import Finding, make_measurements, make_observation
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import Trial
@@ -34,7 +34,7 @@ def check_read_repair(trial: Trial) -> Iterator[Finding]:
     """Compare the keys that differed before the reads with those that differ after them."""
     before, after = (int(trial.head.figures.get(name, 0)) for name in (BEHIND, LEFT))
     yield REPAIRED.judge(trial, before, {"after_the_reads": after}, holds=not after)
-    yield from measure(keys_that_differed=before, keys_left_after_the_reads=after)
+    yield from make_measurements(keys_that_differed=before, keys_left_after_the_reads=after)
     yield make_observation(
         "{keys_that_differed} of {keys} keys differed when the node was back;"
         " {keys_left_after_the_reads} after one read each.",

@@ -15,7 +15,7 @@ from chaos.checkers.rules.fault_effects import check_lab
 from chaos.checkers.rules.standard import SIBLING_CHECKS
 from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.availability import blame_unanswered
+from chaos.experiments.measurements.availability import unanswered_breaches
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan, load_per_mode
 from chaos.experiments.trial.run_plan import make_traffics, run_plan
@@ -127,7 +127,7 @@ async def _lose_us(stage: TrialContext) -> None:
         await stage.run_for(stage.plan.calm_s, "all is well")
         async with stage.inject(cut.fault) as text:
             await stage.run_for(cut.lasts_s, text)
-            stage.mark("asked")
+            stage.record_event("asked")
             try:
                 async with stage.operator_client("us.n1") as client:
                     (eu,) = (await client.regions.status()).regions
@@ -144,8 +144,8 @@ def _only(trial: Trial, workload: str) -> Trial:
     """The writes of one workload, and its last reads. Other replies may be stale across regions."""
     own = (one for one in trial.operations if one.workload == workload and one.is_write)
     writes = tuple(replace(one, shown=None) for one in own)
-    places = {one.place for one in writes}
-    reads = tuple(read for read in trial.last_reads if read.place in places)
+    places = {one.bucket_and_key for one in writes}
+    reads = tuple(read for read in trial.last_reads if read.bucket_and_key in places)
     return replace(trial, operations=writes, last_reads=reads)
 
 
@@ -153,7 +153,7 @@ def check_none_fails(trial: Trial) -> RuleOutcome:
     """Every request to a region that lives is answered."""
     lost_s = trial.head.mark_s("asked") or trial.head.duration_s
     asked = [one for one in trial.operations if one.side == "eu" or one.returned_s < lost_s]
-    return ANSWERED.judge(trial, len(asked), breaches=blame_unanswered(asked))
+    return ANSWERED.judge(trial, len(asked), breaches=unanswered_breaches(asked))
 
 
 def check_loss_within_lag(trial: Trial) -> RuleOutcome:

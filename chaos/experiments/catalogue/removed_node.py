@@ -92,7 +92,7 @@ async def _watch(stage: TrialContext, gone: str) -> None:
     until_s = stage.clock_s() + WATCHED_S
     knows, forgot = set[str](), 0
     while stage.clock_s() < until_s:
-        for node in stage.serving:
+        for node in stage.serving_nodes:
             try:
                 members = await stage.observer.read_members(node)
             except DynamoError:
@@ -105,9 +105,9 @@ async def _watch(stage: TrialContext, gone: str) -> None:
         await asyncio.sleep(_LOOK_S)
     # Gossip may undo and redo it between two polls, or while the other node is still starting.
     logged = sum(
-        _revivals(stage.deployment.directory / node / "log", gone) for node in stage.serving
+        _revivals(stage.deployment.directory / node / "log", gone) for node in stage.serving_nodes
     )
-    stage.figures |= {FORGOT: max(forgot, logged), BACK: len(stage.serving) - len(knows)}
+    stage.figures |= {FORGOT: max(forgot, logged), BACK: len(stage.serving_nodes) - len(knows)}
 
 
 def _revivals(log: Path, member: str) -> int:

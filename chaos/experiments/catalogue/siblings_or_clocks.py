@@ -46,20 +46,21 @@ class SetVariant(NamedTuple):
         return LoadSpec(workload=workload, mode=self.mode, rate_hz=RATE_HZ, at_random=True)
 
     @property
-    def place(self) -> tuple[str, str]:
+    def bucket_and_key(self) -> tuple[str, str]:
         """Bucket and key of its set."""
         [(_, *place)] = self.load_spec.make_workload().object_keys()
         return place[0], place[1]
 
     def operations(self, trial: Trial) -> list[Operation]:
         """The requests for its set."""
-        place = self.place
-        return [op for op in trial.operations if op.place == place]
+        place = self.bucket_and_key
+        return [op for op in trial.operations if op.bucket_and_key == place]
 
     def outcome(self, trial: Trial) -> SetOutcome:
         """What became of its set."""
         return set_outcome(
-            self.operations(trial), additions.final_values(trial, self.place, self.mode.conflicts)
+            self.operations(trial),
+            additions.final_values(trial, self.bucket_and_key, self.mode.conflicts),
         )
 
 
@@ -156,7 +157,9 @@ def _untried(trial: Trial, found: Iterable[SetVariant]) -> Iterator[str]:
         sides = {
             op.side
             for op in requests_in(trial, fault_window(trial))
-            if op.place == variant.place and op.is_write and op.outcome is Outcome.OK
+            if op.bucket_and_key == variant.bucket_and_key
+            and op.is_write
+            and op.outcome is Outcome.OK
         }
         if missing := sorted(set(trial.head.sides) - sides):
             yield f"{variant.name}: nothing was added on side {' or '.join(missing)} of the split"

@@ -11,7 +11,7 @@ from chaos.checkers.predictions.delays import median_delay_ms
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, fault_free_window
-from chaos.checkers.support.counters import HINTS_STORED, counter_rise
+from chaos.checkers.support.counters import HINTS_STORED, counter_increase
 from chaos.checkers.support.objects import placements_by_key
 from chaos.checkers.support.spans import certain_fault_span
 from chaos.experiments.experiment import Experiment, conclude_each_trial
@@ -86,7 +86,7 @@ class _Sorted:
         return None if there is None or others is None else there - others
 
     def _role(self, op: Operation) -> str:
-        primaries = placements_by_key(self.trial)[op.place].primaries
+        primaries = placements_by_key(self.trial)[op.bucket_and_key].primaries
         if op.is_write and op.node not in primaries and primaries[0] == self.slow:
             return _COORDINATOR
         return _PRIMARY if self.slow in primaries else _NO_PRIMARY
@@ -97,7 +97,7 @@ def measure_added_latency(trial: Trial) -> Iterator[Finding]:
     """How much the slow node adds to requests for one, two and three replicas."""
     found = _Sorted(trial)
     window, others = found.window, len(trial.head.nodes) - 1
-    replies = counter_rise(trial, ("requests_from_peers_total",), *window, nodes=[found.slow])
+    replies = counter_increase(trial, ("requests_from_peers_total",), *window, nodes=[found.slow])
     rate_hz = replies / (window.until_s - window.from_s) / others
     predicted_ms = median_delay_ms(LATENCY_MS, JITTER_MS, rate_hz)
     added = {(mode, act): found.added_ms(mode, act) for mode in trial.head.modes for act in ACTIONS}
@@ -106,7 +106,9 @@ def measure_added_latency(trial: Trial) -> Iterator[Finding]:
         name = f"a_slow_primary_adds_to_the_median_{action}_ms"
         predicted, tolerance = (predicted_ms, TOLERANCE_MS) if mode == ALL else (None, None)
         yield Measurement(name, ms, predicted, tolerance, group=mode.name)
-    yield Measurement("hints_stored_while_it_was_slow", counter_rise(trial, HINTS_STORED, *window))
+    yield Measurement(
+        "hints_stored_while_it_was_slow", counter_increase(trial, HINTS_STORED, *window)
+    )
     yield make_observation(
         "With {node} among the primaries, the median write changed by {write_ms:with}, the median"
         " read by {read_ms:with}. The prediction for three is {predicted_ms}.",
@@ -176,7 +178,7 @@ def _goes_on(found: _Sorted) -> RuleOutcome:
 def _alive(trial: Trial, window: Window) -> RuleOutcome:
     samples, breaches = find_suspicions(trial, window)
     stored, writes = (
-        counter_rise(trial, HINTS_STORED, *window),
+        counter_increase(trial, HINTS_STORED, *window),
         sum(op.is_write for op in window.select(trial)),
     )
     numbers, holds = {"hints_stored": stored, "writes": writes}, stored <= HINTED_SHARE_MAX * writes

@@ -126,7 +126,7 @@ class SmallDisks(Experiment):
                 stage.figures[REFUSED] = sum(one.refused for one in writers)
                 stage.figures[FAILED] = sum(one.failed - one.refused for one in writers)
                 if evicts:
-                    figures = await stage.observer.read_stats(stage.serving)
+                    figures = await stage.observer.read_stats(stage.serving_nodes)
                     stage.figures[EVICTED] = sum(
                         of["evicted_keys_total"] for of in figures.values()
                     )

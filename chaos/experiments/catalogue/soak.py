@@ -12,11 +12,11 @@ from chaos.checkers.recordings.windows import TAIL_S
 from chaos.checkers.rules.coverage import HINT, REPAIR, SIBLINGS, UNMET
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.rules.staleness import check_reads, staleness_by_mode, sum_staleness
-from chaos.checkers.support.counters import KEYS_REPAIRED, READ_REPAIRS, counter_rise
+from chaos.checkers.support.counters import KEYS_REPAIRED, READ_REPAIRS, counter_increase
 from chaos.checkers.support.objects import group_by_key
 from chaos.experiments.catalogue.soak_plan import ROUND_S, SPARE, draw_rounds
 from chaos.experiments.experiment import Experiment, conclude_each_trial, conclude_from_all_trials
-from chaos.experiments.measurements.availability import blame_unanswered
+from chaos.experiments.measurements.availability import unanswered_breaches
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, LoadSpec, TrialPlan, clients_for_sides
 from chaos.experiments.trial.run_plan import run_plan
@@ -60,7 +60,7 @@ def check_recovery(trial: Trial) -> RuleOutcome:
     asked = [op for op in trial.operations if since_s <= op.intended_s < quiet_s - TAIL_S]
     numbers = {"answered_percent": percent_answered(asked), "needed_percent": WELL_PERCENT}
     return RECOVERED.judge(
-        trial, len(asked), numbers, breaches=blame_unanswered(asked, WELL_PERCENT)
+        trial, len(asked), numbers, breaches=unanswered_breaches(asked, WELL_PERCENT)
     )
 
 
@@ -112,7 +112,7 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
         "What the nodes did about it",
         "Counted by the nodes. If all are zero, the round tested little.",
         [
-            {"": name, **{t.head.title: counter_rise(t, of) for t in trials}}
+            {"": name, **{t.head.title: counter_increase(t, of) for t in trials}}
             for name, of in _FOUND.items()
         ],
     )

@@ -5,14 +5,14 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import Finding, Measurement, Observation, Table, measure
+from chaos.checkers.findings import Finding, Measurement, Observation, Table, make_measurements
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, fault_window, requests_in
 from chaos.clusters.local.open_files import count_open_files
 from chaos.experiments.experiment import Experiment, conclude_each_trial
-from chaos.experiments.measurements.availability import blame_unanswered
+from chaos.experiments.measurements.availability import unanswered_breaches
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, clients_for_sides, load_per_mode
 from chaos.experiments.trial.run_plan import run_plan
@@ -63,7 +63,7 @@ def check_errors_and_recovery(trial: Trial) -> Iterator[Finding]:
     yield from (_classified(trial), _recovers(trial), *_closed(trial), _table(failed))
     yield Measurement("answered_while_streams_were_torn_percent", percent_answered(torn))
     yield Measurement("answered_afterwards_percent", percent_answered(after))
-    yield from measure(refused=len(failed) - unknown, unknown=unknown)
+    yield from make_measurements(refused=len(failed) - unknown, unknown=unknown)
     yield Observation(
         "Of {requests:request} in {turns:turn}, {answered_while_streams_were_torn_percent} were"
         " answered; {refused} were refused and {unknown} have an unknown outcome. From {from_s}"
@@ -107,7 +107,7 @@ class TornStreams(Experiment):
             ),
             faults=[
                 ScheduledFault(fault, at_s=number * (TURN_S + _CHANGE_S), lasts_s=TURN_S)
-                for number, turn in enumerate(draw_turns(Random(seed), among, links - among))
+                for number, turn in enumerate(draw_link_faults(Random(seed), among, links - among))
                 for fault in turn
             ],
             calm_s=3,
@@ -121,7 +121,7 @@ class TornStreams(Experiment):
         await _count_files(stage, AFTERWARDS)
 
 
-def draw_turns(
+def draw_link_faults(
     rng: Random, among: Collection[Link], of_clients: Collection[Link]
 ) -> Iterator[list[Fault]]:
     """Equally many turns of each kind, in random order; each hits half of both sets of links."""
@@ -172,7 +172,7 @@ def _recovers(trial: Trial) -> RuleOutcome:
         if seen["peers_connected"] < peers
     ]
     numbers = {"answered_percent": percent_answered(asked)}
-    breaches = [*lonely, *blame_unanswered(asked, ANSWERED_MIN)]
+    breaches = [*lonely, *unanswered_breaches(asked, ANSWERED_MIN)]
     unknown = "" if looks else "no sample came afterwards"
     return RECOVERS.judge(trial, len(asked), numbers, breaches=breaches, unknown=unknown)
 

@@ -238,7 +238,7 @@ def _lanes(trial: Trial, torn: Sequence[LaterWrite]) -> Iterator[RequestDiagram]
     if lost is None:
         return
     write, before = lost.write, lost.before
-    own = [op for op in trial.operations if op.place == write.place]
+    own = [op for op in trial.operations if op.bucket_and_key == write.bucket_and_key]
     yield RequestDiagram(
         trial=trial.name,
         title=f"How the later write of {write.key} lost",

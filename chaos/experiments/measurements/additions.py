@@ -29,7 +29,7 @@ def final_values(trial: Trial, place: Place, conflicts: Conflicts) -> frozenset[
         return values_on_primaries(trial.final, *place)
     states = [state for state in trial.final if (state.bucket, state.key) == place]
     return frozenset(
-        one.text for one in final_state_of(place, states, None, 0).latest if not one.deleted
+        one.text for one in final_state_of(place, states, None, 0).latest_value if not one.deleted
     )
 
 

@@ -40,7 +40,7 @@ def latency_quantile_ms(operations: Iterable[Operation], share: float) -> float 
     return quantile([1000 * op.latency_s for op in operations if op.outcome is Outcome.OK], share)
 
 
-def blame_unanswered(
+def unanswered_breaches(
     requests: Sequence[Operation], answered_percent_min: float = 100
 ) -> list[Breach]:
     """A breach for each request without an answer, unless enough of them had one."""

@@ -12,7 +12,7 @@ from chaos.checkers.rules.staleness import check_reads, reads_in_window
 from chaos.checkers.support.arrivals import OVERFULL
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.experiment import conclude_each_trial
-from chaos.experiments.measurements.availability import blame_unanswered, latency_quantile_ms
+from chaos.experiments.measurements.availability import latency_quantile_ms, unanswered_breaches
 from chaos.report.times import percent_answered
 
 ENDED: Final = Rule("the move ends, and every node that serves holds keys", "node")
@@ -73,7 +73,9 @@ def check_all_answered(trial: Trial) -> Iterator[Finding]:
     """No request fails once the members are changed, or else once the fault is there."""
     since_s = trial.head.mark_s("ordered") or trial.head.mark_s("broken") or 0.0
     asked = _sent(Window(since_s, trial.head.duration_s).select(trial))
-    yield ANSWERED.judge(trial, len(asked), {"from_s": since_s}, breaches=blame_unanswered(asked))
+    yield ANSWERED.judge(
+        trial, len(asked), {"from_s": since_s}, breaches=unanswered_breaches(asked)
+    )
 
 
 def _took_s(trial: Trial) -> float | None:

@@ -14,7 +14,7 @@ from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import detected_window, requests_in, steady_window
 from chaos.checkers.rules import staleness
 from chaos.checkers.rules.staleness import ReadCheck
-from chaos.checkers.support.counters import counter_rise
+from chaos.checkers.support.counters import counter_increase
 from chaos.experiments.experiment import conclude_each_trial, conclude_from_all_trials
 from chaos.experiments.measurements.availability import ACTIONS
 from chaos.report.times import percent_answered
@@ -94,7 +94,7 @@ def status_changes_per_minute(trial: Trial) -> float | None:
     if len(looks_s) < _LOOKS_MIN:
         return None
     _, from_s, *_, until_s = looks_s
-    changed = counter_rise(trial, OPINIONS, from_s, until_s)
+    changed = counter_increase(trial, OPINIONS, from_s, until_s)
     return 60 * changed / (until_s - from_s) / len(trial.head.nodes)
 
 

@@ -39,14 +39,16 @@ def check_deletes(trial: Trial) -> tuple[RuleOutcome, ...]:
 
 def deleted_keys(trial: Trial) -> set[Place]:
     """The objects that somebody deleted."""
-    return {operation.place for operation in trial.operations if _is_deletion(operation)}
+    return {operation.bucket_and_key for operation in trial.operations if _is_deletion(operation)}
 
 
 def keys_without_value(trial: Trial) -> set[Place]:
     """The keys that had only a tombstone when the faults were over."""
     forgotten_s = trial.head.mark_s(FORGOTTEN) or float("inf")
     puts = (op for op in trial.operations if op.action is Action.PUT and op.note != PRELOAD)
-    return deleted_keys(trial) - {put.place for put in puts if put.invoked_s <= forgotten_s}
+    return deleted_keys(trial) - {
+        put.bucket_and_key for put in puts if put.invoked_s <= forgotten_s
+    }
 
 
 def collected_after_s(trial: Trial) -> float | None:
@@ -59,9 +61,11 @@ def reads_after_deletion(trial: Trial) -> list[Operation]:
     """The reads of keys that had been deleted before."""
     deleted_s: dict[Place, float] = {}
     for operation in filter(_is_deletion, trial.operations):
-        deleted_s.setdefault(operation.place, operation.returned_s)
+        deleted_s.setdefault(operation.bucket_and_key, operation.returned_s)
     reads = filter(is_answered_read, trial.operations)
-    return [read for read in reads if read.invoked_s > deleted_s.get(read.place, float("inf"))]
+    return [
+        read for read in reads if read.invoked_s > deleted_s.get(read.bucket_and_key, float("inf"))
+    ]
 
 
 def find_resurrections(trial: Trial) -> dict[int, Breach]:
@@ -102,7 +106,7 @@ def _all_there(trial: Trial) -> RuleOutcome:
     breaches = [
         Breach(f"{look.label} did not show what the primaries hold", (look.index,))
         for look in looks
-        if set(look.shown or ()) != held.get(look.place, set())
+        if set(look.shown or ()) != held.get(look.bucket_and_key, set())
     ]
     return SHOWN.judge(trial, len(looks), breaches=breaches)
 

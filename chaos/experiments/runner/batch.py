@@ -46,17 +46,17 @@ async def run_batch(batch: Batch, console: Console) -> Verdict:
         _require_possible(order)
     _make(batch.directory)
     judgements, bar = [], ProgressBar(console)
-    bar.say("looking for Toxiproxy")
+    bar.print_line("looking for Toxiproxy")
     async with (
         bar.show_with_estimate(expected_s),
-        open_server(await find_or_install(bar.say), batch.directory) as (api, version),
+        open_server(await find_or_install(bar.print_line), batch.directory) as (api, version),
     ):
         for order in batch.runs:
             bar.begin_experiment(order.experiment)
             recording = await real_run.run(
                 order, api, version, bar, spoiled=partial(why_invalid, order.experiment)
             )
-            bar.say("judging, and drawing the report")
+            bar.print_line("judging, and drawing the report")
             judgements.append(_report(order.experiment, recording, order.directory, console))
     return _conclude(batch.title, judgements, batch.directory, console)
 
@@ -73,7 +73,7 @@ def simulate_batch(batch: Batch, console: Console) -> Verdict:
         for order in batch.runs:
             bar.begin_experiment(order.experiment)
             recording = simulated_run.run(order, bar)
-            bar.say("judging, and drawing the report")
+            bar.print_line("judging, and drawing the report")
             judgements.append(_report(order.experiment, recording, order.directory, console))
     return _conclude(batch.title, judgements, batch.directory, console)
 
@@ -140,7 +140,7 @@ def replay_arguments(directory: Path) -> list[str]:
         raise RecordingError(f"{directory} does not say what was run: {command!r}") from None
 
 
-def report_recorded(directory: Path, console: Console) -> Verdict:
+def report_recordings(directory: Path, console: Console) -> Verdict:
     """Check a recorded run, or set of experiments, again, and rewrite its reports.
 
     Raises:

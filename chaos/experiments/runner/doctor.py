@@ -48,7 +48,7 @@ async def _toxiproxy(say: LinePrinter) -> tuple[Probe, ...]:
         found = await find_or_install(say)
     except ServerMissing as error:
         return (Probe(name="Toxiproxy", passed=False, description=str(error)),)
-    place = f"{found.where}, {found.how}"
+    place = f"{found.description}, {found.how}"
     try:
         with tempfile.TemporaryDirectory() as directory:
             async with open_server(found, Path(directory)) as (api, its_version):

@@ -59,7 +59,7 @@ class ProgressBar:
         self._bar.update(self._task, completed=self._done_s, where=where)
         self._line(where)
 
-    def say(self, text: str) -> None:
+    def print_line(self, text: str) -> None:
         self._bar.update(self._task, doing=text)
         self._line(f"  {text}")
 

@@ -65,7 +65,7 @@ class Progress(Protocol):
     def begin(self, plan: TrialPlan) -> None:
         """A trial begins."""
 
-    def say(self, text: str) -> None:
+    def print_line(self, text: str) -> None:
         """What is going on now."""
 
 
@@ -114,7 +114,7 @@ async def run(
         progress.begin(plan)
         trial = await perform_trial(order, plan, opener, progress)
         if reason := spoiled(trial):
-            progress.say(f"once more: {reason}")
+            progress.print_line(f"once more: {reason}")
             shutil.rmtree(order.directory / plan.name)
             trial = await perform_trial(order, plan, opener, progress)
             trial = replace(trial, head=replace(trial.head, repeated=reason))
@@ -166,10 +166,10 @@ async def perform_trial(
 
     directory = order.directory / plan.name / "nodes"
     directory.parent.mkdir(parents=True, exist_ok=True)
-    progress.say("starting the nodes")
+    progress.print_line("starting the nodes")
     async with AsyncExitStack() as stack:
         deployment, probes = await stack.enter_async_context(opener(plan, directory, clock_s))
-        progress.say("cutting all links, to see that nothing leaks")
+        progress.print_line("cutting all links, to see that nothing leaks")
         heartbeat_s = float(cast("float", {**NODE, **plan.node}["heartbeat_interval_s"]))
         if deployment.nodes and not plan.direct:
             probes = (*probes, await self_checks.probe_for_leaks(deployment, heartbeat_s))
@@ -201,19 +201,19 @@ async def perform_trial(
             clients=clients,
             rng=Random(f"{order.seed} {plan.name}"),
             clock_s=clock_s,
-            say=progress.say,
+            say=progress.print_line,
         )
-        async with sampler.running():
+        async with sampler.run_in_background():
             cut_short = await _performed(order.experiment, stage, probes)
             died = await _died(stage)
-            if stage.serving == stage.members:
+            if stage.serving_nodes == stage.members:
                 await stage.wait_until_converged()
             else:
-                stage.mark("quiet")
-        await _last_look(sampler, stage.serving)
-        progress.say("reading what every replica holds")
+                stage.record_event("quiet")
+        await _last_look(sampler, stage.serving_nodes)
+        progress.print_line("reading what every replica holds")
         final = await stage.dump_replicas()
-        progress.say("reading every key")
+        progress.print_line("reading every key")
         last_reads = await stage.read_all_objects(REQUEST_TIMEOUT_S)
     return Trial(
         head=TrialHead(
@@ -225,7 +225,7 @@ async def perform_trial(
             store=plan.store,
             cut=plan.cut,
             sides=plan.sides,
-            marks=tuple(stage.marks),
+            marks=tuple(stage.events),
             faults=tuple(stage.faults),
             placements=tuple(stage.placements.values()),
             probes=probes,

@@ -133,7 +133,7 @@ class TrialContext(Nemesis):
         # Each region has properties of its own.
         clusters = self.plan.sides.values() if self.plan.store is StoreKind.REGIONS else ()
         setters = {nodes[0] for nodes in clusters or [self.plan.nodes]}
-        for node in self.plan.nodes[: len(self.plan.nodes) - self.plan.newcomers]:
+        for node in self.plan.nodes[: len(self.plan.nodes) - self.plan.joining_nodes]:
             try:
                 async with self.operator_client(node) as client:
                     bucket = client.bucket(database, bucket_type=Conflicts.REDIS.value)
@@ -148,7 +148,7 @@ class TrialContext(Nemesis):
         """After a change of the members: wait until nothing moves, and locate all objects anew."""
         self.say("waiting until no partition moves")
         if await self.deployment.wait_for_moves(self.plan.convergence_s_max):
-            self.mark("moved")
+            self.record_event("moved")
             for node in self.plan.change.leave if self.plan.change else ():
                 self.members = tuple(member for member in self.members if member != node)
                 self._sampler.note_departure(node)
@@ -159,7 +159,7 @@ class TrialContext(Nemesis):
         self._sampler.watched = {place: self.placements[place].primaries for place in places}
 
     async def _locate(self, places: Sequence[ObjectKey]) -> None:
-        placements = await self.observer.locate_objects(places, *self.serving)
+        placements = await self.observer.locate_objects(places, *self.serving_nodes)
         self.placements.update(zip(places, placements, strict=True))
 
     @asynccontextmanager
@@ -181,10 +181,10 @@ class TrialContext(Nemesis):
             if (names := traffic.clients or tuple(self.clients))
             for name in names
         ]
-        self.mark("warm")
+        self.record_event("warm")
         load = LoadGenerator(streams, self.history, self.rng, is_paused=lambda: self.pauses > 0)
         try:
-            async with load.running():
+            async with load.run_in_background():
                 yield load
         finally:  # a trial that is cut short must still show whether the machine was too busy
             self.add_to_figure("arrivals", load.sent)
@@ -210,7 +210,7 @@ class TrialContext(Nemesis):
         Those without it are asked twice: a hint or a copy may have moved between two answers.
         """
         from_s, observer, place = self.clock_s(), self.observer, (mode.bucket_type, bucket, key)
-        found = await observer.find_key_holders(place, self.serving)
+        found = await observer.find_key_holders(place, self.serving_nodes)
         lacking = [node for node, has in found.items() if not any(has)]
         if len(found) - len(lacking) < mode.n:
             found = {node: has for node, has in found.items() if any(has)}
@@ -229,17 +229,17 @@ class TrialContext(Nemesis):
     async def dump_replicas(self) -> tuple[ReplicaState, ...]:
         """What every node that serves holds of every object now."""
         primaries = {place: where.primaries for place, where in self.placements.items()}
-        return await self.observer.dump_replicas(self.serving, list(primaries), primaries)
+        return await self.observer.dump_replicas(self.serving_nodes, list(primaries), primaries)
 
     async def read_all_objects(self, timeout_s: float) -> tuple[Operation, ...]:
         """Every object as every node that serves shows it now."""
         return await self.deployment.read_every_key(
-            self._modes, self.serving, RequestLog(self.clock_s), timeout_s
+            self._modes, self.serving_nodes, RequestLog(self.clock_s), timeout_s
         )
 
     def converged_after_s(self) -> float | None:
         """Seconds from the end of the load and of all faults until the replicas were equal."""
-        at_s = {mark.name: mark.at_s for mark in self.marks}
+        at_s = {mark.name: mark.at_s for mark in self.events}
         if "converged" not in at_s:
             return None
         return at_s["converged"] - max(at_s["quiet"], at_s.get("healed", 0.0))
@@ -255,18 +255,18 @@ class TrialContext(Nemesis):
         self.say("waiting until the nodes notice")
         await self.cluster.wait_until_noticed()
         await asyncio.sleep(_ACT_S)
-        self.mark("settled")
+        self.record_event("settled")
 
     async def wait_until_converged(self) -> None:
         """Wait, without load, until all replicas are equal and no hint or orphan is left."""
-        self.mark("quiet")
+        self.record_event("quiet")
         self.say("waiting until all replicas are equal")
 
         async def equal() -> bool:
             return await self.deployment.has_converged(self.members)
 
         if await wait_until(equal, within_s=self.plan.convergence_s_max):
-            self.mark("converged")
+            self.record_event("converged")
 
 
 def _places(traffic: Traffic) -> set[ObjectKey]:

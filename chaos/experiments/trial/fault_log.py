@@ -21,7 +21,7 @@ class FaultLog:
         self.marks: list[TrialEvent] = []
         self._lasting: set[int] = set()
 
-    def mark(self, name: str, at_s: float) -> None:
+    def record_event(self, name: str, at_s: float) -> None:
         """Give a moment a name."""
         self.marks.append(TrialEvent(name=name, at_s=at_s))
 
@@ -34,7 +34,7 @@ class FaultLog:
     ) -> int:
         """Record the beginning of a `RecordedFault`, and return its number for `end`."""
         if not self._lasting:
-            self.mark("broken", bounds.until_s)
+            self.record_event("broken", bounds.until_s)
         number = len(self.faults)
         self.faults.append(
             RecordedFault(kind=kind, description=description, targets=tuple(targets), began=bounds)
@@ -47,4 +47,4 @@ class FaultLog:
         self._lasting.remove(number)
         self.faults[number] = msgspec.structs.replace(self.faults[number], ended=bounds)
         if not self._lasting:
-            self.mark("healed", bounds.until_s)
+            self.record_event("healed", bounds.until_s)

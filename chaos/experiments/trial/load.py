@@ -124,7 +124,7 @@ class LoadGenerator:
                     task.cancel()
 
     @asynccontextmanager
-    async def running(self) -> AsyncIterator[Self]:
+    async def run_in_background(self) -> AsyncIterator[Self]:
         """Run the load during the block. An exception in a step ends the block and is raised."""
         async with task_group() as group:
             group.create_task(self.run())

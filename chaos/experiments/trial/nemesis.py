@@ -78,27 +78,27 @@ class Nemesis:
         return self._log.faults
 
     @property
-    def marks(self) -> Sequence[TrialEvent]:
+    def events(self) -> Sequence[TrialEvent]:
         """Moments that have a name."""
         return self._log.marks
 
-    def mark(self, name: str) -> None:
+    def record_event(self, name: str) -> None:
         """Record a mark at the current time."""
-        self._log.mark(name, self.clock_s())
+        self._log.record_event(name, self.clock_s())
 
     def add_to_figure(self, figure: str, more: float) -> None:
         """Add to a figure."""
         self.figures[figure] = self.figures.get(figure, 0) + more
 
     @property
-    def serving(self) -> tuple[str, ...]:
+    def serving_nodes(self) -> tuple[str, ...]:
         """The members that serve now."""
         return tuple(name for name in self.members if self.cluster.state_of(name) == "serving")
 
     @contextmanager
     def pause_load(self) -> Iterator[None]:
         """No request is sent during the block. That is recorded as the mark `idle`."""
-        self.mark("idle")
+        self.record_event("idle")
         self.pauses += 1
         try:
             yield
@@ -217,7 +217,7 @@ class Nemesis:
                 bounds = await self._time(client.commit_plan(str(shown["plan"])))
         except DynamoError as error:
             raise ClusterError(f"the members cannot be changed: {error}") from error
-        self._log.mark("ordered", bounds.from_s)
+        self._log.record_event("ordered", bounds.from_s)
         for node in change.replace:
             self._dismiss(node, bounds)
 
@@ -228,7 +228,7 @@ class Nemesis:
             ClusterError: the cluster does not do it.
         """
         try:
-            async with self.operator_client(self.serving[0]) as client:
+            async with self.operator_client(self.serving_nodes[0]) as client:
                 bounds = await self._time(client.remove(node))
         except DynamoError as error:
             raise ClusterError(f"{node} cannot be removed: {error}") from error

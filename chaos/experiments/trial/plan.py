@@ -162,7 +162,7 @@ class TrialPlan:
                 object.__setattr__(self, name, value)
 
     @property
-    def newcomers(self) -> int:
+    def joining_nodes(self) -> int:
         """How many of the nodes are no members at first."""
         return 0 if self.change is None else len(self.change.join) + len(self.change.replace)
 

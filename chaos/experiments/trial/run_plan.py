@@ -63,9 +63,9 @@ async def _keep_counting(stage: TrialContext, once: Sequence[WriteOnce]) -> None
     """Count the copies of keys that were just acknowledged, and of old keys while they move."""
     while once:
         await asyncio.sleep(_COUNT_INTERVAL_S)
-        counted = {copies.place for copies in stage.copies}
+        counted = {copies.bucket_and_key for copies in stage.copies}
         await _count(stage, once, _NEWEST, but=counted)
-        if len({"ordered", "moved"} & {mark.name for mark in stage.marks}) == 1:
+        if len({"ordered", "moved"} & {mark.name for mark in stage.events}) == 1:
             await _count(stage, once, _OLDEST)
 
 

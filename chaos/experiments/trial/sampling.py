@@ -22,7 +22,7 @@ _HINT_COUNTERS: Final = ("stored", "delivered", "superseded", "expired")
 
 
 class Sampler:
-    """Takes samples for as long as it is `running`.
+    """Takes samples for as long as it is `run_in_background`.
 
     A node's hint counters are on its disk and survive restarts. For a lost disk, the last sample of
     it counts.
@@ -41,7 +41,7 @@ class Sampler:
         self._ledgers: dict[tuple[str, int], dict[str, float]] = {}
 
     @asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
+    async def run_in_background(self) -> AsyncIterator[None]:
         """Take samples during the block. An error in sampling ends the block."""
         async with task_group() as group:
             looking = group.create_task(self._run())

@@ -34,7 +34,7 @@ _CURVE_IN = 0.62
 def draw_timeline(trial: Trial, notes: Anomalies) -> Chart | None:
     """None if the trial has neither requests nor samples."""
     tips = Tooltips()
-    sides = times.sides_of(trial) if times.load_requests(trial) else ()
+    sides = times.sides_of(trial) if times.requests_under_load(trial) else ()
     measured = [
         *(_latency_row(trial, side) for side in sides),
         *(_answered_row(trial, side) for side in sides),
@@ -61,7 +61,7 @@ def draw_timeline(trial: Trial, notes: Anomalies) -> Chart | None:
 
 def _how_to_read(trial: Trial) -> str:
     text = ""
-    if times.load_requests(trial):
+    if times.requests_under_load(trial):
         text = (
             " Each dot is a request: when it was sent, and its latency, counted from when it was"
             " due. Below is the share of requests that were answered, mode by mode."
@@ -72,7 +72,7 @@ def _how_to_read(trial: Trial) -> str:
 
 
 def _in_words(trial: Trial) -> str:
-    operations, counted_in = times.load_requests(trial), times.choose_windows(trial)
+    operations, counted_in = times.requests_under_load(trial), times.choose_windows(trial)
     if not operations:
         return "Clients sent no request; the curves are what the nodes reported."
     shares = [
@@ -102,7 +102,7 @@ def _repair_in_words(trial: Trial) -> str:
 
 
 def _latency_row(trial: Trial, side: str) -> PanelRow:
-    operations = times.requests_of_side(times.load_requests(trial), side)
+    operations = times.requests_of_side(times.requests_under_load(trial), side)
 
     def draw(axes: Axes) -> None:
         axes.set_yscale("log")
@@ -166,7 +166,7 @@ def _rounded(value_s: float) -> str:
 
 def _answered_row(trial: Trial, side: str) -> PanelRow:
     operations, modes = (
-        times.requests_of_side(times.load_requests(trial), side),
+        times.requests_of_side(times.requests_under_load(trial), side),
         times.modes_of(trial),
     )
     bins, counted_in = times.make_bins(times.trial_end_s(trial)), times.choose_windows(trial)
@@ -268,11 +268,11 @@ def _rate_row(
     trial: Trial, title: str, indexes: frozenset[int] | None, colour: str
 ) -> PanelRow | None:
     """When these requests were sent; None if nobody looked for them."""
-    if indexes is None or not times.load_requests(trial):
+    if indexes is None or not times.requests_under_load(trial):
         return None
     bins = times.make_bins(times.trial_end_s(trial))
     counts = [0] * bins.count
-    for operation in times.load_requests(trial):
+    for operation in times.requests_under_load(trial):
         counts[bins.index(operation.invoked_s)] += operation.index in indexes
     rates = [count / bins.step_s for count in counts]
     return _binned_row(trial, title, bins, rates, colour)
@@ -281,7 +281,7 @@ def _rate_row(
 def _siblings_row(trial: Trial) -> PanelRow | None:
     bins = times.make_bins(times.trial_end_s(trial))
     most: list[int] = [0] * bins.count
-    for operation in times.load_requests(trial):
+    for operation in times.requests_under_load(trial):
         index = bins.index(operation.returned_s)
         most[index] = max(most[index], len(operation.shown or ()))
     if max(most) < 2:

@@ -60,7 +60,7 @@ def walk_coroutine(coroutine: object) -> list[FrameType]:
     return frames
 
 
-def sign_failure(error: BaseException) -> tuple[str, ...]:
+def failure_signature(error: BaseException) -> tuple[str, ...]:
     """The `Outcome.signature` of an error."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
@@ -71,7 +71,7 @@ def sign_failure(error: BaseException) -> tuple[str, ...]:
 
 def describe_failure(error: BaseException) -> Outcome:
     """The outcome of a test that has raised this."""
-    return Outcome(make_portable(error), sign_failure(error))
+    return Outcome(make_portable(error), failure_signature(error))
 
 
 def make_portable(error: BaseException) -> BaseException:

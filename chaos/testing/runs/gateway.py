@@ -105,7 +105,7 @@ class Gateway:
         world.suspend_all(-self._measure_lead_s() - _TIME_CHECK_S)
         await asyncio.sleep(_TIME_CHECK_S)
         await until(
-            lambda: not any(node.time.why_unsynchronised for node in world.running()),
+            lambda: not any(node.time.why_unsynchronised for node in world.running_nodes()),
             within_s=_RACE_S_MAX,
         )
 

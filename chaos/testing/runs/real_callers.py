@@ -27,7 +27,7 @@ _death: Final[ContextVar[threading.Event | None]] = ContextVar("death", default=
 """In the tasks of the work: set when they are killed."""
 
 
-class MortalLoop(asyncio.SelectorEventLoop):
+class KillableLoop(asyncio.SelectorEventLoop):
     """An ordinary event loop, except that killed tasks do not run.
 
     Attributes:
@@ -104,7 +104,7 @@ class RealCallers:
         if len(work) == 1 and not self._are_mortal:
             return [await work[0]]
         loop, death, outside = asyncio.get_running_loop(), threading.Event(), copy_context()
-        if self._are_mortal and not isinstance(loop, MortalLoop):
+        if self._are_mortal and not isinstance(loop, KillableLoop):
             raise SettingError("kill-caller needs plain functions, or an `async def` test function")
         token = _death.set(death)
         tasks, died = [*map(asyncio.ensure_future, work)], loop.create_future()

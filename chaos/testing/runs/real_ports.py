@@ -14,7 +14,7 @@ from chaos.testing.runs.failures import Hang
 from chaos.testing.runs.fixture import Order, SimulationFixture
 from chaos.testing.runs.gateway import FIND_LINE, KILL_CALLERS, Gateway
 from chaos.testing.runs.ports import NodePorts
-from chaos.testing.runs.real_callers import MortalLoop, RealCallers
+from chaos.testing.runs.real_callers import KillableLoop, RealCallers
 from chaos.testing.runs.stage import AsyncTest, Stage, TaskWatcher, cancel_tasks
 
 
@@ -121,7 +121,7 @@ class RealStage(Stage):
 
     def _run_loop(self, test: AsyncTest) -> None:
         __tracebackhide__ = True
-        loop, watcher = MortalLoop(), self._watcher
+        loop, watcher = KillableLoop(), self._watcher
 
         async def run_test() -> None:
             __tracebackhide__ = True

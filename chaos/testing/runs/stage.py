@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from chaos.simulation.patched_stdlib import replace_attribute
 from chaos.testing.runs.cases import Outcome
-from chaos.testing.runs.failures import sign_failure
+from chaos.testing.runs.failures import failure_signature
 from chaos.testing.runs.fixture import SimulationFixture
 
 AsyncTest = Callable[[SimulationFixture], Awaitable[object]]
@@ -94,7 +94,7 @@ class TaskWatcher:
         __tracebackhide__ = True
         unretrieved = [task.exception() for task in self.tasks if task._log_traceback]
         for error in (*self._errors, *unretrieved):
-            if error is not None and sign_failure(error)[1:]:
+            if error is not None and failure_signature(error)[1:]:
                 error.add_note("This ended a task, callback or thread, and nobody retrieved it.")
                 raise error
 

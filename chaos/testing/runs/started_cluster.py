@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 from chaos.clusters.local.ports import HOST
 from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.io_guard import IoGuard, forbid_real_io
-from chaos.simulation.loop import VirtualLoop, collector_off, shut_down
+from chaos.simulation.loop import VirtualLoop, disable_garbage_collector, shut_down
 from chaos.simulation.world import Options, World, with_slow_heartbeats
 from chaos.testing.runs.ports import NodePorts
 
@@ -48,7 +48,7 @@ class StartedCluster:
         """
         loop = self.world.loop
         guard = forbid_real_io() if is_sealed else nullcontext(IoGuard())
-        with collector_off(), _node_logs_silenced(), guard as loop.seal:
+        with disable_garbage_collector(), _node_logs_silenced(), guard as loop.seal:
             loop.limit_s = loop.time() + limit_s
             return loop.run_until_complete(main)
 

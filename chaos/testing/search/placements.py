@@ -97,7 +97,7 @@ class Planner:
     def __init__(self, nodes: Sequence[str], kinds: Collection[str]) -> None:
         self._nodes, self._kinds = tuple(nodes), frozenset(kinds)
 
-    def list_singles(self, run: Run) -> list[Placement]:
+    def list_single_faults(self, run: Run) -> list[Placement]:
         """Each fault at each request of a run, and before its work.
 
         The first request of each shape comes before the others, and the likeliest faults come

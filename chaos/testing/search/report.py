@@ -71,11 +71,11 @@ def format_failure(
 ) -> str:
     """The faults, the timeline, and how to replay. `is_known`: an earlier session found it."""
     parts = [
-        wrap(_headline(finding, coverage, is_known)),
+        wrap_text(_headline(finding, coverage, is_known)),
         "\n".join(_fault_lines(finding.run)),
         "\n".join(_timeline(finding.run)),
-        wrap(_advice(finding.run)),
-        f"{wrap(_describe_repeatability(finding))}\n\n    {replay_command}",
+        wrap_text(_advice(finding.run)),
+        f"{wrap_text(_describe_repeatability(finding))}\n\n    {replay_command}",
     ]
     return "\n\n".join(filter(None, parts))
 
@@ -84,7 +84,7 @@ def describe_replay(run: Run, digest: str) -> str:
     """A note on whether a replay's trace matches the original's `digest`; "" without a digest."""
     if digest in ("", run.digest):
         return "Its trace is the recorded one." * bool(digest)
-    return wrap(
+    return wrap_text(
         "Its trace is not the recorded one. That is expected if the code, a library or the marker"
         f" has changed. If not: {WHY_RUNS_DIFFER}"
     )
@@ -96,7 +96,7 @@ def describe_passed_replay(run: Run) -> str:
     return f"the replay passed; its faults affected {affected}."
 
 
-def wrap(text: str) -> str:
+def wrap_text(text: str) -> str:
     """A paragraph, in lines as wide as those of the report."""
     return textwrap.fill(text, _WIDTH)
 

@@ -143,7 +143,7 @@ class Search:
         coverage.requests = len(baseline.work)
         passed: list[Run] = []
         room = _SAMPLE_REQUESTS_MAX
-        for run in self._try(self._planner.list_singles(baseline), coverage.singles):
+        for run in self._try(self._planner.list_single_faults(baseline), coverage.singles):
             if run.has_begun_all_faults:
                 coverage.reached |= {run.case.faults[0].at_request} - {0}
                 if not run.error and (room := room - len(run.requests)) >= 0:

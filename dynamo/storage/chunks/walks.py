@@ -115,7 +115,8 @@ class TrieWalk:
 
         It leaves out what lies below a missing chunk, so each call gets one level further down.
         """
-        scout, rows = TrieWalk(), []
+        rows: list[bytes] = []
+        scout = TrieWalk()
         scout.waiting = dict(reversed([*islice(reversed(self.waiting.items()), count)]))
         while scout.waiting and count > 0 and bytes_max > 0:
             try:

@@ -82,7 +82,7 @@ class ConsistentClients(FeatureClients):
     def _note_reply(self, one, began_s, failure):
         options = self.plan.options
         n_vals = [
-            node.properties.properties_of(self._bucket).n_val for node in self.world.running()
+            node.properties.properties_of(self._bucket).n_val for node in self.world.running_nodes()
         ]
         if min(n_vals, default=3) < 3:  # all primaries make the majority
             self._spare = 0

@@ -139,7 +139,7 @@ class ConsistentKey:
 
     async def dump(self, node):
         with suppress(DynamoError, ProcessDied):
-            if self._world.machines[node].serving:
+            if self._world.machines[node].is_serving:
                 header, pages = await dumped(self._world, node, KeySelection(*self.key))
                 self._dumps += [(header.origin, page) for page in pages if page.keys]
 

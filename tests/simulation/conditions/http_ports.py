@@ -52,7 +52,7 @@ class HttpPorts:
 
     async def ask(self, node, method, path, headers=None, body=b""):
         """The reply to one request on a new connection."""
-        if not self._world.machines[node].serving:
+        if not self._world.machines[node].is_serving:
             return Reply(0, {"x-dynamo-definite": "true"}, b"not serving")
         headers = {"Host": "localhost", "Content-Length": len(body), **(headers or {})}
         lines = "".join(f"{name}: {text}\r\n" for name, text in headers.items())

@@ -96,7 +96,7 @@ class RaceClients(FeatureClients):
 
     async def _read(self, key):
         """From so many nodes that it meets a write which one primary has acknowledged."""
-        r = min(3, sum(1 for _ in self.world.running()) or 1)
+        r = min(3, sum(1 for _ in self.world.running_nodes()) or 1)
         return await self._ports.ask(self._any_node(), "GET", f"{path_of(key)}?r={r}")
 
     async def _put(self, key, body, conditions):
@@ -110,7 +110,9 @@ class RaceClients(FeatureClients):
         return reply
 
     def _any_node(self):
-        return self.rng.choice([node.view.me for node in self.world.running()] or self.world.names)
+        return self.rng.choice(
+            [node.view.me for node in self.world.running_nodes()] or self.world.names
+        )
 
     def _is_agreed(self, since_s):
         """Whether each node has been sound or down for a while, and all know which."""
@@ -121,7 +123,7 @@ class RaceClients(FeatureClients):
         return (
             all(one.changed_s <= since_s - SETTLED_S for one in (*world.machines.values(), *links))
             and not any(link.cut for link in links)
-            and all(one.serving and not (one.is_paused or one.is_sick) for one in running)
+            and all(one.is_serving and not (one.is_paused or one.is_sick) for one in running)
             and all(one.lost_s <= since_s - REFILLED_S for one in running)
             and all(
                 (world.peer_status(one.name, other.name) == "up") == bool(other.node)

@@ -143,7 +143,7 @@ class _RegisterSearch(OrderSearch):
             for token in one.shown.tokens:
                 self._shown_by[token] |= 1 << number
 
-    def moves(self, state, ready):
+    def possible_moves(self, state, ready):
         expiring, vanishes_from_s, expired_by_s = state[1], math.inf, math.inf
         if expiring:
             vanishes_from_s = expiring.began_s + expiring.ttl_s - self._error_s

@@ -100,7 +100,7 @@ class ConditionsTrial(OrderingTrial):
         world, node = self.world, self._rng.choice(self.world.names)
         upgrade = asyncio.create_task(world.call(node, lambda it: it.upgrade.run()))
         async with asyncio.timeout(60):
-            while not any(one.properties.properties_of(BUCKET) for one in world.running()):
+            while not any(one.properties.properties_of(BUCKET) for one in world.running_nodes()):
                 await self._try_to_create_type()
                 await asyncio.sleep(0.005)
         await upgrade

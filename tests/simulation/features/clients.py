@@ -63,7 +63,7 @@ class FeatureClients:
         """The result of a request to the `Api` of any node; None if it fails, as it may."""
         node = self.rng.choice(self.world.names)
         with suppress(DynamoError, ProcessDied, TimeoutError):
-            if node in self.world.machines and self.world.machines[node].serving:
+            if node in self.world.machines and self.world.machines[node].is_serving:
                 return await asyncio.wait_for(self.world.ask(node, request), 30)
         return None
 

@@ -32,7 +32,7 @@ class CopyClients(FeatureClients):
         return replace(plan, options=replace(plan.options, settings=settings))
 
     async def prepare(self):
-        ring = next(self.world.running()).ring
+        ring = next(self.world.running_nodes()).ring
         partition = self.rng.randrange(ring.partitions)
         keys = (Key(b"redis", b"%d" % DATABASE, b"c%d" % number) for number in count())
         self.keys = [

@@ -105,7 +105,8 @@ class PolicyClients(FeatureClients):
     async def _set_everywhere(self, policy):
         def is_known():
             known = (
-                node.properties.properties_of(BUCKET).everything for node in self.world.running()
+                node.properties.properties_of(BUCKET).everything
+                for node in self.world.running_nodes()
             )
             return all(policy.items() <= properties.items() for properties in known)
 

@@ -209,7 +209,7 @@ class PubSubClients(FeatureClients):
         machines = [self.world.machines[node] for node in nodes]
         links = self.world.network.links_among(nodes)
         return len(nodes) == 1 or (
-            all(one.serving and not one.is_paused for one in machines)
+            all(one.is_serving and not one.is_paused for one in machines)
             and not any(link.cut for link in links)
             and all(one.changed_s < since_s - SETTLED_S for one in (*machines, *links))
         )

@@ -83,7 +83,7 @@ class UnseenClients(FeatureClients):
         """One step at a node. A failure breaks no rule."""
         self.world.trace.note(f"{step.__name__} {name} at {node}")
         with suppress(DynamoError, ProcessDied, TimeoutError):
-            if node in self.world.machines and self.world.machines[node].serving:
+            if node in self.world.machines and self.world.machines[node].is_serving:
                 await asyncio.wait_for(self.world.ask(node, lambda api: step(api, name)), 10)
 
     def _told(self, what, name, is_there, is_from_stand_ins):

@@ -73,7 +73,7 @@ class Balancers(GuardClients):
         self._misses = defaultdict(dict)
 
     async def step(self, second):
-        names = [name for name in self.world.names if self.world.machines[name].serving]
+        names = [name for name in self.world.names if self.world.machines[name].is_serving]
         larger_side = {*filter(self.triggers.is_in_majority, names)}
         path, line = f"/buckets/b/keys/k{second % KEYS}?timeout=4000", f"INCR k{second % KEYS}"
 

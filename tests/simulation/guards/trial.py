@@ -84,5 +84,5 @@ def _is_repaired(world):
     """Whether no hint waits, no refill goes on, and no probation either."""
     return not any(
         node.stores.hints.hint_count or node.stores.refill.nodes_left or node.view.lagging
-        for node in world.running()
+        for node in world.running_nodes()
     )

@@ -33,7 +33,7 @@ class Triggers:
         return {
             one
             for one in machines
-            if machines[one].serving and (one in cut_off) == (name in cut_off)
+            if machines[one].is_serving and (one in cut_off) == (name in cut_off)
         }
 
     def is_in_majority(self, name):
@@ -117,7 +117,7 @@ class Triggers:
         if is_wiped:
             world.wipe(machine.name)
         await world.start(machine.name)
-        await until(lambda: machine.serving, within_s=30)
+        await until(lambda: machine.is_serving, within_s=30)
         self._changed_s = world.loop.time()
         await asyncio.sleep(lasts_s + SETTLED_S)
 

@@ -168,7 +168,7 @@ class KeyClients(FeatureClients):
 
     def _was_ready(self, node, since_s):
         machine = self.world.machines[node]
-        is_ready = machine.serving and not machine.api.readiness.why_not_ready()
+        is_ready = machine.is_serving and not machine.api.readiness.why_not_ready()
         return is_ready and machine.changed_s < since_s
 
     async def judge(self):

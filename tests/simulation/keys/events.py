@@ -86,7 +86,7 @@ class KeyEvents:
         """Dump a key, and restore it a little later."""
         world, node, dump = self._world, self._clients.any_node(), None
         self._restored.add(key)
-        if world.machines[node].serving:
+        if world.machines[node].is_serving:
             with suppress(DynamoError, ProcessDied):
                 dump = await dumped(world, node, KeySelection(*key.key))
         if dump:
@@ -148,7 +148,9 @@ class KeyEvents:
     async def rot(self, _key):
         """Damage a chunk that two other nodes have. Its node checks it as if it were scrubbing."""
         world = self._world
-        if (machine := world.machines.get(self._clients.plan.troubles.loser)) and machine.serving:
+        if (
+            machine := world.machines.get(self._clients.plan.troubles.loser)
+        ) and machine.is_serving:
             row = self._rng.choice(
                 [row for row, _ in machine.disk.scan(Table.CHUNKS, *ALL)] or [b""]
             )

@@ -27,7 +27,7 @@ class ClusterEvents:
         for name in names:
             world.crash(name)
         await asyncio.gather(*map(world.start, names))
-        await until(lambda: all(node.is_serving for node in world.running()), within_s=30)
+        await until(lambda: all(node.is_serving for node in world.running_nodes()), within_s=30)
 
     async def freeze(self):
         self._world.pause(name := self._rng.choice(self._world.names))
@@ -75,7 +75,9 @@ class ClusterEvents:
 
     async def _refilled(self):
         def is_over():
-            return all(one.serving and one.stores.refill.is_over for one in self._world.running())
+            return all(
+                one.is_serving and one.stores.refill.is_over for one in self._world.running_nodes()
+            )
 
         await until(is_over, within_s=120, every_s=0.05)
 

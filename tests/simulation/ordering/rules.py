@@ -148,7 +148,7 @@ class _KeySearch(OrderSearch):
         is_late = self.placed & self._ruled_out_by.get(one, 0)
         return is_late and not self.placed & self._may_build_on.get(one, 0)
 
-    def moves(self, state, ready):
+    def possible_moves(self, state, ready):
         (value, expiring), pipelines = state, set()
         ready.sort(key=lambda number: self.calls[number].ended_s)
         vanishes_from_s, expired_by_s = self._evicts_from_s, math.inf

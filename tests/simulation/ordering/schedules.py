@@ -167,7 +167,7 @@ class SchedulePlayer:
             self._held[source].append(partial(on_reply, node, reply))
 
     def _primaries(self):
-        return primaries(next(self._world.running()), self._key.key)
+        return primaries(next(self._world.running_nodes()), self._key.key)
 
     def _nodes(self, letters):
         return [self._names[one] for one in letters if one in self._names]
@@ -260,7 +260,7 @@ class SchedulePlayer:
             await asyncio.sleep(STUCK_AFTER_S)
             return
         await until(
-            lambda: all(name not in primaries(one, self._key.key) for one in world.running()),
+            lambda: all(name not in primaries(one, self._key.key) for one in world.running_nodes()),
             within_s=60,
         )
         world.retire(name)

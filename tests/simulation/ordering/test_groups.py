@@ -51,7 +51,7 @@ def shared(world):
 
 
 def terms_begun(world):
-    metrics = (one for node in world.running() for one in node.metrics)
+    metrics = (one for node in world.running_nodes() for one in node.metrics)
     return sum(one.read() for one in metrics if one.name == "coordinator_changes")
 
 

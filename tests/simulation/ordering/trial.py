@@ -141,7 +141,7 @@ class OrderingTrial:
             await asyncio.sleep(rng.expovariate(1.0) * pause_s)
             if node is None or rng.random() < self.plan.fickle:
                 node = rng.choice(self.world.names)
-            if self.world.machines[node].serving and not key.is_used_up:
+            if self.world.machines[node].is_serving and not key.is_used_up:
                 share = self.plan.grouped
                 is_pipeline = share and rng.random() < share
                 group.create_task(key.ask_pipeline(node) if is_pipeline else key.ask(node))
@@ -153,7 +153,7 @@ class OrderingTrial:
         world = self.world
 
         def collected():
-            return sum(node.stats.counters.tombstones_collected for node in world.running())
+            return sum(node.stats.counters.tombstones_collected for node in world.running_nodes())
 
         if tombstones(world, [key.key for key in self._all_keys]):
             before = collected()

@@ -60,7 +60,7 @@ class Flushes(Application):
 
     async def _flush(self):
         history, world = self._history, self._history.globe.world_of(self._site())
-        if not world.machines[node := self._rng.choice(world.names)].serving:
+        if not world.machines[node := self._rng.choice(world.names)].is_serving:
             return
         self._flushes.flushes.append(flush := Attempt(history.now_s()))
         failure = None

@@ -87,7 +87,7 @@ class History:
         """
         world = self.globe.world_of(site)
         names = [site] if self.plan.is_loose else world.names
-        node = self._rng.choice([one for one in names if world.machines[one].serving] or names)
+        node = self._rng.choice([one for one in names if world.machines[one].is_serving] or names)
         began_s = self.now_s()
         *_, reply = await send(world, node, *commands)
         failure = isinstance(reply, Error) and reply

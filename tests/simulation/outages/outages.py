@@ -34,7 +34,7 @@ class Outages:
             await getattr(self, kind)(world, rng.uniform(*LASTS_S))
             self._history.counts[f"outage {kind}"] += 1
             await asyncio.sleep(SETTLED_S + rng.uniform(1, 4))
-            if idle := [name for name, one in world.machines.items() if not one.serving]:
+            if idle := [name for name, one in world.machines.items() if not one.is_serving]:
                 self._history.broken("recovers", f"{' '.join(idle)} did not serve after {kind}")
 
     async def cut(self, world, lasts_s):

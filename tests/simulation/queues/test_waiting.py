@@ -44,7 +44,7 @@ def without_copy(world, nodes):
 
 
 def messages(world):
-    return sum(node.links.server.requests_in for node in world.running())
+    return sum(node.links.server.requests_in for node in world.running_nodes())
 
 
 def test_waiters_of_all_nodes_are_served_in_the_order_of_their_arrival_and_one_for_each_push():
@@ -53,7 +53,7 @@ def test_waiters_of_all_nodes_are_served_in_the_order_of_their_arrival_and_one_f
         tasks = [await waiting(world, node) for node in [*world.names, *world.names[::-1]]]
         for number, task in enumerate(tasks):
             assert await is_served(world, task, nodes[number % 3], f"job{number}")
-        metrics = [one for node in world.running() for one in node.metrics]
+        metrics = [one for node in world.running_nodes() for one in node.metrics]
         assert sum(one.read() for one in metrics if one.name == "wake_ups_sent") <= 3 * len(tasks)
 
 
@@ -76,7 +76,8 @@ def test_a_waiter_survives_the_loss_of_the_coordinator(is_silent):
         task = await waiting(world, without_copy(world, nodes))
         world.crash(nodes[0], silent=is_silent)
         await until(
-            lambda: all(nodes[0] not in one.view.reachable for one in world.running()), within_s=9
+            lambda: all(nodes[0] not in one.view.reachable for one in world.running_nodes()),
+            within_s=9,
         )
         assert await is_served(world, task, nodes[2])
 

@@ -78,7 +78,7 @@ class Clients:
         while self._now_s() < until_s:
             await asyncio.sleep(rng.expovariate(4))
             serving = [
-                name for name, one in world.machines.items() if one.serving and not one.is_paused
+                name for name, one in world.machines.items() if one.is_serving and not one.is_paused
             ]
             if not serving:
                 continue

@@ -111,7 +111,9 @@ class Globe:
         self.worlds[name] = world
         self.spread()
         await world.start_all()
-        await until(lambda: all(node.view.level >= 3 for node in world.running()), within_s=30)
+        await until(
+            lambda: all(node.view.level >= 3 for node in world.running_nodes()), within_s=30
+        )
         self.cards[name] = await self.operate(name, lambda it: it.card(CardRequest(name=name)))
 
     def spread(self):
@@ -135,7 +137,7 @@ class Globe:
             await self.serving(*among)
 
     async def serving(self, *names, within_s=60):
-        nodes = [node for name in names for node in self.worlds[name].running()]
+        nodes = [node for name in names for node in self.worlds[name].running_nodes()]
         await until(
             lambda: not any(node.view.regions.region_config.closed_prefixes for node in nodes),
             within_s=within_s,
@@ -146,15 +148,20 @@ class Globe:
         """Run an operator's command at the first node of a region that serves."""
         world = self.worlds[name]
         at = next(
-            (one.name for one in world.machines.values() if one.serving and not one.is_paused), None
+            (one.name for one in world.machines.values() if one.is_serving and not one.is_paused),
+            None,
         )
         return await world.ask(at or world.names[0], lambda api: command(api.regions))
 
     async def turn(self, name, other, state):
-        await self.operate(name, lambda it: it.set_region_state(RegionStateChange(region=other, state=state)))
+        await self.operate(
+            name, lambda it: it.set_region_state(RegionStateChange(region=other, state=state))
+        )
 
     async def wait(self, name, other, timeout_s=60):
-        await self.operate(name, lambda it: it.wait_for_region(WaitRequest(region=other, timeout_s=timeout_s)))
+        await self.operate(
+            name, lambda it: it.wait_for_region(WaitRequest(region=other, timeout_s=timeout_s))
+        )
 
     async def status(self, name):
         return await self.operate(name, lambda it: it.status())
@@ -239,7 +246,9 @@ class Globe:
 
     def holders(self, key, names: Iterable[str] = ()):
         """The running nodes with a copy of a key."""
-        nodes = (node for name in names or self.worlds for node in self.worlds[name].running())
+        nodes = (
+            node for name in names or self.worlds for node in self.worlds[name].running_nodes()
+        )
         return [node.view.me for node in nodes if node.stores.objects.get(encode_key(key))]
 
     async def collected(self, key, *names, within_s=60):

@@ -35,7 +35,7 @@ async def crash(globe, *machines):
     for name in machines:
         world.crash(name)
     await until(
-        lambda: all(node.view.reachable.isdisjoint(machines) for node in world.running()),
+        lambda: all(node.view.reachable.isdisjoint(machines) for node in world.running_nodes()),
         within_s=20,
     )
 
@@ -120,7 +120,7 @@ def test_a_fill_does_not_end_on_one_disk():
         assert [one.stage for one in view.regions.region_config.shares.values()] == [
             ShareStage.FILLING
         ]
-        for node in us.running():
+        for node in us.running_nodes():
             node.replica.set_accepts_writes(True)
         await globe.serving("us")
         assert len(globe.holders(KEY, ["us"])) >= 2

@@ -31,7 +31,7 @@ async def restart(globe, name, *, detached=False):
 
 async def fenced(globe, name, why):
     world = globe.worlds[name]
-    await until(lambda: all(one.view.regions.fenced for one in world.running()), within_s=10)
+    await until(lambda: all(one.view.regions.fenced for one in world.running_nodes()), within_s=10)
     for machine in world.names:
         with pytest.raises(NotReady, match=why):
             await globe.put(machine, KEY, "would never cross")

@@ -41,7 +41,7 @@ def test_two_regions_that_are_full_of_expired_keys_collect_them_after_the_heal(t
         for disk in disks(globe, "eu", "us"):
             disk.bytes_max = disk.held_bytes
         globe.heal("eu", "us")
-        nodes = [node for world in globe.worlds.values() for node in world.running()]
+        nodes = [node for world in globe.worlds.values() for node in world.running_nodes()]
         await until(
             lambda: not any(node.stores.deleted.expiring.entry_count for node in nodes),
             within_s=180,
@@ -131,7 +131,7 @@ def test_a_cache_uncovers_no_older_concurrent_value_and_its_key_can_be_made_anew
         for disk in disks(globe, "eu"):
             disk.full = True
         await until(
-            lambda: all(node.stores.deleted.entry_count for node in eu.running()), within_s=20
+            lambda: all(node.stores.deleted.entry_count for node in eu.running_nodes()), within_s=20
         )
         for disk in disks(globe, "eu"):
             disk.full = False

@@ -35,7 +35,7 @@ def test_what_a_read_has_only_fetched_from_another_region_is_not_taken_for_colle
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
-        for node in globe.worlds["us"].running():
+        for node in globe.worlds["us"].running_nodes():
             node.replica.set_accepts_writes(False)
         session = SessionState()
         await globe.put("eu1", KEY, "tea", session=session)

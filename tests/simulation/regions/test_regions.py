@@ -247,7 +247,7 @@ def test_nothing_of_resident_data_crosses_the_link():
             session = SessionState()
             await globe.put(at, key, f"{MARKER} value", session=session)
             await globe.shown(at, key, session)
-            for node in globe.world_of(at).running():
+            for node in globe.world_of(at).running_nodes():
                 state = node.stores.objects.get(encode_key(key))
                 digests.add(state_digest(encode_key(key), state))
 
@@ -267,7 +267,9 @@ def test_nothing_of_resident_data_crosses_the_link():
         eu.crash(max(eu.node("eu1").view.primaries(encode_key(RESIDENT[0]))))
         await asyncio.sleep(3)
         await write_resident(globe, "eu1")
-        await until(lambda: any(node.stores.hints.hint_count for node in eu.running()), within_s=1)
+        await until(
+            lambda: any(node.stores.hints.hint_count for node in eu.running_nodes()), within_s=1
+        )
         await eu.start_all()
         await globe.delete("eu1", KEY)
         await globe.collected(KEY)
@@ -322,7 +324,7 @@ def test_mistakes_are_refused_and_change_nothing():
             "us1", lambda api: api.buckets.change_properties(bucket, {"last_write_wins": True})
         )
         configs = [
-            node.view.regions.region_config for world in (eu, us) for node in world.running()
+            node.view.regions.region_config for world in (eu, us) for node in world.running_nodes()
         ]
         for why, mistake in {
             "not empty in us": globe.share("eu", "us", at=["us"]),
@@ -344,7 +346,7 @@ def test_mistakes_are_refused_and_change_nothing():
             with pytest.raises(BadRequest, match=why):
                 await mistake
         assert configs == [
-            node.view.regions.region_config for world in (eu, us) for node in world.running()
+            node.view.regions.region_config for world in (eu, us) for node in world.running_nodes()
         ]
         await globe.put("eu1", Key(*bucket, b"k"), "eu serves")
         await until(lambda: link_of(globe, "eu1").is_up(globe.cards["us"].identity), within_s=5)

@@ -180,7 +180,7 @@ class Troubles:
 def shared_states(world):
     """What each primary holds of shared keys: by key, the set of its states."""
     states = {}
-    for node in world.running():
+    for node in world.running_nodes():
         for partition in range(node.ring.partitions):
             for prefix in node.view.regions.region_config.prefixes:
                 for key, state in node.stores.objects.keys(partition, prefix, b"", 10_000)[0]:

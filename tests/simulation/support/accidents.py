@@ -96,9 +96,11 @@ class Accidents:
         world, loser = self._world, self._loser
         found = [shut_out(m) for m in world.machines.values() if m is not loser and shut_out(m)]
         found += [
-            f"{node.view.me} has rivals" for node in world.running() if node.gate.split_brain_nodes
+            f"{node.view.me} has rivals"
+            for node in world.running_nodes()
+            if node.gate.split_brain_nodes
         ]
-        if loser and loser.serving and loser.lineage is self._restored:
+        if loser and loser.is_serving and loser.lineage is self._restored:
             found.append(f"{loser.name} serves on a snapshot")
         return found
 
@@ -114,7 +116,7 @@ class Accidents:
     async def _replace_refused_disk(self):
         """Also that of a founder that was cut off without its disk, and founded a cluster anew."""
         world, loser = self._world, self._loser
-        is_stranger = any(loser.name in node.gate.foreign_nodes for node in world.running())
+        is_stranger = any(loser.name in node.gate.foreign_nodes for node in world.running_nodes())
         has_own = is_stranger and loser.node and loser.node.ring.placement
         if loser.process and (shut_out(loser) or (has_own and not has_own.has_grown)):
             self.counts["disks refused"] += 1

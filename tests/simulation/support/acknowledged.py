@@ -18,7 +18,7 @@ from tests.simulation.support.history import History
 
 def primaries_anywhere(world: World, key: str, n: int) -> set[NodeId]:
     """The primaries of a key by any placement that a node uses now."""
-    return {name for one in world.running() for name in primaries(one, key_of(key), n)}
+    return {name for one in world.running_nodes() for name in primaries(one, key_of(key), n)}
 
 
 def check_copies(

@@ -23,4 +23,6 @@ async def ask_patiently(world, what, request):
 
 def count_primaries(world, key):
     """A key's `n_val`, or the number of members if fewer are left."""
-    return min(next(world.running()).properties.properties_of(key[:2]).n_val, len(world.names))
+    return min(
+        next(world.running_nodes()).properties.properties_of(key[:2]).n_val, len(world.names)
+    )

@@ -42,7 +42,8 @@ def missing_and_left_over(engine):
 def wrong_chunks(world):
     """A sentence for each running node that lacks chunks, or has too many."""
     found = {
-        node.view.me: missing_and_left_over(node.replica.chunks.engine) for node in world.running()
+        node.view.me: missing_and_left_over(node.replica.chunks.engine)
+        for node in world.running_nodes()
     }
     return [
         f"{name}: {len(rows)} chunks are {how}, as {min(rows)[:-32]!r}"
@@ -54,7 +55,7 @@ def wrong_chunks(world):
 
 async def lasting_wrong_chunks(*worlds):
     """`wrong_chunks` as violations, if they outlast all pins. Those of now expire early."""
-    for node in (node for world in worlds for node in world.running()):
+    for node in (node for world in worlds for node in world.running_nodes()):
         for chunks in node.replica.chunks.busy.values():
             for pin in chunks.pins.values():
                 pin.until_s = 0

@@ -22,14 +22,14 @@ def primaries(node: Node, key: Key, n: int = 3) -> list[NodeId]:
 
 def stored_key(world: World, key: Key) -> bytes:
     """A key as the nodes hold it, in the current generation of its bucket."""
-    node = next(world.running(), None)
+    node = next(world.running_nodes(), None)
     return node.view.generations.encode_key(key) if node else encode_key(key)
 
 
 def held(world: World, key: Key) -> dict[NodeId, Held]:
     """What each running node has of a key on its disk."""
     encoded = stored_key(world, key)
-    return {node.view.me: node.stores.copy_and_hints_of(encoded) for node in world.running()}
+    return {node.view.me: node.stores.copy_and_hints_of(encoded) for node in world.running_nodes()}
 
 
 def holders(world: World, key: Key) -> set[NodeId]:
@@ -39,7 +39,7 @@ def holders(world: World, key: Key) -> set[NodeId]:
 
 def only_copy_is_damaged(world: World, key: Key, n: int) -> bool:
     """Whether a primary has a damaged record of a key, and nobody has anything to replace it."""
-    encoded, nodes = stored_key(world, key), primaries(next(world.running()), key, n)
+    encoded, nodes = stored_key(world, key), primaries(next(world.running_nodes()), key, n)
     is_damaged = any(world.node(name).stores.objects.is_lost(encoded) for name in nodes)
     return is_damaged and not holders(world, key)
 
@@ -54,7 +54,7 @@ def unsettled(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
     found = []
     for key in keys:
         copies = held(world, key)
-        wanted = primaries(next(world.running()), key, n)
+        wanted = primaries(next(world.running_nodes()), key, n)
         if len({copies.get(name, (None, {}))[0] for name in wanted}) > 1:
             found.append(f"the primaries of {key.key.decode()} differ")
         if kept := hints(world, key):
@@ -64,7 +64,7 @@ def unsettled(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
 
 def misplaced(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
     """Copies on nodes that are no primaries of their keys."""
-    node = next(world.running())
+    node = next(world.running_nodes())
     return [
         f"{name} holds {key.key.decode()}"
         for key in keys
@@ -86,7 +86,7 @@ def unswept(world):
     """The nodes that have keys of past generations on their disks."""
     return [
         node.view.me
-        for node in world.running()
+        for node in world.running_nodes()
         if not all(
             node.view.generations.is_current(place[PARTITION_BYTES:])
             for place in node.stores.engine.keys(Table.OBJECTS, b"", None, 10**6)
@@ -99,7 +99,7 @@ def wrong_trees(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
 
     Where replicas hold the same, trees that are right are equal.
     """
-    ring = next(world.running()).ring
+    ring = next(world.running_nodes()).ring
     wanted: dict[tuple[NodeId, int], int] = {}
     for key in keys:
         encoded = stored_key(world, key)
@@ -109,7 +109,7 @@ def wrong_trees(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
                 digest = digest_of(encoded, bytes(clock_of(copy)))
                 wanted[name, partition] = wanted.get((name, partition), 0) ^ digest
     found = []
-    for node in world.running():
+    for node in world.running_nodes():
         for partition in range(ring.partitions):
             trees = node.stores.trees.trees_of(partition)
             if trees is None:
@@ -124,7 +124,7 @@ def wrong_trees(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
 def wrong_ledgers(world: World) -> list[str]:
     """Nodes that cannot account for every hint they ever kept."""
     found = []
-    for node in world.running():
+    for node in world.running_nodes():
         counts, kept = node.stores.hints.counts, node.stores.hints.hint_count
         if counts.stored != counts.delivered + counts.superseded + counts.expired + kept:
             found.append(f"{node.view.me} holds {kept} hints after {counts}")

@@ -56,7 +56,7 @@ class _ChunksAnywhere:
         self._world, self._key = world, encode_key(key)
 
     def load(self, chunk_id):
-        for node in self._world.running():
+        for node in self._world.running_nodes():
             if (
                 data := node.replica.chunks.chunks_of(self._key).stored_chunk(chunk_id)
             ) is not None:
@@ -173,7 +173,7 @@ class DatatypeClients:
         """How a request at any node ended, and its answer."""
         world, rng, mix = self._world, self._rng, self._plan.mix
         at = rng.choice(world.names)
-        if not world.machines[at].serving:
+        if not world.machines[at].is_serving:
             return Outcome.FAILED, None
         read, write = rng.choice(mix.read_quorums), rng.choice(mix.write_quorums)
         n = world.node(at).properties.properties_of(key_of(self._cart)[:2]).n_val

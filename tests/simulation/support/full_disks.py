@@ -14,10 +14,10 @@ _MOVE_AWAITED_S = 5.0
 async def fill_in_move(world, rng, lasts_s):
     """Wait for a stage of a move, and fill disks for a while. Returns whether the stage came."""
     stage = rng.choice([*STAGES])
-    epoch = max((node.ring.epoch for node in world.running()), default=0)
+    epoch = max((node.ring.epoch for node in world.running_nodes()), default=0)
     try:
         await until(
-            lambda: any(STAGES[stage](node, epoch) for node in world.running()),
+            lambda: any(STAGES[stage](node, epoch) for node in world.running_nodes()),
             within_s=_MOVE_AWAITED_S,
             every_s=0.02,
         )

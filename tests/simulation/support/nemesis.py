@@ -236,7 +236,9 @@ class Nemesis:
     async def _restart(self, rng: random.Random, lasts_s: float) -> bool:
         """As in a rolling restart: only while all is well, and after the requests under way."""
         world = self._world
-        if world.disagreements() or not all(world.machines[name].serving for name in world.names):
+        if world.disagreements() or not all(
+            world.machines[name].is_serving for name in world.names
+        ):
             return False
         machine = world.machines[rng.choice(world.names)]
         world.note_fault(machine.name, f"{machine.name} drains")
@@ -341,7 +343,7 @@ class Nemesis:
             self._world.crash(machine.name)
             await self._start(machine)
             return False
-        assert not machine.serving, f"{machine.name} serves on a disk that failed"
+        assert not machine.is_serving, f"{machine.name} serves on a disk that failed"
         return True
 
     # -- losses ------------------------------------------------------------------------------------
@@ -363,7 +365,7 @@ class Nemesis:
         self._world.make_disk_lie(machine.name)
         await asyncio.sleep(min(lasts_s, LIE_S_MAX))
         if machine.process is None:
-            self._world.lose_tail(machine.name)
+            self._world.lose_unsynced_commits(machine.name)
             return True
         self._world.crash(machine.name, silent=True)
         await asyncio.sleep(lasts_s / 2)

@@ -63,7 +63,7 @@ class Operators:
             if world.loop.time() >= until_s:
                 return
             bucket_type = rng.choice(self._changes.bucket_types)
-            serving = [name for name in world.names if world.machines[name].serving]
+            serving = [name for name in world.names if world.machines[name].is_serving]
             nodes = rng.sample(serving, min(len(serving), 2))
             await asyncio.gather(*(self._change(name, bucket_type) for name in nodes))
 
@@ -91,7 +91,7 @@ class Operators:
 
     def broken_rules(self) -> list[Violation]:
         """What is wrong with the properties in the end, when all nodes know the same."""
-        node = next(self._world.running()).view.me
+        node = next(self._world.running_nodes()).view.me
         final = {
             _key(bucket, name): _shown(self._world, node, bucket, name)
             for bucket in (Bucket(kind.encode(), BUCKET) for kind in self._changes.bucket_types)

@@ -135,7 +135,7 @@ class RedisConnection:
     async def send(self, *commands):
         """As `ask`, with an error for each command if the node does not answer."""
         machine = self._world.machines[self.node]
-        if not machine.serving or machine.api is not self._api:
+        if not machine.is_serving or machine.api is not self._api:
             return [Error("TRYAGAIN not serving")] * len(commands)
         try:
             return await asyncio.wait_for(self.ask(*commands), WAIT_S)
@@ -155,7 +155,7 @@ async def send(world, node, *commands):
 
 async def answer_of(world, node, request):
     """The answer to a request through `api/`, or an `Error` as from `send`."""
-    if not world.machines[node].serving:
+    if not world.machines[node].is_serving:
         return Error("TRYAGAIN not serving")
     try:
         return await asyncio.wait_for(world.ask(node, request), WAIT_S)
@@ -398,7 +398,7 @@ class RedisClients:
         await asyncio.gather(meanwhile, step())
 
     def _primaries(self, key):
-        serving = [node for node in self._world.running() if node.is_serving]
+        serving = [node for node in self._world.running_nodes() if node.is_serving]
         return primaries(serving[0], key) if serving else []
 
     async def _send(self, *lines, node=None):
@@ -530,7 +530,7 @@ class RedisClients:
         changes = self._sliding[key] = []
         ttl_s, home = 1.5 + commands.error_s, None
         for n in range(CHANGES_MAX):
-            owners = [one for one in self._primaries(key) if world.machines[one].serving]
+            owners = [one for one in self._primaries(key) if world.machines[one].is_serving]
             if not owners:
                 return
             home = home if home in owners else rng.choice(owners)

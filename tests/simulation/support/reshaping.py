@@ -120,10 +120,10 @@ class Reshaper:
 
     async def _aim(self, stage):
         world = self._world
-        epoch = max((node.ring.epoch for node in world.running()), default=0)
+        epoch = max((node.ring.epoch for node in world.running_nodes()), default=0)
 
         def there():
-            return [node.view.me for node in world.running() if STAGES[stage](node, epoch)]
+            return [node.view.me for node in world.running_nodes() if STAGES[stage](node, epoch)]
 
         with contextlib.suppress(TimeoutError):
             await until(there, within_s=3, every_s=0.005)
@@ -189,7 +189,7 @@ class Reshaper:
         return self._is_unburied()
 
     def _is_unburied(self):
-        running = self._world.running()
+        running = self._world.running_nodes()
         return bool(self._successor) and not any(n.view.is_removed(self._loser) for n in running)
 
     async def _new(self, join):
@@ -209,7 +209,7 @@ class Reshaper:
     async def _ask(self, what, request):
         """The answer of any node that serves; None if there is none."""
         world = self._world
-        serving = [name for name in world.names if world.machines[name].serving]
+        serving = [name for name in world.names if world.machines[name].is_serving]
         if not serving:
             return None
         name = self._rng.choice(serving)

@@ -92,7 +92,7 @@ class Seekers:
                 self.counts["seekers failed"] += 1
 
     async def _ask(self, rng, request, call=World.ask):
-        serving = [name for name in self._world.names if self._world.machines[name].serving]
+        serving = [name for name in self._world.names if self._world.machines[name].is_serving]
         if not serving:
             raise TimeoutError
         return await asyncio.wait_for(
@@ -204,7 +204,7 @@ class Seekers:
         sure, possible, damaged = set(), set(), set()
         for name in self._keys:
             key, past_ms = key_of(name), EPOCH_MS + 1000 * (world.loop.time() - 10)
-            properties = next(world.running()).properties.properties_of(key[:2])
+            properties = next(world.running_nodes()).properties.properties_of(key[:2])
             if only_copy_is_damaged(world, key, properties.n_val):
                 damaged.add(key.key.decode())
                 continue

@@ -109,7 +109,7 @@ class Service:
         return {
             one.name
             for one in machines
-            if not one.serving
+            if not one.is_serving
             or one.is_paused
             or one.is_sick
             or one.disk.full

@@ -42,7 +42,7 @@ def on_any_disk(world, key):
 async def remove_on_both_sides(world, keys):
     """Returns what went wrong: one whole side must stop, the other serve, and no value be gone."""
     rng, before = world.rng("sides"), {key: on_any_disk(world, key) for key in keys}
-    holders = sorted(next(world.running()).view.placement.voters)
+    holders = sorted(next(world.running_nodes()).view.placement.voters)
     names = rng.sample(holders, len(holders))
     if len(names) < 2:
         return []
@@ -61,7 +61,7 @@ async def remove_on_both_sides(world, keys):
         every_s=1,
     )
     return [
-        *(f"{name} of the larger side stopped" for name in larger if not machines[name].serving),
+        *(f"{name} of the larger side stopped" for name in larger if not machines[name].is_serving),
         *(f"{key} is gone" for key, values in before.items() if on_any_disk(world, key) != values),
         *(
             []

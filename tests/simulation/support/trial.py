@@ -226,7 +226,7 @@ def _seen(world: World, history: History, nemesis: Nemesis) -> Counter[str]:
     seen["reads"] = len(history.reads)
     seen["siblings"] = sum(len(read.values) > 1 for read in history.reads)
     seen["deletes"] = sum(write.deletes for write in history.writes)
-    for node in world.running():
+    for node in world.running_nodes():
         ledger = node.stores.hints.counts._asdict()  # durable, so the dead count as well
         seen.update({f"hints_{name}": count for name, count in ledger.items()})
     return seen
@@ -265,7 +265,7 @@ def _unquiet(world: World, keys: Sequence[Key], plan: Plan) -> list[str]:
         + wrong_ledgers(world)
         + [
             f"{node.view.me} has no vote yet"
-            for node in world.running()
+            for node in world.running_nodes()
             if not node.stores.refill.is_over
         ]
     )
@@ -276,7 +276,11 @@ def _n_of(world: World, plan: Plan, key: Key) -> int:
     own_n_val = ("redis", *SLIDING, CONSISTENT, *RACE_TYPES)
     if not plan.mix.follows_n_val and key.bucket_type.decode() not in own_n_val:
         return plan.n
-    return next(world.running()).properties.properties_of(Bucket(key.bucket_type, key.bucket)).n_val
+    return (
+        next(world.running_nodes())
+        .properties.properties_of(Bucket(key.bucket_type, key.bucket))
+        .n_val
+    )
 
 
 async def _collected(
@@ -365,7 +369,7 @@ def _broken_rules(
 def _conflicts(world: World, name: str) -> Conflicts:
     """How a key's bucket treats them; all nodes know the same by now."""
     bucket_type, bucket, _ = key_of(name)
-    properties = next(world.running()).properties.properties_of(Bucket(bucket_type, bucket))
+    properties = next(world.running_nodes()).properties.properties_of(Bucket(bucket_type, bucket))
     assert properties is not None, name
     return properties.conflicts
 
@@ -373,7 +377,7 @@ def _conflicts(world: World, name: str) -> Conflicts:
 def _held_by_replicas(world: World, name: str, n: int) -> Siblings:
     """What a key's first primary holds; all hold the same by now."""
     key = key_of(name)
-    [first, *_] = primaries(next(world.running()), key, n)
+    [first, *_] = primaries(next(world.running_nodes()), key, n)
     state = held(world, key)[first][0]
     return decode_siblings(state) if state else EMPTY
 

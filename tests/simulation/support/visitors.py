@@ -109,7 +109,7 @@ class Visitors:
         while world.loop.time() < until_s:
             await asyncio.sleep(rng.expovariate(1.0) * visits.pause_s)
             node, key, step = rng.choice(world.names), rng.choice(visits.keys), rng.choice(STEPS)
-            if not world.machines[node].serving:
+            if not world.machines[node].is_serving:
                 continue
             number += 1
             mine, ttl_s = known[key], rng.choice(visits.ttls_s)

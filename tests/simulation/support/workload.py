@@ -103,7 +103,7 @@ class Client:
             await asyncio.sleep(rng.expovariate(1.0) * mix.pause_s)
             if rng.random() < 0.2:
                 self._home = rng.choice(self._world.names)
-            if self._world.machines[self._home].serving:
+            if self._world.machines[self._home].is_serving:
                 [key] = rng.choices(mix.keys, mix.weights or None)
                 await self._step(key, rng.random())
 
@@ -120,7 +120,7 @@ class Client:
             await write(key, None)
         elif kind < mix.read + mix.blind + mix.update:
             await write(key, self._judge.seen.get(key))
-        elif await self.get(key) and self._world.machines[self._home].serving:
+        elif await self.get(key) and self._world.machines[self._home].is_serving:
             await write(key, self._judge.seen[key])
 
     async def _bulk_step(self, first: str, kind: float) -> None:
@@ -131,7 +131,7 @@ class Client:
         self._history.bulk_keys += len(keys)
         if kind < mix.read or kind >= mix.read + mix.blind + mix.update:
             await self._get_many(bucket, keys)
-        if kind >= mix.read and self._world.machines[self._home].serving:
+        if kind >= mix.read and self._world.machines[self._home].is_serving:
             write = self._delete_many if self._rng.random() < mix.delete else self._put_many
             is_blind = kind < mix.read + mix.blind
             await write(

@@ -108,7 +108,7 @@ class Node:
     async def ready(self) -> None:
         assert self.state == "serving"
 
-    def last_words(self) -> str:
+    def last_log_line(self) -> str:
         return self.last_line
 
     def _become(self, state: str, by: str) -> None:

@@ -52,9 +52,9 @@ def test_faults_stay_in_the_order_in_which_they_came_about() -> None:
 
 def test_other_moments_stand_among_its_own() -> None:
     log = FaultLog()
-    log.mark("warm", 0.5)
+    log.record_event("warm", 0.5)
     log.end(log.begin("wipe", "", ["n1"], edge(1)), edge(1))
-    log.mark("quiet", 2)
+    log.record_event("quiet", 2)
     assert log.marks == [
         TrialEvent(name="warm", at_s=0.5),
         TrialEvent(name="broken", at_s=1.1),

@@ -27,11 +27,11 @@ from chaos.faults.links import (
     limit_data,
     majorities_ring,
     one_way,
-    opened_stall,
     preferred_cut,
     reset_peer,
     slicer,
     split,
+    stall_without_delay,
     state,
     state_after,
     steps_towards,
@@ -268,8 +268,8 @@ def test_while_a_stall_lasts_nothing_else_on_its_stream_is_touched() -> None:
 def test_a_stall_is_opened_before_it_is_removed() -> None:
     stalled = with_toxics(wan=SLOW, stall=STALL)
     first = steps_towards(stalled, LinkState())
-    assert first == (ChangeToxic("stall", opened_stall(STALL)),)
-    assert opened_stall(STALL).attributes == {"latency": 0, "jitter": 0}
+    assert first == (ChangeToxic("stall", stall_without_delay(STALL)),)
+    assert stall_without_delay(STALL).attributes == {"latency": 0, "jitter": 0}
     assert set(steps_towards(state_after(stalled, first), LinkState())) == {
         RemoveToxic("wan"),
         RemoveToxic("stall"),
@@ -279,7 +279,7 @@ def test_a_stall_is_opened_before_it_is_removed() -> None:
 def test_what_waited_is_dropped_where_a_drop_outlasts_the_stall() -> None:
     stalled = with_toxics(stall=STALL)
     first = steps_towards(stalled, with_toxics(drop=DROP))
-    assert first == (AddToxic("drop", DROP), ChangeToxic("stall", opened_stall(STALL)))
+    assert first == (AddToxic("drop", DROP), ChangeToxic("stall", stall_without_delay(STALL)))
 
 
 def test_replies_are_opened_before_requests_and_requests_are_cut_before_replies() -> None:

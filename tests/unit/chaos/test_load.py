@@ -103,7 +103,7 @@ async def test_arrivals_keep_to_their_plan_while_requests_wait(history: RequestL
     steps = Steps(wait)
     async with load(
         history, RequestStream(workload=steps, client=client(history), rate_hz=500)
-    ).running():
+    ).run_in_background():
         await steps.until_begun(10)
         answered.set()
     names = tuple(name for name, _, _ in steps.begun[:10])
@@ -114,7 +114,7 @@ async def test_a_name_is_free_again_when_its_step_is_over(history: RequestLog) -
     steps = Steps()
     async with load(
         history, RequestStream(workload=steps, client=client(history), rate_hz=500)
-    ).running():
+    ).run_in_background():
         await steps.until_begun(20)
     assert {name for name, _, _ in steps.begun} == {"c1.1"}
 
@@ -135,7 +135,7 @@ async def test_a_sequential_step_waits_for_the_one_before_and_is_due_all_the_sam
         history,
         RequestStream(workload=steps, client=client(history), rate_hz=1000, sequential=True),
     )
-    async with running.running():
+    async with running.run_in_background():
         await steps.until_begun(8)
     assert at_once[1] == 1
     names, intended_s, _ = zip(*steps.begun, strict=True)
@@ -160,7 +160,7 @@ async def test_an_arrival_that_finds_no_room_is_taken_down_as_the_labs_failure(
         RequestStream(workload=steps, client=client(history), rate_hz=500),
         under_way_max=3,
     )
-    async with running.running():
+    async with running.run_in_background():
         await until_never_sent(running, 5)
         answered.set()
     operations = history.operations()
@@ -189,7 +189,7 @@ async def test_a_client_has_room_for_so_many_steps_in_all_its_streams_together(
         RequestStream(workload=other, client=asking, rate_hz=400),
         under_way_max=4,
     )
-    async with asyncio.timeout(WITHIN_S), running.running():
+    async with asyncio.timeout(WITHIN_S), running.run_in_background():
         await until_never_sent(running, 1)
     names = [name for name, _, _ in one.begun + other.begun]
     assert sorted(names) == ["c1.1", "c1.2", "c1.3", "c1.4"]
@@ -226,7 +226,7 @@ async def test_what_does_not_end_is_cut_short_when_a_request_had_its_time(
             history,
             RequestStream(workload=steps, client=asking, rate_hz=100),
             RequestStream(workload=sequential, client=asking, rate_hz=100, sequential=True),
-        ).running():
+        ).run_in_background():
             await steps.until_begun(2)
             await sequential.until_begun(1)
     assert steps.ended == sequential.ended == 0
@@ -244,7 +244,7 @@ async def test_an_exception_in_a_step_ends_the_block_and_is_raised(
     )
 
     async def wait_for_it() -> None:
-        async with asyncio.timeout(WITHIN_S), load(history, stream).running():
+        async with asyncio.timeout(WITHIN_S), load(history, stream).run_in_background():
             await asyncio.Event().wait()
 
     with pytest.raises(ZeroDivisionError):
@@ -258,7 +258,7 @@ async def test_an_exception_in_the_block_ends_the_load_and_is_raised_as_it_is(
     stream = RequestStream(workload=steps, client=client(history), rate_hz=100)
 
     async def fail() -> None:
-        async with load(history, stream).running():
+        async with load(history, stream).run_in_background():
             await steps.until_begun(1)
             raise LabError("no mesh")
 
@@ -274,7 +274,7 @@ async def test_a_seed_decides_when_requests_are_due_and_what_they_do(at_random: 
         stream = RequestStream(
             workload=steps, client=client(history), rate_hz=1000, at_random=at_random
         )
-        async with load(history, stream, seed=seed).running():
+        async with load(history, stream, seed=seed).run_in_background():
             await steps.until_begun(10)
         return [(round(at_s, 9), choice) for _, at_s, choice in steps.begun[:10]]
 
@@ -307,6 +307,6 @@ async def test_arrivals_in_a_pause_are_left_out(history, sequential):
     stream = RequestStream(
         workload=steps, client=client(history), rate_hz=1000, sequential=sequential
     )
-    async with LoadGenerator([stream], history, Random(1), is_paused=is_paused).running():
+    async with LoadGenerator([stream], history, Random(1), is_paused=is_paused).run_in_background():
         await steps.until_begun(2)
     assert left[1] == 0

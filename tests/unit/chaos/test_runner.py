@@ -123,7 +123,7 @@ async def test_who_is_still_there_at_the_end_has_not_died() -> None:
     stage = Cluster().stage()
     assert await _performed(Script(nothing), stage, ()) == ""
     assert await _died(stage) == []
-    assert stage.marks == []
+    assert stage.events == []
 
 
 async def test_a_node_that_ends_by_itself_is_a_problem_of_the_store() -> None:
@@ -137,7 +137,7 @@ async def test_a_node_that_ends_by_itself_is_a_problem_of_the_store() -> None:
     died = await _died(stage)
     assert died == ["n2 exited by itself with status 3; its log ends with: Error: no such disk"]
     assert cluster.done == ["n2 started"]
-    assert stage.serving == NAMES
+    assert stage.serving_nodes == NAMES
 
 
 @pytest.mark.parametrize(("level", "is_quoted"), [("info", False), ("error", True)])
@@ -274,5 +274,5 @@ class Silent:
     def begin(self, plan: object) -> None:
         pass
 
-    def say(self, text: str) -> None:
+    def print_line(self, text: str) -> None:
         pass

@@ -72,7 +72,7 @@ async def test_looks_go_on_for_as_long_as_the_block_and_no_longer(
     async def several() -> bool:
         return len(sampler.samples) >= 5
 
-    async with sampler.running():
+    async with sampler.run_in_background():
         assert await wait_until(several, within_s=5)
     seen = len(sampler.samples)
     for _ in range(20):
@@ -83,13 +83,13 @@ async def test_looks_go_on_for_as_long_as_the_block_and_no_longer(
 async def test_a_look_that_fails_ends_the_block_with_the_error_itself(cluster: Cluster) -> None:
     cluster.observer.broken = Rotten("a figure that is none")
     with pytest.raises(Rotten, match="a figure that is none"):
-        async with asyncio.timeout(5), cluster.sampler.running():
+        async with asyncio.timeout(5), cluster.sampler.run_in_background():
             await asyncio.Event().wait()
 
 
 async def test_what_ends_the_block_is_not_hidden_by_the_looks(cluster: Cluster) -> None:
     with pytest.raises(Rotten, match="the script"):
-        async with cluster.sampler.running():
+        async with cluster.sampler.run_in_background():
             raise Rotten("the script")
 
 

@@ -68,7 +68,7 @@ def test_flows_of_one_seed_get_the_same_requests_and_fare_as_predicted(tmp_path)
     homes = {(one.bucket, one.key): one.primaries for one in trial.head.placements}
     first, *others = (
         [
-            (round(op.intended_s, 6), op.node, op.action, homes[op.place])
+            (round(op.intended_s, 6), op.node, op.action, homes[op.bucket_and_key])
             for op in trial.operations
             if op.mode == mode.name and not op.note
         ]

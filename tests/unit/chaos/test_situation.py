@@ -27,7 +27,7 @@ def situation(ways=(), *words, **states):
 
 def test_each_key_has_its_strict_quorum_on_one_side_of_a_split():
     split = situation(links.split([NODES[:2], NODES[2:]]))
-    assert split.sides == [NODES[:2], NODES[2:]]
+    assert split.split_sides == [NODES[:2], NODES[2:]]
     assert "30 % at n1,n2 and 70 % at n3,n4,n5" in split.describe_quorums(PRIMARIES)
 
 
@@ -50,8 +50,8 @@ def test_no_quorum_is_promised_that_needs_a_full_disk():
 
 def test_a_bridge_joins_two_sides_only_while_it_serves():
     ways = bridge(NODES[:2], "n3", NODES[3:])
-    assert situation(ways).sides == [NODES]
-    assert situation(ways, n3="paused").sides == [NODES[:2], NODES[3:]]
+    assert situation(ways).split_sides == [NODES]
+    assert situation(ways, n3="paused").split_sides == [NODES[:2], NODES[3:]]
 
 
 @given(st.sets(st.sampled_from(list(permutations(NODES, 2)))))

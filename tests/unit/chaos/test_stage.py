@@ -40,7 +40,7 @@ async def cluster() -> Cluster:
 
 
 def names(stage: TrialContext) -> list[str]:
-    return [mark.name for mark in stage.marks]
+    return [mark.name for mark in stage.events]
 
 
 FAULTS = {
@@ -69,7 +69,7 @@ async def test_a_fault_is_logged_from_edge_to_edge(cluster: Cluster, what: str) 
     assert begun_s < fault.began.from_s < fault.began.until_s < broken_s
     assert fault.ended is not None
     assert broken_s < fault.ended.from_s < fault.ended.until_s
-    assert [(mark.name, mark.at_s) for mark in stage.marks] == [
+    assert [(mark.name, mark.at_s) for mark in stage.events] == [
         ("broken", fault.began.until_s),
         ("healed", fault.ended.until_s),
     ]
@@ -177,7 +177,7 @@ async def test_two_cuts_that_begin_at_once_are_two(cluster: Cluster) -> None:
 
 async def settles(stage: TrialContext) -> bool:
     """Whether the nodes know by now whom they reach."""
-    before, eyes = len(stage.marks), cluster_of(stage).observer
+    before, eyes = len(stage.events), cluster_of(stage).observer
     asking, looks = asyncio.ensure_future(stage.wait_until_noticed()), eyes.looks
 
     async def looked_at_or_done() -> bool:
@@ -273,14 +273,14 @@ async def test_convergence_counts_from_the_later_of_healed_and_quiet(cluster: Cl
     async with breaking(stage, "cut"):
         pass
     await stage.wait_until_converged()
-    at_s = {mark.name: mark.at_s for mark in stage.marks}
+    at_s = {mark.name: mark.at_s for mark in stage.events}
     assert at_s["healed"] < at_s["quiet"]
     assert stage.converged_after_s() == at_s["converged"] - at_s["quiet"]
 
     async with breaking(stage, "cut"):
         pass
-    stage.mark("converged")
-    at_s = {mark.name: mark.at_s for mark in stage.marks}
+    stage.record_event("converged")
+    at_s = {mark.name: mark.at_s for mark in stage.events}
     assert stage.converged_after_s() == at_s["converged"] - at_s["healed"] == 1.0
 
 
@@ -385,7 +385,7 @@ async def test_a_node_that_does_not_come_back_keeps_no_other_from_it(cluster):
     with pytest.raises(NodeLost, match="n1 cannot open its store"):
         async with breaking(stage, "kill n1,n2"):
             pass
-    assert stage.serving == ("n2", "n3")
+    assert stage.serving_nodes == ("n2", "n3")
 
 
 async def test_a_crash_is_not_hidden_by_the_next_kill(cluster):

@@ -219,7 +219,9 @@ def test_the_longest_hello_fits_its_bound() -> None:
         your_marks=(LineagePoint(bytes(16), most),) * 2,
         you_are_removed=True,
     )
-    longest = encode_hello(replace(me, gate=SimpleNamespace(membership_statement=lambda _: standing)), name)
+    longest = encode_hello(
+        replace(me, gate=SimpleNamespace(membership_statement=lambda _: standing)), name
+    )
     assert len(longest) < HELLO_BYTES_MAX - 512
 
 

@@ -29,6 +29,8 @@ def test_objects_are_changed_in_one_place_which_every_companion_follows():
     users = [path for path in package.rglob("*.py") if "Table.OBJECTS" in path.read_text()]
     [store] = [path for path in users if changing.search(path.read_text())]
     methods = store.read_text().split("\n    def ")
-    alone = [one for one in methods if "_engine.commit(" in one and ".add_derived_operations(" not in one]
+    alone = [
+        one for one in methods if "_engine.commit(" in one and ".add_derived_operations(" not in one
+    ]
     # That one stores no state. It damages a record, which the derived tables then hear of.
     assert [one.partition("(")[0] for one in alone] == ["mark_lost"]

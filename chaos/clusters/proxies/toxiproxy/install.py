@@ -59,7 +59,7 @@ class ToxiproxyLocation:
     running: Address | None = None
 
     @property
-    def where(self) -> str:
+    def description(self) -> str:
         return str(self.binary or self.running)
 
 
@@ -81,7 +81,7 @@ async def find_toxiproxy(
             await _check(found)
         except (InstallFailed, MeshError, OSError) as error:
             if found.binary or environment.get("TOXIPROXY_URL"):  # the default is only a guess
-                say(f"skipping the Toxiproxy {found.how} ({found.where}): {error}")
+                say(f"skipping the Toxiproxy {found.how} ({found.description}): {error}")
         else:
             return found
     return None
@@ -121,7 +121,7 @@ async def _check(found: ToxiproxyLocation) -> None:
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         output = await run_program(
-            found.where, "-version", silence_s_max=_VERSION_S_MAX, cwd=directory
+            found.description, "-version", silence_s_max=_VERSION_S_MAX, cwd=directory
         )
         version = re.search(r"(\d+)\.(\d+)\S*", output)  # one that Go built says `git`
         if version and (int(version[1]), int(version[2])) < _VERSION_MIN:

@@ -72,8 +72,8 @@ class DynamoNodes(ProxiedDeployment):
         self._processes: dict[str, NodeProcess] = {}
         for region in dict.fromkeys(map(region_of, plan.nodes)):
             local = await cleanup.enter_async_context(self._cluster(region, command))
-            if plan.newcomers:
-                await local.add_nodes(plan.newcomers, partial(dataclasses.replace, join="ask"))
+            if plan.joining_nodes:
+                await local.add_nodes(plan.joining_nodes, partial(dataclasses.replace, join="ask"))
             self._clusters[region], self.login = local, local.credentials
             self._processes |= {
                 name_in_region(region, name): one for name, one in local.nodes.items()
@@ -104,7 +104,7 @@ class DynamoNodes(ProxiedDeployment):
 
         return LocalCluster(
             self.directory / region,
-            nodes=len(names) - plan.newcomers,
+            nodes=len(names) - plan.joining_nodes,
             base_port=self._base_port + plan.nodes.index(names[0]),
             shared=settings_of(plan),
             adjust=adjust,

@@ -1,7 +1,6 @@
 """Schemas of reports and of changes of the members, made from their structs. Pure."""
 
 import inspect
-import json
 import re
 from collections.abc import Mapping
 from typing import Any, Final
@@ -74,7 +73,7 @@ _PUBLISHED_NAMES: Final = {
     "ShareRequest": "Sharing",
     "WaitRequest": "Awaited",
 }
-_CLASS_NAME: Final = re.compile(rf"\b(?:{'|'.join(_PUBLISHED_NAMES)})\b")
+
 _ATTRIBUTE: Final = re.compile(r"^ {4}(\w+): (.+(?:\n {8}.+)*)", re.MULTILINE)
 
 
@@ -105,8 +104,23 @@ def schemas() -> Mapping[str, Json]:
 
 def _schemas_of_structs(structs: tuple[type, ...]) -> dict[str, dict[str, Any]]:
     made = msgspec.json.schema_components(structs, ref_template="#/components/schemas/{name}")[1]
-    text = _CLASS_NAME.sub(lambda name: _PUBLISHED_NAMES[name[0]], json.dumps(made))
-    return {name: _with_field_descriptions(schema) for name, schema in json.loads(text).items()}
+    _publish_names(made)
+    return {
+        _PUBLISHED_NAMES.get(name, name): _with_field_descriptions(schema)
+        for name, schema in made.items()
+    }
+
+
+def _publish_names(part: object) -> None:
+    """Replace class names by `_PUBLISHED_NAMES` in all titles and references."""
+    if isinstance(part, dict):
+        for field in "title", "$ref":
+            if isinstance(text := part.get(field), str):
+                path, slash, name = text.rpartition("/")
+                part[field] = path + slash + _PUBLISHED_NAMES.get(name, name)
+        part = [*part.values()]
+    for inner in part if isinstance(part, list) else ():
+        _publish_names(inner)
 
 
 def _with_field_descriptions(schema: dict[str, Any]) -> dict[str, Any]:

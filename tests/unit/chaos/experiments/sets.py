@@ -99,7 +99,7 @@ class Sets:
         ]
 
     def trial(self) -> Trial:
-        places = sorted({operation.place for operation in self.operations})
+        places = sorted({operation.bucket_and_key for operation in self.operations})
         told = Told(
             head={
                 "modes": self.modes,

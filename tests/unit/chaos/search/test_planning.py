@@ -43,7 +43,7 @@ def make_run(texts, case=BASELINE, *, fails=False, **fields):
 
 
 def singles(texts, kinds=SEARCHED_KINDS, nodes=NODES, **fields):
-    return Planner(nodes, kinds).list_singles(make_run(texts, **fields))
+    return Planner(nodes, kinds).list_single_faults(make_run(texts, **fields))
 
 
 @pytest.mark.parametrize("kind", [*POSSIBLE_KINDS, CallerFault.KILL.kind])

@@ -14,7 +14,7 @@ from chaos.errors import ClusterError
 from chaos.experiments.catalogue import index
 from chaos.experiments.trial.plan import PARTITIONS
 from chaos.workloads.blind import UNSETTLED_MAX, BlindWrites
-from chaos.workloads.bulk import ManyWrites
+from chaos.workloads.bulk import BulkWrites
 from chaos.workloads.cart import ITEMS_MAX, ShoppingCarts
 from chaos.workloads.claims import NameClaims
 from chaos.workloads.clients.lab_client import LabClient, RequestLog
@@ -42,7 +42,7 @@ ALL: dict[str, Callable[[], Workload]] = {
     "deletes": lambda: Deletes(MODE),
     "blind": lambda: BlindWrites(MODE),
     "claims": lambda: NameClaims(MODE),
-    "bulk": lambda: ManyWrites(MODE, keys=4, each=2),
+    "bulk": lambda: BulkWrites(MODE, keys=4, each=2),
 }
 
 

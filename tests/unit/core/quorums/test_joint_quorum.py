@@ -95,16 +95,16 @@ def test_an_empty_newcomer_is_an_answer_even_without_notfound_ok():
 def test_not_found_needs_a_quorum_of_both_sets(old, new, order, basic_quorum, data):
     quorum = ReadQuorum(n=3, r=2, notfound_ok=False, basic_quorum=basic_quorum)
     tally = asking(ReadTally, quorum, old, new)
-    said = {"missing": set(), "failed": set(), "succeeded": set()}
+    calls = {"record_not_found": set(), "record_failure": set(), "record_success": set()}
     for node in (node for node in order if node in old | new):
-        outcome = data.draw(st.sampled_from(["missing", *said]))
-        said[outcome].add(node)
+        outcome = data.draw(st.sampled_from(["record_not_found", *calls]))
+        calls[outcome].add(node)
         tell(getattr(tally, outcome), node)
         if tally.verdict is not QuorumVerdict.PENDING:
             break
     assert tally.verdict is not QuorumVerdict.PENDING
     if tally.has_only_not_found:
-        assert not said["succeeded"]
-        assert min(len(old & said["missing"]), len(new & said["missing"])) >= 2
+        assert not calls["record_success"]
+        assert min(len(old & calls["record_not_found"]), len(new & calls["record_not_found"])) >= 2
     else:
-        assert said["succeeded"] or said["failed"]
+        assert calls["record_success"] or calls["record_failure"]

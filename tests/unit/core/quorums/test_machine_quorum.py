@@ -91,11 +91,13 @@ def test_a_read_is_lost_with_the_answer_of_its_second_machine(sets):
 
 @moving_or_not
 @pytest.mark.parametrize("notfound_ok", [True, False])
-@pytest.mark.parametrize("last", ["missing", "failed"])
+@pytest.mark.parametrize("last", ["record_not_found", "record_failure"])
 def test_one_machine_alone_does_not_decide_that_a_key_is_missing(sets, notfound_ok, last):
     tally = reading(sets, notfound_ok=notfound_ok, basic_quorum=True)
     tally.record_not_found("a1")
     tally.record_not_found("a2")
     assert tally.verdict is QuorumVerdict.PENDING
     getattr(tally, last)("b1")
-    assert (tally.verdict is QuorumVerdict.MET or tally.has_only_not_found) == (last == "record_not_found")
+    assert (tally.verdict is QuorumVerdict.MET or tally.has_only_not_found) == (
+        last == "record_not_found"
+    )

@@ -240,7 +240,11 @@ def test_write_tally_agrees_with_a_model(
     st.integers(0, 4),
     st.booleans(),
     st.booleans(),
-    st.lists(st.sampled_from(["succeeded", "missing", "failed"]), min_size=1, max_size=4),
+    st.lists(
+        st.sampled_from(["record_success", "record_not_found", "record_failure"]),
+        min_size=1,
+        max_size=4,
+    ),
 )
 def test_read_of_primaries_only_is_met_by_good_answers_and_settles(
     r: int, pr: int, notfound_ok: bool, basic_quorum: bool, answers: list[str]

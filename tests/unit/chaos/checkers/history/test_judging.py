@@ -132,7 +132,7 @@ def test_the_proof_that_a_key_is_not_linearizable_names_its_lines() -> None:
 
 def test_a_search_that_is_given_up_decides_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
-        history_check, "check", lambda operations: history_check.SearchGivenUp(steps=1)
+        history_check, "check_linearizable", lambda operations: history_check.SearchGivenUp(steps=1)
     )
     found = judged(OLD, NEW, shows("new"))
     assert verdict_for_level(found, "linearizable") is OPEN

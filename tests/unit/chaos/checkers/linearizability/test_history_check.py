@@ -12,8 +12,8 @@ from chaos.checkers.linearizability.history_check import (
     Linearizable,
     NotLinearizable,
     SearchGivenUp,
-    check,
     check_each_key,
+    check_linearizable,
 )
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.checkers.recordings.values import TaggedValue
@@ -23,13 +23,13 @@ INFO, FAIL = Outcome.INFO, Outcome.FAIL
 
 
 def _refuted(story: ByHand, initial: str | None = None) -> NotLinearizable:
-    result = check(story.operations, initial)
+    result = check_linearizable(story.operations, initial)
     assert isinstance(result, NotLinearizable)
     return result
 
 
 def _order(story: ByHand, initial: str | None = None) -> tuple[int, ...]:
-    result = check(story.operations, initial)
+    result = check_linearizable(story.operations, initial)
     assert isinstance(result, Linearizable)
     return result.order
 
@@ -38,7 +38,7 @@ def _order(story: ByHand, initial: str | None = None) -> tuple[int, ...]:
 
 
 def test_no_operations_have_an_order() -> None:
-    assert check([]) == Linearizable(order=())
+    assert check_linearizable([]) == Linearizable(order=())
 
 
 def test_reads_under_way_with_a_write_may_or_may_not_show_it() -> None:
@@ -213,7 +213,7 @@ def test_the_proof_is_small_however_long_the_history() -> None:
 def test_a_search_without_steps_left_says_that_it_does_not_know() -> None:
     story = ByHand()
     _honest(story, 100, random.Random(1))
-    assert check(story.operations, steps_max=50) == SearchGivenUp(steps=50)
+    assert check_linearizable(story.operations, steps_max=50) == SearchGivenUp(steps=50)
 
 
 # ---- at length
@@ -244,7 +244,7 @@ def _honest(story: ByHand, count: int, rng: random.Random, clients: int = 8) -> 
 def test_ten_thousand_operations_of_an_honest_register_have_an_order() -> None:
     story = ByHand()
     _honest(story, 10_000, random.Random(7))
-    result = check(story.operations, steps_max=4 * len(story.operations))
+    result = check_linearizable(story.operations, steps_max=4 * len(story.operations))
     assert isinstance(result, Linearizable)
 
 
@@ -296,7 +296,7 @@ def _explains(order: Sequence[Operation]) -> bool:
 
 @given(_histories())
 def test_the_search_agrees_with_trying_all_orders(operations: list[Operation]) -> None:
-    result = check(operations)
+    result = check_linearizable(operations)
     has_an_order = _has_an_order(operations) or all(o.outcome is not Outcome.OK for o in operations)
     assert isinstance(result, Linearizable) == has_an_order
     if isinstance(result, Linearizable):
@@ -307,7 +307,7 @@ def test_the_search_agrees_with_trying_all_orders(operations: list[Operation]) -
 def test_a_proof_proves_by_itself_and_nothing_in_it_can_be_spared(
     operations: list[Operation],
 ) -> None:
-    result = check(operations)
+    result = check_linearizable(operations)
     if not isinstance(result, NotLinearizable):
         return
     proof = [operations[index] for index in result.operations]

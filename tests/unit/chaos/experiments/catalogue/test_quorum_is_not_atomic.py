@@ -112,7 +112,7 @@ def test_of_keys_whose_search_was_given_up_nothing_is_said(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def give_up(operations: Iterable[Operation]) -> dict[tuple[str, str], SearchGivenUp]:
-        return {op.place: SearchGivenUp(steps=1) for op in operations}
+        return {op.bucket_and_key: SearchGivenUp(steps=1) for op in operations}
 
     made_up = told()
     went_back(made_up, "k1")

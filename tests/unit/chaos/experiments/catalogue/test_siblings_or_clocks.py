@@ -19,7 +19,7 @@ SIBLINGS = VARIANTS[-1]
 
 
 def kept(variant: SetVariant) -> Kept:
-    bucket, key = variant.place
+    bucket, key = variant.bucket_and_key
     return Kept(variant.mode, bucket, key)
 
 
@@ -50,7 +50,7 @@ def concluded(sets: Sets) -> Findings:
 
 
 def test_no_two_variants_share_a_set() -> None:
-    assert len({variant.place for variant in VARIANTS}) == len(VARIANTS)
+    assert len({variant.bucket_and_key for variant in VARIANTS}) == len(VARIANTS)
 
 
 def test_clocks_lose_and_siblings_keep() -> None:
@@ -103,7 +103,7 @@ def test_a_loss_by_the_split_is_drawn_with_the_write_that_hid_it():
     sets = torn()
     [lanes] = concluded(sets).lanes
     lost, rival = (sets.operations[index] for index in lanes.highlight)
-    assert (lost.place, lost.client, rival.client) == (LOCKED.place, "c1", "c4")
+    assert (lost.bucket_and_key, lost.client, rival.client) == (LOCKED.bucket_and_key, "c1", "c4")
     assert lanes.operations == (lost.based_on, lost.index, rival.based_on, rival.index)
 
 

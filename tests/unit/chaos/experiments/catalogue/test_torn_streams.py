@@ -19,7 +19,7 @@ from chaos.experiments.catalogue.torn_streams import (
     TURNS,
     TornStreams,
     classify_error,
-    draw_turns,
+    draw_link_faults,
 )
 from chaos.faults.links import Link
 from chaos.workloads.clients.lab_client import NEVER_RETURNED
@@ -96,7 +96,7 @@ def test_where_the_system_does_not_tell_of_files_there_is_no_rule_about_them() -
 def test_each_turn_concerns_half_of_the_links_and_kinds_are_evenly_many() -> None:
     among = [Link(a, b) for a in NODES for b in NODES if a != b]
     of_clients = [Link("c1", node) for node in NODES]
-    drawn = [*draw_turns(Random(1), among, of_clients)]
+    drawn = [*draw_link_faults(Random(1), among, of_clients)]
     assert len(drawn) == TURNS
     for turn in drawn:
         directions = {one for fault in turn for one in fault.directions(NODES, ["c1"])}
@@ -107,7 +107,9 @@ def test_each_turn_concerns_half_of_the_links_and_kinds_are_evenly_many() -> Non
 
 def test_the_same_seed_draws_the_same_turns() -> None:
     links = [Link("n1", "n2"), Link("n2", "n1")]
-    assert [*draw_turns(Random(7), links, links)] == [*draw_turns(Random(7), links, links)]
+    assert [*draw_link_faults(Random(7), links, links)] == [
+        *draw_link_faults(Random(7), links, links)
+    ]
 
 
 @pytest.mark.parametrize(
