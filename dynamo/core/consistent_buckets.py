@@ -1,8 +1,9 @@
 """The objects of a consistent bucket: what each ordered operation does to the state of a key.
 
-A stored value has a stamp (`versioning/stamps.py`) and a *version*: the dot of the write that made
-its content. A new coordinator writes the same content again, under a new dot and stamp but with the
-old version. Clients see only the version, as their ETag and context:
+A stored value has a *stamp*, its position in the key's order (`versioning/stamps.py`), and a
+*version*: the dot of the write that made its content. A new coordinator writes the same content
+again, under a new dot and stamp but with the old version. Clients see only the version, as their
+ETag and context:
 
                          dot    stamp     version   a client sees
     PUT x through a      a:1    term 1    a:1       x, with the context {a: 1}
@@ -96,7 +97,7 @@ def state_after_operation(
 
 
 class _KeyInOrder:
-    """A key at the position of one ordered update.
+    """A key's state as one linearizable update finds it, with the operations on that state.
 
     Attributes:
         live: its object; None if it is absent, deleted or expired.
@@ -157,7 +158,7 @@ class _KeyInOrder:
         return UpdateOutcome(after, [Result(reason=outcome)], is_changed=True, is_stamped=True)
 
     def keep(self, result: Result) -> UpdateOutcome:
-        """Change nothing, but make sure that what the result rests on is final (rule 6)."""
+        """Keep the content, but rewrite it if a failed write could still replace it (rule 6)."""
         found = self._found
         if found is None:
             return UpdateOutcome(self._state, [result])
@@ -169,7 +170,7 @@ class _KeyInOrder:
         return UpdateOutcome(self._write(value, found.version), [result], is_stamped=True)
 
     def _as_resource(self) -> ResourceState:
-        # Reports of a key, on which the console writes, have its whole clock as their context.
+        # The console writes with the context from a key report, which is the key's whole clock.
         found, clock = self._found, self._state.context()
         if found is None or self.live is None:
             is_deleted = found is not None and is_tombstone(found.value)

@@ -4,7 +4,7 @@ A key is three byte strings: bucket type, bucket and key. Its encoding puts a le
 the first two. That makes it unambiguous and gives all keys of a bucket one prefix, so a bucket is
 one contiguous range of a partition.
 
-In a bucket that was flushed, a *tag* with the generation stands before the key's name
+Each flush of a bucket begins a new generation. A *tag* with its number then precedes the key's name
 (`objects/generations.py`). It changes neither the key's partition nor its `Key`.
 """
 

@@ -20,9 +20,9 @@ differing keys among 100,000 cost about 150 hashes.
 Two different sets of keys have equal digests by accident once in 2**64 cases. A client could build
 such sets on purpose, but would only hide differences between keys that it may write anyway.
 
-Writes go on while the levels are read one after the other. A level that no longer matches the one
-above may lead to keys that do not differ, which their comparison shows, or miss one that does,
-which the next comparison finds.
+Writes go on while the tree's levels are read one after the other. A level that no longer matches
+the one above may lead to keys that do not differ, which their comparison shows, or miss one that
+does, which the next comparison finds.
 """
 
 import sys

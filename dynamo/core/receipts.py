@@ -78,7 +78,8 @@ class QuorumTrace:
         hints: hints that the coordinator keeps itself because no stand-in was available.
         forwarded_by: the node that received the request, if not the coordinator.
         hop_ms: time that forwarding to the coordinator and back added.
-        term: the coordinator's term, if the write was ordered. It rises with each new coordinator.
+        term: the coordinator's Paxos term, if the write was linearizable. It rises with each new
+            coordinator.
     """
 
     coordinator: NodeId

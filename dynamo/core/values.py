@@ -9,10 +9,10 @@ Link = tuple[bytes, bytes, bytes]
 
 VALUE_ENTRIES_MAX = 4096
 """The most metadata entries, links and index entries of a value, each. Bounds the memory that a
-malformed head can claim: msgpack allocates the declared length of every nested array."""
+malformed value header can claim: msgpack allocates the declared length of every nested array."""
 
 TOUCH_TYPE = "touch"
-"""The content type of a tombstone that is a touch (`objects/touches.py`).
+"""The content type of a *touch*, a TTL change that is stored as a tombstone (`objects/touches.py`).
 
 Other tombstones have none.
 """
@@ -52,7 +52,7 @@ class Value:
             write it.
         deleted: this is a tombstone; the body and metadata are empty.
         policy: whether its bucket kept siblings or showed the latest value when it was written
-            (`objects/conflicts.py`). None if that is not recorded, as by releases up to 0.5.0.
+            (`objects/conflicts.py`). None if unknown: releases up to 0.5.0 did not record it.
 
     Texts hold header bytes decoded with `surrogateescape`.
     """

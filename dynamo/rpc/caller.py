@@ -198,7 +198,7 @@ class OutgoingConnection(PeerConnection):
 
     @property
     def _written_id(self) -> int:
-        """The last call that was passed to the transport. The outbox has a frame for each other."""
+        """The id of the last call passed to the transport. Later calls are still in the outbox."""
         return self._last_id - len(self._outbox)
 
     def _is_full(self) -> bool:

@@ -1,6 +1,6 @@
 """A framed connection, the common base of both ends, and the set of open connections.
 
-The first frame is the handshake. All frames written in one tick of the event loop leave in one
+The first frame is the handshake. All frames written in one iteration of the event loop leave in one
 system call. Malformed bytes end the connection. This is an `asyncio.Protocol` because streams cost
 18 us per call instead of 4.
 """
@@ -38,7 +38,7 @@ class PeerWarnings:
         if len(self._last_s) >= WARNED_PEERS_MAX:
             oldest = next(iter(self._last_s))
             if now_s - self._last_s[oldest] < WARNING_PAUSE_S:
-                return  # One host under ever new names must not fill the log.
+                return  # A host that keeps changing its name must not fill the log.
             del self._last_s[oldest]
         self._last_s[peer] = now_s
         log.warning(message, extra={"peer": peer, "address": address, "reason": reason})
@@ -53,7 +53,7 @@ class PeerConnections:
         protocol_errors: connections ended for malformed bytes.
         closed: shutting down, or shut down.
         warnings: logs problems with peers.
-        proven_by: what the certificate at the other end of a transport proves.
+        proven_by: returns the name in the peer's certificate, given a transport.
     """
 
     def __init__(self) -> None:
@@ -181,14 +181,14 @@ class PeerConnection(asyncio.Protocol):
     # -- out --
 
     def write(self, frame: bytes) -> None:
-        """Send `frame` at the end of this tick, with all others of the tick."""
+        """Queue `frame`. All frames of one event loop iteration are sent together."""
         if not self._outbox:
             self._loop.call_soon(self.flush)
         self._outbox.append(frame)
         self._unsent_bytes += len(frame)
 
     def flush(self) -> None:
-        """Pass the frames of this tick to the transport."""
+        """Pass the queued frames to the transport."""
         outbox = self._outbox
         transport = self._transport
         if not outbox or transport is None or self._ended or transport.is_closing():

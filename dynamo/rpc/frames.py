@@ -142,7 +142,7 @@ class FrameEncoder:
         sent_ms: int,
         is_level_1: bool = False,
     ) -> bytes:
-        """The frame of a request, perhaps for a program that knows only level 1.
+        """The frame of a request. `is_level_1` omits the fields that release 0.1.0 does not know.
 
         Raises:
             BadRequest: the request is too large.

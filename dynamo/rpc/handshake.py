@@ -14,9 +14,10 @@ goes into the map `extras`, which release 0.1.0 neither sends nor reads. It has 
 `ReleaseInfo`, and the encoded `MembershipStatement` by which the `HandshakeGate` judges the other
 end. A refusal has it only if the gate refused. A reason names both nodes, because both log it.
 
-Starts distinguish two processes with one node id (`instances.py`), and a detached clone from its
-original (`core/cluster/lineage.py`). Release 0.1.0 is checked by its starts alone; every later
-release must send a `MembershipStatement`. That release has no TLS, and is refused above level 1.
+A *start* is the id of a data directory plus a random number for one process start. Starts
+distinguish two processes with one node id (`instances.py`), and a detached clone from its original
+(`core/cluster/lineage.py`). Release 0.1.0 is checked by its starts alone; every later release must
+send a `MembershipStatement`. That release has no TLS, and is refused above feature level 1.
 
 Requests carry their age relative to the hello (`transit.py`).
 """
@@ -72,11 +73,11 @@ class Identity:
         node_id: its id.
         cluster: the name of its cluster.
         cluster_fingerprint: the settings that must be equal on all nodes, as readable text.
-        lineage: the lineage of its data directory; the last start is that of this process.
+        lineage: the start history of its data directory; the last start is that of this process.
         address: where peers reach it.
-        record_of: returns the record that it has of a node.
-        gate: judges other nodes.
-        program: returns its version and levels.
+        record_of: returns the member record that it has of a node.
+        gate: decides which peers belong to the cluster.
+        program: returns its release and feature levels.
         requires_tls: it takes only nodes that have shown a certificate.
     """
 
@@ -91,7 +92,7 @@ class Identity:
     requires_tls: bool = False
 
     def last_start_of(self, node: NodeId) -> bytes:
-        """The last start that this node knows of another; empty if unknown."""
+        """The id of a peer's last process start that this node knows; empty if unknown."""
         record = self.record_of(node)
         return b"" if record is None else record.start
 
@@ -272,7 +273,7 @@ def _statement_in(more: list[object]) -> MembershipStatement | None:
 
 
 def _program_in(more: list[object]) -> ReleaseInfo:
-    """The program that the last parts of a hello or welcome name."""
+    """The release and feature levels announced in the last parts of a hello or welcome."""
     match more:
         case [{"version": str(version), "can": int(can), "at": int(at)}, *_] if 0 < at <= can:
             return ReleaseInfo(_printable(version), can, at)
@@ -280,7 +281,7 @@ def _program_in(more: list[object]) -> ReleaseInfo:
 
 
 def _program_refusal(me: Identity, node: NodeId, process: PeerProcess, proven: str | None) -> str:
-    """Why one of two nodes is too old for the other, or only pretends to be; "" if neither."""
+    """Why one node's release is too old for the other, or the peer poses as 0.1.0; "" if not."""
     if process.statement is None and (proven is not None or process.program != ReleaseInfo()):
         return f"{node} is newer than version 0.1.0, but has not told {me.node_id} its standing"
     (old, old_node), (new, new_node) = sorted(

@@ -40,7 +40,7 @@ class PeerProcessRegistry:
 
     Attributes:
         silence_s: a process that was silent for this long loses its claim.
-        on_enter: called with the program of each connection that is accepted, before it is used.
+        on_enter: called with the peer's release for each accepted connection, before it is used.
     """
 
     def __init__(self, silence_s: float) -> None:
@@ -73,12 +73,12 @@ class PeerProcessRegistry:
         return None
 
     def release_of(self, node: NodeId) -> ReleaseInfo | None:
-        """The program of a node, as of its last handshake; None without a connection."""
+        """The release that a node runs, as of its last handshake; None without a connection."""
         claims = self._id_holders.get(node)
         return next(reversed(claims)).process.program if claims else None
 
     def disconnect_below_level(self, level: int) -> None:
-        """End the connections of programs that do not know a level."""
+        """End the connections of peers whose release does not support this feature level."""
         self.disconnect_unwanted(lambda claim: claim.process.program.can < level)
 
     def disconnect_unwanted(self, is_refused: Callable[[NodeIdHolder], bool]) -> None:
@@ -95,7 +95,7 @@ class PeerProcessRegistry:
             self._id_holders.pop(claim.node, None)
 
     def record_duplicate(self, node: NodeId, address: str, now_s: float) -> None:
-        """Record a second process with the id of `node`, at `address` by its own account."""
+        """Record a second process with the id of `node`, at the `address` that it announced."""
         self._forget_duplicates(now_s)
         self._duplicates[node] = (address, now_s)
 

@@ -22,14 +22,14 @@ this node (`on_hello`).
 """
 
 REDIALS_AT_ONCE = 8
-"""Peers that were silent at their last dial take turns, so with more of them each waits longer.
+"""The most concurrent dials to peers whose last dial got no answer. Further such dials queue.
 
-A busy node that dials a hundred peers at once ends no handshake in time, and the next attempts keep
-it as busy. A peer that restarts refuses dials at once, and so waits for no turn.
+A busy node that dials a hundred peers at once completes no handshake in time, and the next attempts
+keep it as busy. A peer that restarts refuses dials at once, so dials to it do not queue.
 """
 
 _SILENT_S = 0.5
-"""A dial that took this long to fail has met silence."""
+"""A dial that took this long to fail counts as unanswered, not as refused."""
 
 
 class Dialler(Protocol):
@@ -87,7 +87,7 @@ class PeerLink:
                 self.attempt = self.attempt or self._loop.create_future()
                 began_s, caller = self._loop.time(), await self._dial()
             was_silent = caller is None and self._loop.time() - began_s >= _SILENT_S
-            # A connection that ended sooner counts as a failed dial.
+            # A connection that lasted less than `REDIAL_S_MAX` counts as a failed dial.
             if caller is not None and await self._hold(caller) >= REDIAL_S_MAX:
                 redial_s = REDIAL_S_MIN
             del caller  # frees its buffers

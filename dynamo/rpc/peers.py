@@ -158,7 +158,7 @@ class Peers(OutgoingState):
         return {node: why for node, why in self._refusals().items() if why.name_taken_at}
 
     def outdated_refusals(self) -> dict[NodeId, HandshakeRefused]:
-        """The refusals of peers that know a later start of this node than its own data does."""
+        """The refusals of peers that remember a start of this node that its own disk lacks."""
         return {node: why for node, why in self._refusals().items() if why.outdated}
 
     def _refusals(self) -> dict[NodeId, HandshakeRefused]:

@@ -50,7 +50,7 @@ class Wire(Protocol):
 
 
 class TcpWire:
-    """The real network. With certificates it takes TLS, and dials with it if told to."""
+    """The real network. With certificates it accepts TLS, and dials with TLS if `dials_tls`."""
 
     def __init__(
         self, certificates: Certificates | None = None, *, dials_tls: bool = False

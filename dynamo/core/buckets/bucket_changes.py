@@ -1,6 +1,6 @@
-"""The changes to one bucket's properties, a fact in which each property has its own revision.
+"""One bucket's property changes, as a gossiped fact in which each property has its own revision.
 
-Two facts of one bucket are joined: each property keeps its latest value, and everything older than
+Two facts of one bucket are merged: each property keeps its latest value, and everything older than
 the latest reset is dropped. So all nodes end with the result of applying all changes and resets in
 the order of their revisions, and simultaneous changes of different properties are all kept.
 
@@ -8,8 +8,8 @@ the order of their revisions, and simultaneous changes of different properties a
             the revision of the latest reset, then the properties set since, grouped by revision,
             oldest first; names and values are JSON text
 
-Up to format 2 the body was one JSON object that replaced older facts. It is read as a reset and a
-change, both with the revision of the fact.
+Up to data format 2 the body was one JSON object that replaced older facts. It is read as a reset
+and a change, both with the revision of the fact.
 """
 
 from collections import defaultdict
@@ -146,7 +146,7 @@ def _fact(name: bytes, changes: BucketChanges) -> Fact:
 
 
 def decode_changes(fact: Fact) -> BucketChanges:
-    """The inverse of `encode_changes`; also reads facts of format 2.
+    """The inverse of `encode_changes`; also reads the JSON bodies of data format 2.
 
     Raises:
         CodecError: malformed. The JSON of the values is only checked by `properties`.
@@ -194,7 +194,7 @@ def _revision(number: int, by: str) -> Revision:
 
 
 def join_changes(one: Fact, other: Fact) -> Fact:
-    """The join of two facts about one bucket.
+    """Merge two gossiped facts with the property changes of one bucket.
 
     Raises:
         CodecError: one of them is malformed.

@@ -1,9 +1,9 @@
 """Bucket types created while the cluster runs, and the gossiped fact about each.
 
-A type is created, may be created anew, and is then activated. Buckets of it can exist from then on,
-so an active type never changes; changes to its properties are separate facts. An active type wins
-over every inactive one, so a node that creates it anew before it has heard of the activation
-changes nothing.
+A type is created, may be redefined by creating it again, and is then activated. Buckets of it can
+exist from then on, so an active type never changes; changes to its properties are separate facts.
+An active type wins over every inactive one, so a node that creates it anew before it has heard of
+the activation changes nothing.
 """
 
 from collections.abc import Mapping
@@ -63,7 +63,7 @@ def check_type_name(name: bytes) -> None:
 
 
 def type_fact_name(name: bytes) -> bytes:
-    """The name of the fact about a type."""
+    """The name of the gossiped fact that holds a bucket type."""
     return TYPE + name
 
 

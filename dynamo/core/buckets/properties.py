@@ -58,7 +58,7 @@ class Properties:
     The class has no `__slots__`, because it caches derived values.
 
     Attributes:
-        rw: None if it was never set; `everything` then has the default.
+        rw: None if it was never set; `everything` then shows Riak's default for it.
         everything: all properties by name, with their JSON values, without the bucket's name.
     """
 
@@ -222,8 +222,8 @@ class Properties:
     def _check_consistent(self, asked: RequestOptions) -> None:
         """Refuse the options that would weaken a consistent bucket.
 
-        Its own quorums are raised to a majority instead. They can be lower only if two nodes have
-        changed `n_val` and a quorum at the same time.
+        The bucket's own quorums are not refused, but raised to a majority. They can be lower only
+        if two nodes have changed `n_val` and a quorum at the same time.
         """
         n, counts = self.n_val, {"r": asked.r, "w": asked.w, "rw": asked.rw}
         weak = [

@@ -129,7 +129,7 @@ class PropertyRegistry:
         return self._buckets.get(bucket) or self._types.get(bucket[0])
 
     def known_properties_of(self, bucket: Bucket) -> Properties | None:
-        """Like `properties_of`, but also for inactive types, which other nodes may have active."""
+        """Like `properties_of`, but also for inactive types, which may be active elsewhere."""
         return self.properties_of(bucket) or self._inactive_types.get(bucket.bucket_type)
 
     def properties_in_use(self) -> dict[Bucket, Properties]:
@@ -142,7 +142,7 @@ class PropertyRegistry:
     # -- types -----------------------------------------------------------------------------------
 
     def add_built_in(self) -> None:
-        """Add the type `redis`, which nodes of level 1 do not know.
+        """Add the type `redis`, which nodes of feature level 1 do not know.
 
         A type of the same name in the settings, or created at run time, overrides it.
         """
@@ -195,7 +195,7 @@ class PropertyRegistry:
         return {name: active[name] for name in sorted(active, key=_default_first)}
 
     def creation_fact(self, name: bytes, given: Mapping[str, object], by: NodeId) -> Fact:
-        """The fact that creates an inactive type. Does not apply it.
+        """The fact to gossip that creates an inactive bucket type. Does not apply it.
 
         Raises:
             BadRequest: the name or a property is invalid, the type is active, or there are too
@@ -219,7 +219,7 @@ class PropertyRegistry:
         return self._type_fact(made, by)
 
     def activation_fact(self, name: bytes, by: NodeId) -> Fact:
-        """The fact that activates a created type. Does not apply it."""
+        """The fact to gossip that activates a created bucket type. Does not apply it."""
         return self._type_fact(self._created_types[name].bucket_type.as_active(), by)
 
     def is_created(self, name: bytes) -> bool:
@@ -227,7 +227,7 @@ class PropertyRegistry:
         return name in self._created_types and name not in self._settings
 
     def inactive_type_fact(self, name: bytes) -> Fact:
-        """The fact about a created type that can be activated.
+        """The gossiped fact of a bucket type that was created at run time, and so can be activated.
 
         Raises:
             BadRequest: there is no such type, or the settings have it as inactive.
@@ -327,7 +327,7 @@ class PropertyRegistry:
     # -- facts -----------------------------------------------------------------------------------
 
     def decode(self, fact: Fact) -> DecodedFact:
-        """Decode and check a fact about properties or a type.
+        """Decode and check a gossiped fact that holds property changes or a bucket type.
 
         Raises:
             CodecError: malformed or invalid.

@@ -1,1 +1,1 @@
-"""The shared view of the cluster: facts, members, the ring, and failure detection."""
+"""The shared view of the cluster: gossiped metadata, members, the ring, and failure detection."""

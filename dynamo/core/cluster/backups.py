@@ -1,9 +1,10 @@
 """Decides whether the backups of single nodes are close enough in time to restore a cluster.
 
-Between the backups of two nodes, a key may move from the later one to the earlier one, or be
-deleted and its tombstone collected. Restored together, they would lose the key or bring it back. So
-a node keeps what it has handed over, copies and tombstones, for `backup_window_s` at least. Backups
-belong together if none contains a change made more than `backup_window_s` after another began.
+Between the backups of two nodes, a key may move from the node that is backed up later to the other,
+or be deleted and its tombstone collected. Restored together, they would lose the key or bring it
+back. So a node keeps what it has handed over, copies and tombstones, for `backup_window_s` at
+least. Backups belong together if none contains a change made more than `backup_window_s` after
+another began.
 
 Each restored node gossips when the data of its backup last changed. The latest instant wins.
 """

@@ -37,8 +37,9 @@ class ClockAgreement(NamedTuple):
 
     Attributes:
         offset: the range of offsets that no majority of the votes contradicts.
-        tie_ms: half of the votes are at least so far ahead of the other half.
-        passed_ms: an offset that a majority of all machines has reached, even if some did not vote.
+        tie_ms: if the votes split in two halves, the least gap between their clocks; else 0.
+        passed_ms: an offset that the clocks of a majority have surely reached. The majority is of
+            all machines, including those that did not vote.
     """
 
     offset: ClockOffset = ClockOffset(-math.inf, math.inf)

@@ -1,4 +1,4 @@
-"""JSON in the bodies of facts: limited in size, and strict, so that all nodes read the same."""
+"""JSON in gossiped facts: limited in size, and parsed strictly, so that all nodes read the same."""
 
 import json
 import math

@@ -1,12 +1,12 @@
 """Facts, the named and versioned records that gossip spreads, and a node's registry of them.
 
-Two facts of one name are joined. The one with the higher version replaces the other, unless their
-kind has a join of its own. So nodes that exchange facts in any order, any number of times, end up
-with equal registries (Dynamo 4.8.1: "an eventually consistent view of membership"). The registry
-does not interpret facts: member records, bucket types and bucket properties define their names,
-versions and bodies.
+Two facts of one name are merged (*joined*). The one with the higher version replaces the other,
+unless their kind has a merge function of its own. So nodes that exchange facts in any order, any
+number of times, end up with equal registries (Dynamo 4.8.1: "an eventually consistent view of
+membership"). The registry does not interpret facts: member records, bucket types and bucket
+properties define their names, versions and bodies.
 
-Facts come from peers, so each is decoded by its declared shape. Without one, a decoder allocates
+Facts come from peers, so each is decoded against a declared type. Without one, a decoder allocates
 memory for every list that the bytes announce, however deeply they are nested.
 """
 
@@ -257,7 +257,7 @@ class FactExchange:
         fingerprints: list[bytes],
         bytes_max: int = PIECE_BYTES_MAX,
     ) -> None:
-        """Start with the digest of the other registry.
+        """Start from the names and fingerprints of the peer's facts (`FactRegistry.digest`).
 
         If the facts of one name differ, both sides send theirs, because a fingerprint does not tell
         which is newer.

@@ -82,7 +82,7 @@ class FailureDetector:
     Attributes:
         expected_s: the interval at which heartbeats are sent.
         suspect_phi: peers are suspected from this phi on.
-        pause_s: additional silence that never counts.
+        pause_s: how much longer than usual a peer may be silent before that counts against it.
         down_after_s: a peer suspected for this long is reported as `DOWN` instead of `SUSPECT`. The
             store treats both alike.
     """

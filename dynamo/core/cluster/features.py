@@ -1,6 +1,6 @@
 """The features that need a minimum cluster level (`cluster/levels.py`).
 
-The levels of messages and storage formats are declared with them, not here.
+Each message and each storage format declares its own minimum level, and is not listed here.
 """
 
 import enum

@@ -53,7 +53,8 @@ class LagDetector:
     ) -> None:
         """Update `is_lagging` by comparing this node's delay with the delays of its peers.
 
-        A peer's unknown delay (None) counts as a long one. `is_needed` says that most nodes lag.
+        A peer's unknown delay (None) counts as a long one. `is_needed` says that the cluster cannot
+        avoid this node, as when most nodes lag; the shortest probation then applies.
         """
         self._slow_checks = self._slow_checks + 1 if delay_s > DELAY_S_MAX else 0
         usual_s = median_low([delay_s, *(math.inf if one is None else one for one in peers_s)])

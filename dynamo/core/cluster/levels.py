@@ -1,6 +1,6 @@
-"""The level of a cluster: which messages and stored values its nodes may make.
+"""The feature level of a cluster: which messages its nodes may send, and what they may store.
 
-Release 0.N.0 knows the levels up to N. A program sends and stores only what its cluster's
+Release 0.N.0 knows the levels up to N. A node sends and stores only what its cluster's
 level allows, so nodes are upgraded one by one. `node/membership/upgrade.py` raises the level.
 """
 
@@ -29,8 +29,8 @@ class ReleaseInfo(NamedTuple):
 
     Attributes:
         version: the release's version.
-        can: the highest level that it knows.
-        at: the level that it is prepared for. It refuses programs that do not know this level.
+        can: the highest feature level that the release supports.
+        at: the level that the node is prepared for. It refuses peers that do not support it.
     """
 
     version: str = "0.1.0"
@@ -39,12 +39,12 @@ class ReleaseInfo(NamedTuple):
 
 
 class UpgradeStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """Whether the level of a cluster can be raised.
+    """Whether the feature level of a cluster can be raised.
 
     Attributes:
-        level: of the cluster.
+        level: the cluster's current feature level.
         level_max: the highest level that the asked node knows.
-        obstacles: the nodes that are down or too old for it, each with its reason.
+        obstacles: the nodes that are down or too old for `level_max`, each with its reason.
         warnings: what the new level changes for existing buckets.
     """
 

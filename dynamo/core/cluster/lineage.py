@@ -10,23 +10,23 @@ state or on a clone. It notes that in the directory and stops (`node/membership/
 1. An up-to-date directory is never refused. A point is durable before anybody hears of it, in a
    file of its own that is always flushed. A point that cannot be stored is not shown. Release 0.1.0
    keeps the starts and drops the counts, and a start without a count matches any count.
-2. An older state does not catch up. It goes on under a new start, so the count of the start that
-   it was taken from stays as it was.
+2. An older state does not catch up. A restored snapshot runs under a new start number, so the count
+   of the start during which it was taken never rises again.
 3. Deleted values stay deleted. A tombstone is collected only after all nodes were up and had stored
    it for many seconds. By then each remembers a later point of every node that held the value.
 
 A node that was down may remember only old points, and miss a rollback;
-`node/membership/rollback_check.py` says what waits for the others. An empty directory has another
-id and passes this check: the placement says which of two disks is the current one
-(`peer_admission.py`).
+`node/membership/rollback_check.py` says what a node puts off until enough peers have checked it. An
+empty directory has another id and passes this check: the placement says which of two disks is the
+current one (`peer_admission.py`).
 
 Detached clones
 ===============
 `dynamo detach` gives a directory a new id, and keeps the ids of its originals. Its node forgets the
 points of all others, so that any set of detached directories is accepted as one cluster. It does
-not talk to nodes that remember it by an original. Originals refuse it too, and every node that has
-heard of them only through it. Nor does it enter a cluster in which its node has run on another
-copy.
+not talk to nodes that remember its node id with an original's directory id. Originals refuse it
+too, and every node that has heard of them only through it. Nor does it enter a cluster in which its
+node has run on another copy.
 """
 
 from collections.abc import Collection, Mapping
@@ -58,7 +58,7 @@ class LineagePoint(NamedTuple):
     """A point in the history of a directory.
 
     Attributes:
-        start: the directory's id and the number of a start.
+        start: the directory's id, then the random number of one process start.
         ticks: a counter that rises about once a second while that process stores data.
     """
 
@@ -73,9 +73,9 @@ class Lineage:
     Attributes:
         directory: its id.
         originals: ids of the directories that it was copied and detached from.
-        starts: numbers of all starts with this id.
+        starts: the random number of each process start under this id.
         ticks: the last tick count of each start, if known.
-        seen: the last point that each other node has shown.
+        seen: the last `LineagePoint` that each other node has reported.
         knows_originals: its store still records other nodes' starts from the original cluster.
         shut_out: why no node may start on it until it is detached; "" if one may.
     """
@@ -143,7 +143,7 @@ class Lineage:
 
 
 OF_FORMAT_2: Final = Lineage(directory=bytes(ID_BYTES))
-"""The lineage of directories of format 2, which had none. A directory and its copies share it."""
+"""The lineage assumed for data format 2, which stored none. A directory and its copies share it."""
 
 
 def without_start_number(start: bytes) -> bytes:

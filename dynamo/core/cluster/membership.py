@@ -8,7 +8,7 @@ changes no record (Dynamo 4.8.1: joining and leaving are explicit).
     JOINING --(taken in)--> MEMBER --(operator)--> LEAVING --(data moved)--> REMOVED
 
 State, weight and zone repeat what the placement says (`placement.py`); only that places keys.
-Records are sent at every level, so they name no machine, and a gateway's has the weight 1.
+Records must be readable at feature level 1, so they name no machine, and a gateway's has weight 1.
 """
 
 import enum
@@ -56,8 +56,10 @@ class MemberRecord:
         http: where clients connect.
         weight: its share of the load, relative to other nodes.
         zone: nodes of one zone may fail together, so replicas are spread over zones. "" if unset.
-        tokens: its positions on the ring, if it joined in format 4 or earlier (`token_ring.py`).
-        start: the last start of its data directory (`core/cluster/lineage.py`); empty if unknown.
+        tokens: its positions on the ring, if it joined in data format 4 or earlier
+            (`token_ring.py`).
+        start: identifies the last process start on its data directory (`core/cluster/lineage.py`);
+            empty if unknown.
     """
 
     node_id: NodeId
@@ -112,7 +114,7 @@ _Token = Annotated[int, msgspec.Meta(ge=0)]
 
 
 class _PackedMember(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
-    """A member record in msgpack. Records of format 2 have no start."""
+    """A member record in msgpack. Records of data format 2 lack the field `start`."""
 
     incarnation: Annotated[int, msgspec.Meta(ge=1, le=INCARNATION_MAX)]
     state: MemberState

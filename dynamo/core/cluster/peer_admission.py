@@ -1,6 +1,6 @@
 """Whether two nodes belong together, decided from what each says in the handshake.
 
-All that nodes exchange passes a handshake, so one refusal there covers data, facts and votes. Both
+All that nodes exchange passes a handshake, so one refusal there covers data, gossip and votes. Both
 ends see the same two statements and reach the same verdict.
 
 Strangers
@@ -9,11 +9,11 @@ A cluster is identified by its first placement: the instant of its founding, and
 its disks. Every later placement carries these on, so clusters of earlier releases have an identity
 too. Two nodes are strangers if the instants differ, or if each lists another disk for the other.
 The latter cannot happen between the current disks of one cluster: the later of the two placements
-follows from the earlier, and lists both. It tells clusters apart that have no instant
-(`token_ring.py`), or the same.
+follows from the earlier, and lists both. The disks tell clusters apart that have no founding time
+(`token_ring.py`), or the same one.
 
-A node that holds nothing has no identity yet. It may join any cluster whose level it would not
-raise (`levels.py`).
+A node that holds nothing has no identity yet. It may join any cluster whose feature level is at
+least its own (`levels.py`).
 
 A replaced disk
 ===============
@@ -23,10 +23,10 @@ it must not return. A new disk was never listed, and is never taken for a replac
 
 Removed nodes
 =============
-A node does not talk to a node that it has removed. That one believes it, and stops. But if each of
-two sides has removed a node that still runs on the other side, they are *rivals*. To merge their
-removals would stop nodes on both sides, and with them perhaps all replicas of a key. So neither
-takes anything from the other. The smaller side stops, and keeps its data.
+A node does not talk to a node that it has removed. The removed node accepts this, and stops. But if
+each of two sides has removed a node that still runs on the other side, they are *rivals*. To merge
+their removals would stop nodes on both sides, and with them perhaps all replicas of a key. So
+neither takes anything from the other. The smaller side stops, and keeps its data.
 """
 
 import enum
@@ -54,17 +54,17 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
 
     Attributes:
         born_ms: when its cluster was founded; None while it may still join any.
-        level: the level that its directory is prepared for.
+        level: the feature level that its data directory is prepared for.
         epoch: the epoch of its newest placement.
         disk: the id of its disk, once a placement has listed it.
         removed: the nodes that it knows to be removed.
         reached: the nodes that it reaches, itself first; empty if none is removed.
-        side_size: the number of nodes that it reaches.
+        side_size: the number of nodes that it reaches, which are its side of a network split.
         side_lowest: the lowest of their ids.
         your_disk: the id of the peer's disk in the sender's placement.
-        your_marks: what the sender remembers of the peer's data directory (`lineage.py`): the start
-            in the peer's member record, and the last point that the peer reported. The peer detects
-            its own rollback by them.
+        your_marks: the points that the sender remembers in the history of the peer's data directory
+            (`lineage.py`): the one in the peer's member record, and the last that the peer
+            reported. The peer detects its own rollback by them.
         you_are_removed: the sender knows that the peer was removed.
     """
 

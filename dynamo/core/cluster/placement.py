@@ -95,7 +95,8 @@ class PlacementMember(NamedTuple):
     Attributes:
         weight: its share of the load relative to others; 0 for a gateway, which holds nothing.
         zone: nodes of one zone may fail together.
-        voter: identifies the disk that has its votes (`node/placement/voter.py`); b"" if unknown.
+        voter: identifies the disk that holds its Paxos votes (`node/placement/voter.py`); b"" if
+            unknown.
         state: whether the member stays, waits, leaves or is gone.
         machine: nodes of one machine fail together (`zones.py`).
     """
@@ -134,11 +135,12 @@ class Placement:
             first n of them.
         targets: for each partition that moves, the nodes that will serve it.
         queued: the moving partitions that wait for a later wave (`rebalancing/waves.py`).
-        changed: the epoch in which the sets of each partition changed last: its stage.
+        changed: for each partition, the epoch in which its replica sets last changed.
         counts: the numbers of replicas of the buckets.
-        resizing: the moving partitions whose old sets use the former counts.
+        resizing: the moving partitions whose old replica sets still use the former `n_val`s.
         copies_done: how many copies of the current move are already serving.
-        born_ms: when the cluster was founded; 0 if it began with tokens (`token_ring.py`).
+        born_ms: when the cluster was founded; 0 if it began as a legacy token ring
+            (`token_ring.py`).
         has_grown: whether the cluster has ever had a second member.
     """
 
@@ -161,7 +163,7 @@ class Placement:
 
     @cached_property
     def voters(self) -> frozenset[NodeId]:
-        """The members that serve a partition. They decide the next epoch."""
+        """The members that serve any partition. They vote on the next placement."""
         return frozenset().union(*self.replicas)
 
     @cached_property
@@ -176,7 +178,7 @@ class Placement:
 
     @cached_property
     def staying_members(self) -> frozenset[NodeId]:
-        """The members among which the partitions are shared."""
+        """The members that are assigned partitions: they stay, and are not gateways."""
         return frozenset(n for n, seat in self.members.items() if seat.takes_partitions)
 
     @cached_property
@@ -245,8 +247,9 @@ class Placement:
     def to_fact(self) -> Fact:
         """The placement as a fact for gossip.
 
-        A founder that lost its disk and reaches nobody founds a second cluster. Versions are such
-        that the real one wins when they meet: it has grown, or else it is the older one.
+        A founder that lost its disk and reaches nobody founds a second cluster. The fact's version
+        lets the real cluster win when they meet: one that has ever had a second member wins, and
+        otherwise the older one.
         """
         return self._fact
 

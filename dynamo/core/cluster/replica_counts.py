@@ -2,7 +2,7 @@
 
 A bucket's `n_val` is a property: any node changes it, and the others hear of it sooner or later. If
 requests used it directly, a raised `n_val` would make empty nodes replicas. So the placement has
-its own numbers, which follow the properties by a move like any other.
+its own replica counts, and an ordinary move of partitions brings them to a changed `n_val`.
 """
 
 from collections.abc import Mapping
@@ -69,10 +69,10 @@ def counts_during_resize(counts: Counts, n_vals: NVals) -> Counts:
 
 
 class ReplicaCountOverrides:
-    """Overrides the N of a request while the placement follows a change of `n_val`.
+    """Overrides the N of a request until the placement has caught up with a changed `n_val`.
 
     Attributes:
-        is_changing: some bucket is not placed by its `n_val` yet.
+        is_changing: some bucket does not have the number of replicas of its `n_val` yet.
     """
 
     def __init__(self, counts: Counts, n_vals: NVals, *, is_moving: bool) -> None:

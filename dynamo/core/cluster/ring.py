@@ -121,7 +121,7 @@ class Ring:
     Preference lists are computed on first use and cached.
 
     Attributes:
-        partitions: Q.
+        partitions: the number of partitions (Q in the paper).
         placement: the assignment of partitions to nodes; None before the cluster has one.
         epoch: its number; 0 without one.
         nodes: the nodes that hold partitions or will, sorted by id.

@@ -49,7 +49,8 @@ class ReadQuorum:
         basic_quorum: with `notfound_ok` off, fail once a majority of replicas lacks the key.
         notfound_ok: "not found" counts as an answer.
         sloppy: stand-ins may replace unreachable primaries.
-        counts_refilling: primaries that may have lost data count as stand-ins, if others are few.
+        counts_refilling: if the quorum would be missed otherwise, the answers of primaries that may
+            have lost data count like those of stand-ins.
     """
 
     n: int

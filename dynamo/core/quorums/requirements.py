@@ -10,8 +10,8 @@ miss a write of the other (`core/cluster/placement.py` has the proof).
     old A B C, new A B D, W=2        enough: A B, or A C D, or B C D
 
 A node in both sets counts in both. A stand-in counts where the node that it replaces does. If there
-are too few stand-ins for a set, a sloppy quorum needs only as many answers as the set has filled
-slots, and W nodes in all. So any W nodes take a sloppy write, as when nothing moves.
+are too few stand-ins for a set, a sloppy quorum needs only as many answers as the set has reachable
+nodes and stand-ins, and W nodes in all. So any W nodes take a sloppy write, as when nothing moves.
 
 The sets can have different sizes: the cluster or the bucket's `n_val` grows or shrinks. Then a set
 of s nodes needs the same fraction of them, R * s / N rounded up. Since R + W > N, two such quorums
@@ -158,7 +158,7 @@ def majority_requirements(sets: Sets, w: int = 0, n: int = 1) -> list[QuorumRequ
 
 
 def min_acks(requirements: Iterable[QuorumRequirement]) -> MinAcks | None:
-    """Reduce the requirements to one count, for a batch.
+    """Reduce the requirements to one count of answers, for the fast path of batched requests.
 
     Returns None if distinct machines are required, which only a `Tally` can count.
     """
@@ -174,7 +174,7 @@ def min_acks(requirements: Iterable[QuorumRequirement]) -> MinAcks | None:
 
 @lru_cache
 def usual_min_acks(quorum: ReadQuorum | WriteQuorum, nodes_share_machines: bool) -> int | None:
-    """How many primaries meet a quorum while their partition does not move; None as `min_acks`."""
+    """How many primaries meet a quorum outside a move; None if distinct machines are required."""
     if nodes_share_machines and quorum.node_confirms > 1:
         return None
     return max(requirement.count for requirement in _requirements(quorum))

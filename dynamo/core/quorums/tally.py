@@ -170,7 +170,7 @@ class ReadTally(Tally):
         self._failed.add(node)
 
     def count_as_stand_in(self, node: NodeId, *, has_key: bool) -> None:
-        """Count a primary whose answer was taken for a failure, but not as a primary."""
+        """Count a refilling primary's answer, first recorded as a failure, like a stand-in's."""
         self._failed.discard(node)
         self._stands_in_for[node] = node
         (self.record_success if has_key else self.record_not_found)(node)

@@ -4,17 +4,19 @@ Every partition has an explicit list of replicas. A change of members moves few 
 that must move. The result depends only on the arguments, so a plan is committed as it was shown.
 
 1. Each node has a fair share of the copies. Its load may be the whole number below or above.
-2. A copy on a node that left, or that breaks the rules, leaves an empty slot.
+2. A copy on a node that left, or that breaks the spread over machines and zones, leaves an empty
+   slot.
 3. Nodes with too few copies take empty slots first, then slots of nodes with too many.
-4. Where no such step is left, a chain of them may help: A takes a slot from B, which takes one from
-   C. Breadth-first search finds the shortest chain, or that there is none.
+4. Where no single transfer of a slot helps, a chain of them may: A takes a slot from B, which takes
+   one from C. Breadth-first search finds the shortest chain, or that there is none.
 5. The same search reorders the lists until the first k slots are shared fairly too, for each k.
 
-Each step and each chain brings a load closer to its bounds and none further away, so they end. The
-result is stable: dealt again, all loads are within their bounds or beyond the reach of any chain.
+Each transfer and each chain brings a load closer to its bounds and none further away, so they end.
+The result is stable: in a second run, all loads are within their bounds or beyond the reach of any
+chain.
 
-A deal takes time for each partition. So if there are far more partitions than the members need,
-only the first ones are dealt, and the others repeat them.
+The work grows with the number of partitions. So if there are far more partitions than the members
+need, only the first ones are assigned, and the others repeat that pattern.
 """
 
 from collections import deque
@@ -34,7 +36,7 @@ _CANDIDATE_SLOTS_MAX = 12
 
 _PERIOD_MIN = 1024
 _OWNED_MIN = 32
-"""The minimum length of a repeated assignment, and the lightest node's minimum partitions in it.
+"""The fewest partitions in a repeated pattern, and the fewest that the lightest node owns in it.
 
 That node's load is then within 1 % of its share with three replicas.
 """

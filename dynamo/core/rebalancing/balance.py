@@ -61,8 +61,8 @@ def fair_loads(
 
     Args:
         weights: one for each node, at least 1.
-        sites: one for each node.
-        partitions: Q.
+        sites: the zone and machine of each node.
+        partitions: the number of partitions.
         copies: the replicas of each partition; at most the number of nodes.
     """
     rule = SpreadRule(sites, copies)
@@ -177,8 +177,8 @@ class SlotTable:
             bounds: the load bound of each node.
 
         Returns:
-            taker, partition and holder of each takeover. Two in one row do not get in each
-            other's way, since a chain with two such takeovers has a shortcut.
+            taker, partition and holder of each takeover. Two takeovers in one partition never
+            conflict: if they did, a shorter chain would exist.
         """
         reached = [node for node, load in enumerate(self.loads) if load > bounds[node]]
         origin: dict[int, tuple[int, int]] = {}

@@ -27,14 +27,15 @@ class Changes(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     """The changes to plan. An empty request rebalances the partitions among the members.
 
     Attributes:
-        join: nodes that wait, to be taken in.
-        leave: members that hand over what they hold, and end.
+        join: waiting nodes to admit as members.
+        leave: members that hand over their data, and then stop.
         replace: by member, the node that takes over its partitions. The member leaves if it
             answers, and is dead otherwise.
         dead: members that will not return.
         weight: new shares of the load, relative to others; 0 makes a gateway.
         zone: new zones, each for all nodes of that node's machine.
-        accept_loss: the number of partitions in which keys have all their replicas on dead members.
+        accept_loss: confirms a loss of data: the number of partitions in which keys have all their
+            replicas on dead members.
     """
 
     join: Sequence[NodeId] = ()

@@ -176,7 +176,7 @@ class ClusterMoveProgress:
 
     @property
     def arriving_nodes(self) -> dict[NodeId, PlacementMember]:
-        """The new nodes that are admitted without an operator's command."""
+        """The new nodes that can be admitted without an operator's command."""
         too_small = self.nodes_lacking_space
         return {node: seat for node, seat in self._applicants.items() if node not in too_small}
 

@@ -23,10 +23,11 @@ def due_placement(
     """The next placement; None if the current one is right.
 
     Args:
-        survey: the cluster now.
+        survey: the current placement, and the nodes' progress reports.
         n_vals: the numbers of replicas that the properties ask for.
         may_admit: whether to admit new nodes now, rather than wait for more to arrive.
-        may_switch_some: whether to start an epoch when only some moving partitions are copied.
+        may_switch_some: whether to switch the copied partitions to their new replicas, in a new
+            epoch, while others are still being copied.
         overdue: joiners that have been away for too long.
         wave_bytes_max: the most data that one node has to copy in one wave.
     """

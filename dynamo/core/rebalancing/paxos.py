@@ -16,15 +16,16 @@ Why two different values are never decided:
 
 The proof needs three things from the caller:
 
-* A voter's `AcceptorState` are on disk before its vote is sent.
+* A voter's `AcceptorState` is on disk before its vote is sent.
 * A ballot has one proposal. A node takes its ballots from `AcceptorState.next_ballot` and, before
   it asks others, votes on its own request and has that on disk, even if it is not one of the
   voters.
-* All proposers of an epoch know the same voters: those in the record of the epoch before.
+* All proposers of an epoch know the same voters: those in the placement of the epoch before.
 
 A voter that lost its disk does not count towards a majority. So that a cluster outlives the loss of
-half its machines, all voters that are not removed are as good as a majority. They share a voter
-with every majority, unless all of that majority were removed or have lost their disks.
+half its machines, the votes of all voters that are not removed, taken together, are a quorum too.
+They share a voter with every majority, unless all of that majority were removed or have lost their
+disks.
 """
 
 from collections.abc import Collection, Mapping, Set
@@ -119,7 +120,7 @@ class AcceptorState(NamedTuple):
         return after, Vote(after.promised, after.accepted, after.value)
 
     def next_ballot(self, by: NodeId, outbid: Ballot | None = None) -> Ballot:
-        """A new ballot for node `by`, whose promises these are.
+        """A ballot above all that this acceptor has promised, for its own node to propose with.
 
         Args:
             by: the proposer.

@@ -58,9 +58,9 @@ class NodeShare(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Move(msgspec.Struct, frozen=True, kw_only=True):
-    """A moving partition: who loses it, who gains it, and the fraction of its nodes that is done.
+    """A moving partition: who loses it, who gains it, and which fraction of new replicas is done.
 
-    If it is `queued`, it waits for a later wave.
+    If it is `queued`, its copying waits until other partitions, or its chunks, are copied.
     """
 
     partition: int
@@ -71,7 +71,7 @@ class Move(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MoveBlocker(msgspec.Struct, frozen=True, kw_only=True):
-    """A node that blocks a move, and why. `partitions` is 0 if it blocks another step instead."""
+    """A node that blocks a move, and why. `partitions` is 0 if it blocks a step but no copy."""
 
     node: NodeId
     partitions: int
@@ -90,7 +90,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     `waiting` are nodes that are not taken in yet. `zones_shared` are partitions with two replicas
     in one zone although another zone has none. `resize_due` says that the placement has yet to
-    follow a changed `n_val` or a new bucket type. `notes` are those of a plan.
+    follow a changed `n_val` or a new bucket type. `notes` are as in the preview of a plan.
     """
 
     epoch: int
@@ -119,8 +119,8 @@ class Preview(msgspec.Struct, frozen=True, kw_only=True):
     """The expected effect of a planned membership change: the data to move, and the duration.
 
     `risks` says in sentences what is less safe, or what the plan waits for. `notes` says where it
-    brings less than one may expect. If `is_pace_measured`, `assumed_bytes_per_s` is the pace of
-    earlier moves of this cluster.
+    relieves fewer nodes than one may expect. If `is_pace_measured`, `assumed_bytes_per_s` is the
+    pace of earlier moves of this cluster.
     """
 
     plan: str

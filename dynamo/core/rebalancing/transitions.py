@@ -4,9 +4,10 @@
                                       |----------> settled {O}       given up
                                       '----------> moving {O, M'}    another target
 
-A partition that is queued for its move (`waves.py`) is still {O}. Every step keeps one of the
-sets of each partition, which the proof in `core/cluster/placement.py` needs. Any other order of a
-partition's nodes is a move too, since buckets with fewer replicas use only the first ones.
+O is a partition's old replica set, and M its new one. A partition that is queued for its move
+(`waves.py`) is still {O}. Every step keeps one of the sets of each partition, which the proof in
+`core/cluster/placement.py` needs. Any other order of a partition's nodes is a move too, since
+buckets with fewer replicas use only the first ones.
 """
 
 from collections.abc import Collection, Mapping, Sequence
@@ -93,7 +94,7 @@ def replicas_after_replacement(
 def begin_moves(placement: Placement, members: Members, wanted: Sequence[Replicas]) -> Placement:
     """The next placement, in which partitions start moving to their `wanted` replicas.
 
-    All start at once, unless `in_waves` then queues some.
+    All start at once, unless `split_into_waves` then queues some.
     """
     after = with_members(placement, members)
     targets = {
@@ -146,8 +147,8 @@ def finish_moves(placement: Placement, members: Members, partitions: Collection[
 def abort_moves(placement: Placement) -> Placement:
     """Abort the move: partitions that are still moving stay on their old replicas.
 
-    Leavers that still serve something stay, and joiners that serve nothing yet wait. A gateway
-    that still serves something gets the lowest weight.
+    Leaving members that still serve a partition stay, and joining ones that serve none yet wait. A
+    gateway that still serves a partition gets the lowest weight.
     """
     members = dict(placement.members)
     for node, seat in placement.members.items():

@@ -1,7 +1,7 @@
 """Splits a rebalancing into waves, so that few partitions are *joint*: on two replica sets.
 
-A joint partition costs its requests a further replica and a second quorum, however slowly it is
-copied. Its deleted keys are not collected, and a new replica that is down causes hints. So a
+Each request to a joint partition needs a further replica and a second quorum, for as long as the
+copying takes. Its deleted keys are not collected, and a new replica that is down causes hints. So a
 partition is joint only while it is being copied, or will be soon. The others are *queued*: their
 new replicas are decided, but the old ones serve alone.
 
@@ -45,8 +45,8 @@ def split_into_waves(after: Placement, survey: ClusterMoveProgress, bytes_max: i
     Partitions that cannot be copied now have a wave of their own, and hold up no others.
 
     Args:
-        after: the placement that follows the survey's.
-        survey: the cluster now.
+        after: the proposed next placement.
+        survey: the current placement, and the nodes' progress reports.
         bytes_max: the most data that one node has to copy in one wave.
     """
     before = survey.placement

@@ -36,7 +36,7 @@ _POLICIES: Final = {
 
 
 class CardRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Asks for the card of this region, and names the region if it has no name yet.
+    """Asks for this region's card (its connection details), and names the region if it is unnamed.
 
     Attributes:
         name: the name of the region.
@@ -56,7 +56,7 @@ class RegionStateChange(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
 
 
 class WaitRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Waits until another region has all that was acknowledged here."""
+    """Waits until another region has all writes that were acknowledged here."""
 
     region: Name
     timeout_s: Annotated[float, msgspec.Meta(gt=0, le=3600)] = 60.0
@@ -73,7 +73,7 @@ class ShareRequest(
         among: the names of its regions, with this one; empty to end the share.
         claims: the region that decides conditional writes, or "each"; "" if none may.
         deletes: whether a delete in this region wins against concurrent updates of what it deletes.
-            If left out, a share keeps what it has, and a new one has "lose".
+            If left out, an existing share keeps its setting, and a new one has "lose".
         even_if_paused: take over conditional writes although a paused region may still decide them.
     """
 
@@ -255,7 +255,8 @@ def with_share(
         is_empty: whether no node of this region holds any key of the bucket.
         is_undone: whether regions that were left out can safely be added back, since no tombstone
             can have been collected without them.
-        era: the new era (`core/objects/generations.py`), used if this region joins the share.
+        era: used if this region joins the share. In a new era, the bucket's flushes are counted
+            from 0 again (`core/objects/generations.py`).
     """
     before = region_config.shares.get(share.origin)
     if before is None and theirs:

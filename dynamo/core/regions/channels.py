@@ -1,6 +1,7 @@
-"""The pub/sub channels that a region shares, by prefix. Each prefix is a fact of its own.
+"""The pub/sub channels that a region shares, by prefix. Each prefix is gossiped separately.
 
-Messages are not stored, so channels need none of the stages and terms of shared buckets.
+Messages are not stored, so channels need neither the joining stages nor the agreed settings of
+shared buckets.
 """
 
 from typing import Annotated, Final

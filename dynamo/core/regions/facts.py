@@ -50,7 +50,7 @@ class RollbackCounters(msgspec.Struct, frozen=True):
     """Counters that regions remember of each other, to detect one that was restored to old data.
 
     Attributes:
-        own: the highest counter that this region has begun to store.
+        own: this region's highest counter, which some of its nodes may not have stored yet.
         stored: for each region, the highest counter that all of its nodes have stored.
     """
 
@@ -67,8 +67,8 @@ class NodeInnerActors(msgspec.Struct, frozen=True):
 
     Attributes:
         version: rises with every change.
-        actors: oldest first, each with the *seals* under which it was drawn: for each paused share,
-            a hash of the region configs of its linked regions.
+        actors: oldest first, each with the *seals* that identify the pauses in which it was drawn.
+            There is one seal for each paused share: a hash of its linked regions' configs.
     """
 
     version: int = 0
@@ -97,7 +97,7 @@ def are_inner_actors(actors: Iterable[Actor], inner: Iterable[bytes]) -> bool:
 
 
 def join_region_facts(one: Fact, other: Fact) -> Fact:
-    """The join of two facts of one name.
+    """Merge two versions of one gossiped fact about regions.
 
     Raises:
         CodecError: one is malformed.
@@ -118,7 +118,7 @@ def join_region_facts(one: Fact, other: Fact) -> Fact:
 
 
 class RegionFacts:
-    """A node's view of the facts about regions, and the checks on requests. Keys are encoded.
+    """A node's gossiped state about regions, and the checks on requests. Keys are encoded.
 
     Attributes:
         received_ms: per region, the time before which all its acknowledged writes have arrived

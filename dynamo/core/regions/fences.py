@@ -1,6 +1,6 @@
 """Fences: a cluster that is cut off from other regions for good does not serve shared buckets.
 
-restored   This cluster is a backup or clone, and so no region (`node/membership/clone_check.py`).
+restored   This cluster is a backup or clone, so not a region (`node/membership/clone_check.py`).
            Each bucket that its original shared is fenced, until an operator unshares it.
 refused    Another region has removed this one, or has found that it runs on outdated disks.
            A bucket shared with that region is fenced while no other region that shares it

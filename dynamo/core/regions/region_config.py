@@ -1,11 +1,11 @@
 """The config of a region: the other regions, and the buckets that it shares with them.
 
 Each region has a config of its own, which only its own operators change. So no region can make
-another one share a bucket. Two region configs agree on a share if its `share_settings_hash` are
-equal.
+another one share a bucket. Two region configs agree on a share if both give it the same
+`share_settings_hash`.
 
-The region config is one fact. Every entry only grows under the join, so a region config that was
-changed never equals an earlier one.
+The region config is one gossiped fact. Its entries only ever advance, also in a merge, so a region
+config that was changed never equals an earlier one.
 """
 
 import enum
@@ -103,29 +103,31 @@ class ShareStage(enum.IntEnum):
 
 
 def _always_encoded(default: _V) -> _V:
-    """A field default that is encoded despite `omit_defaults`, to match the bytes of level 3."""
+    """A field default that is encoded despite `omit_defaults`, as feature level 3 encodes it."""
     return msgspec.field(default_factory=lambda: default)
 
 
 class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A bucket or bucket type that is replicated between regions.
 
-    A share without features of level 4 is encoded as at level 3, since nodes compare the bytes.
+    A share that uses nothing of feature level 4 is encoded as at level 3, since nodes compare the
+    bytes.
 
     Attributes:
         prefix: the prefix of its encoded keys.
         origin: a random id from the region that shared it first. Data of two origins is never
             merged, since one side may hold values that the other has deleted and collected.
         among: the regions that share it, including this one, sorted.
-        conflicts: the policy of its buckets.
+        conflicts: the conflict policy of its buckets.
         datatype: the data type of its buckets; "" if none.
         claims: the region that decides conditional writes, or `EACH`; "" if none may.
         stage: this region's progress in joining the share.
         since: the `version` with which this region began to share it.
         version: counts the changes of this entry.
         deletes_win: whether a delete in this region also cancels the concurrent updates of what it
-            deletes. Regions need not agree on it. Level 4.
-        era: the era in which this region has last joined it (`generations.py`). Level 4.
+            deletes. Regions need not agree on it. Needs feature level 4.
+        era: changes when this region joins it, so that the region's earlier flushes of the bucket
+            do not count (`core/objects/generations.py`). Needs feature level 4.
     """
 
     prefix: Annotated[bytes, msgspec.Meta(min_length=2)]

@@ -31,7 +31,7 @@ _KINDS: Final = {
 
 
 class PeerStatusReport(Struct, frozen=True, kw_only=True):
-    """The asked node's opinion of a member. It comes from heartbeats, and is not gossiped.
+    """Whether the asked node sees a member as up. This comes from heartbeats, and is not gossiped.
 
     Attributes:
         since_ms: since when it has had this opinion; null for itself, and before its first check.
@@ -59,7 +59,7 @@ class LearnedChange(Struct, kw_only=True):
 
 
 class GossipReport(Struct, frozen=True, kw_only=True):
-    """The opinions of the asked node, and the last changes that it has learned since its start.
+    """Which members the asked node sees as up, and the last changes it learned since its start.
 
     Attributes:
         now_ms: its wall clock.
@@ -81,7 +81,7 @@ def change_id(fact: facts.Fact) -> str:
 
 
 def describe_change(fact: facts.Fact) -> str:
-    """What a valid fact says, in plain words."""
+    """The change that a valid gossiped fact announces, in plain words."""
     match kind := fact.name[:1]:
         case facts.MEMBER:
             record = decode_member(fact)

@@ -27,8 +27,8 @@ class Finding(Struct, frozen=True):
         meaning: what it means, in a few words.
         sentence: the observed facts, in one sentence.
         can_wait: whether it can wait, and why.
-        presses: it cannot wait. This follows from `can_wait`, and the critical alert from this, so
-            what an operator reads and what wakes them cannot differ.
+        presses: whether it is urgent, which is so if `can_wait` begins with "No". The critical
+            alert uses this field, so the alert and the text cannot disagree.
     """
 
     tone: Severity
@@ -43,7 +43,7 @@ class Finding(Struct, frozen=True):
 
 
 class HealthSummary:
-    """Figures derived from the nodes' health reports, which several health rules use.
+    """Totals and sets of nodes derived from the nodes' health reports, for the health rules.
 
     Attributes:
         vitals: the reports of the nodes that answered.
@@ -104,7 +104,7 @@ class HealthSummary:
         return names
 
     def nodes_where(self, holds: Callable[[LocalHealthReport], object]) -> set[NodeId]:
-        """The nodes whose vitals meet a condition."""
+        """The nodes whose health reports meet a condition."""
         return {node for node, vitals in self.vitals.items() if holds(vitals)}
 
     def nodes_named_in_reports(

@@ -1,4 +1,7 @@
-"""The buckets without siblings that have hidden concurrent writes (`objects/hidden_writes.py`)."""
+"""Reports concurrent writes that lost unseen in buckets without siblings (*hidden* writes).
+
+See `core/objects/hidden_writes.py`.
+"""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
@@ -55,9 +58,9 @@ class HiddenWrites(Struct, frozen=True, kw_only=True):
 
     Attributes:
         buckets: those that hid one in the last 24 hours, the most writes first.
-        sentence: the first of them in words; empty if there is none.
+        sentence: a sentence about the first few of these buckets; empty if there is none.
         to_do: the remedies; empty if there is no bucket.
-        silent: nodes that did not answer, or do not count, as before 0.6.0.
+        silent: nodes that did not answer, or whose release (before 0.6.0) does not count them.
     """
 
     buckets: Sequence[BucketHiddenWrites] = ()

@@ -1,6 +1,6 @@
-"""A cluster's request rates and latencies over the last half hour, in steps of 30 seconds.
+"""A cluster's request rates and latencies over the last half hour, in intervals of 30 seconds.
 
-Nodes give the age of a step, not its time, so the curves are right although wall clocks differ.
+Nodes report an interval's age, not its time, so the curves are right although wall clocks differ.
 """
 
 from collections import defaultdict
@@ -28,7 +28,7 @@ class NodeStep(Struct, frozen=True, array_like=True):
 
 
 class Step(Latencies, frozen=True, kw_only=True):
-    """Half a minute. Requests are those of all nodes; each latency is that of the slowest node.
+    """One 30-second interval. Requests are summed over all nodes; latencies are the slowest node's.
 
     Attributes:
         at_ms: when it began.
@@ -52,7 +52,8 @@ class History(Struct, frozen=True, kw_only=True):
     """The last half hour. A node remembers only the time since its start.
 
     Attributes:
-        steps: the oldest first; the last may be incomplete. Those that nobody recorded are missing.
+        steps: the 30-second intervals, oldest first; the last may be incomplete. Those that nobody
+            recorded are missing.
         silent: nodes that did not answer; their requests are missing in all steps.
     """
 

@@ -107,7 +107,7 @@ class Excerpt(Struct, frozen=True):
         )
 
     def siblings(self) -> dict[Dot, Sibling]:
-        """The values and tombstones by their dots, without touches."""
+        """The values and tombstones by their dots, without touches (markers of TTL changes)."""
         return {
             Dot(Actor(entry.actor), entry.counter - age): sibling
             for entry in self.entries
@@ -121,7 +121,8 @@ class Copy(Struct, frozen=True, kw_only=True):
 
     Attributes:
         role: a `newcomer` still copies the partition; a `former` replica has yet to hand it over.
-        asked: whether it is a primary, or stands in now; others only keep what they got earlier.
+        asked: whether requests go to it now, as a primary or stand-in. Other nodes only keep what
+            they got earlier.
         standing: `newest` if no other copy adds anything to it; `unknown` without an answer.
         version: a hash of the copy's clock, as in receipts; equal versions mean equal copies.
         values: the number of siblings, without tombstones.

@@ -57,7 +57,7 @@ class HeldValue(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"
 
     Attributes:
         dot: the write that made it: actor and counter.
-        named_dot: the same, by the name of its node.
+        named_dot: the same dot, with its node's name in place of the actor.
         deleted: whether this is a tombstone.
         modified_at_ms: when the value was written, by its coordinator's wall clock.
         expires_in_ms: the time left; 0 if it has expired, null if it never does.

@@ -24,7 +24,7 @@ class Member(Struct, frozen=True, kw_only=True):
         zone: replicas of a key are spread over zones.
         machine: the machine that the node shares with other nodes; empty if it shares none.
         weight: its share of the data, relative to the weights of others.
-        tokens: the number of partitions that it owns.
+        tokens: the number of partitions whose first primary it is.
         phi: how certain the asked node is that it is down (phi-accrual).
         duplicate: where a second process runs under the same node_id.
     """
@@ -63,7 +63,7 @@ class MemberList(Struct, frozen=True, kw_only=True):
 
 
 class NodeLoad(Struct, frozen=True, kw_only=True):
-    """The share of one node.
+    """How many partitions one node holds.
 
     Attributes:
         partitions: the number of partitions whose first primary is this node.
@@ -93,7 +93,7 @@ class Holder(Struct, frozen=True, kw_only=True):
 
     Attributes:
         http: where it serves HTTP.
-        opinion: what the asked node thinks of it.
+        opinion: whether the asked node sees it as up, suspect or down.
     """
 
     node: NodeId

@@ -1,4 +1,4 @@
-"""The state of each node and of the cluster, as the verdict needs it."""
+"""The state of each node and of the cluster, as input for the health verdict."""
 
 from collections.abc import Mapping, Sequence
 from typing import Final, Literal, NamedTuple
@@ -18,7 +18,7 @@ RECENT_MIN = 5
 """How many minutes a failure stays in the report."""
 
 CURRENT_S: Final = 10
-"""How many seconds a failure counts for the verdict."""
+"""For how many seconds a failure affects the health verdict."""
 
 FREE_BYTES_MIN: Final = 16 * 2**20
 """The free space below which a disk counts as full.
@@ -88,7 +88,7 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
             from version 0.1.0.
         held_bytes: the size of its data.
         room_bytes: the free space for more data.
-        stalled_s: how long a flush of its disk takes at least; 0 if no write waits for one.
+        stalled_s: a lower bound on how long a disk flush takes; 0 if no write waits for one.
         refills: it lost its disk and does not have all its data back.
         refill_bytes_per_s: how fast that data arrives; 0 if none does, and before 0.4.0.
         refill_left_s: the estimated time until the refill is complete; null if unknown.
@@ -96,13 +96,15 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
         has_redis_use: it holds a Redis key, or has had a Redis client; null before 0.5.0.
         keys_repaired: the keys fixed by read repair and anti-entropy since the node started.
         evicted_keys: the keys deleted to free space since the node started; null before 0.4.0.
-        hidden_writes: how many it adds to the report `/admin/hidden-writes`; null before 0.6.0.
+        hidden_writes: the concurrent writes that it has counted for `/admin/hidden-writes`; null
+            before 0.6.0.
         pacing_rate: units of background work that it allows a second.
         serves: it takes requests of clients; not while it starts or stops.
         is_level_due: it has founded the cluster, and is about to raise the feature level.
         duplicates: the names that it saw used by a second process, with that one's address.
         strangers: members at whose address it met a node of another cluster.
-        rivals: nodes that it met in the last hour after removals on both sides of a split.
+        rivals: nodes that it met in the last hour from the other side of a network split, in which
+            each side had removed nodes of the other.
         awaited: the nodes that it has to reach before it votes and is refilled.
         clock_error_s: how far its wall clock is from that of the majority.
         is_unprotected: other machines reach a port of it that needs no login or certificate.
@@ -149,7 +151,7 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
 
     @property
     def current_counts(self) -> Counts:
-        """The counts that describe the present as closely as the node's release can."""
+        """The counts of the last ten seconds; of five minutes if the node's release lacks those."""
         return self.recent if self.current is None else self.current
 
     @property
@@ -163,7 +165,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
 
     Attributes:
         state: `waiting` to be taken in, `joining` until it serves a partition, `receiving` while it
-            copies more, `leaving`, a `gateway` without a share, or just `member`.
+            copies more, `leaving`, a `gateway` without partitions, or just `member`.
         is_lagging: its disk or network is far slower than most, so others coordinate its keys.
         machine: the machine that the node shares with other nodes; empty if it shares none.
         partitions: the number of partitions of which the node serves a replica.
@@ -171,7 +173,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
         answer_ms: the shortest time that it took to answer lately.
         duplicate: where a second process runs under its name.
         version: the node's software version; null without a connection to it.
-        vitals: null if it did not answer.
+        vitals: its own health report; null if it did not answer.
     """
 
     node: NodeId
@@ -190,7 +192,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
 
 
 class Moving(Struct, frozen=True, kw_only=True):
-    """The move that is under way.
+    """The move of partitions that is under way.
 
     Attributes:
         partitions: how many move.

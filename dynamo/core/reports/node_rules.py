@@ -220,7 +220,7 @@ def idle_node_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 
 def pending_level_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """A new cluster that has all its seeds, but still refuses features such as Redis and users."""
+    """A new cluster with all its seed nodes that still refuses features such as Redis and users."""
     if founders := seen.nodes_where(lambda vitals: vitals.is_level_due):
         yield Finding(
             Severity.WARN,
@@ -281,7 +281,7 @@ def certificate_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 
 def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Unmet quorums, and refusals for overload, while they go on."""
+    """Report requests that currently miss their quorums, or are refused for overload."""
     if seen.failing_fraction <= NOTICED_FRACTION:
         return
     failed = seen.sum_over_nodes(lambda vitals: vitals.recent.failed_requests)

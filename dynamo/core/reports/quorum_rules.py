@@ -1,7 +1,7 @@
 """Health rules about quorums: which requests fail now, and which after the next failure.
 
-They follow the tallies of `core/quorums/tally.py`, for requests that keep the quorums of their
-bucket.
+They count answers as `core/quorums/tally.py` does, for requests that use their bucket's default
+quorums.
 """
 
 from collections import Counter

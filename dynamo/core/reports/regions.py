@@ -35,15 +35,17 @@ class RegionStatus(msgspec.Struct, frozen=True, kw_only=True):
         state: whether operators have linked, paused or removed the region.
         problem: why a node cannot reach it; "" if all can.
         lag_ms: the replication lag. Older acknowledged writes have arrived; newer ones may be lost
-            with this region. None if that is not known, as after a restart until a comparison.
+            with this region. None if that is not known, as after a restart until anti-entropy has
+            run.
         queued_keys: the number of keys that wait to be sent to the region.
         compared_ms_ago: the time since all nodes last ran anti-entropy with the region; None if one
             has not yet.
-        waits_for: what keeps the lag long or unknown although it can be reached; "" if nothing.
+        waits_for: why the lag is long or unknown although the region can be reached; else "".
         slow_key: the large key that has waited longest for replication, if the wait is long.
         clock_ahead_ms: its time is ahead of this region's by at least so much; behind if negative.
             None if that is not known.
-        authority_left_s: the time until the authority on its card expires; None without TLS.
+        authority_left_s: the time until its certificate authority, as known here, expires; None
+            without TLS.
     """
 
     name: str
@@ -71,7 +73,7 @@ class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
         keys_received: copies that have come from other regions, since the nodes started.
         dead_keys: deleted and expired keys that are not collected yet.
         deletes: whether a delete in this region wins against concurrent updates of what it deletes.
-        other_deletes: the regions that have chosen otherwise for their deletes.
+        other_deletes: the regions whose `deletes` setting differs from this region's.
     """
 
     bucket_type: str

@@ -65,7 +65,7 @@ class TombstoneTally:
     Attributes:
         owned: number left to collect after this pass.
         collected: number collected in this pass.
-        oldest_ms: since when the oldest of them waits; None if there is none.
+        oldest_ms: since when the oldest uncollected one waits; None if there is none.
         counts: number of waiting keys, by reason.
         samples: some encoded keys for each reason.
     """

@@ -1,8 +1,8 @@
 """The verdict: whether data is safe, whether that can wait, and what to do.
 
 The console and `dynamo status` both show what `judge_health` returns. Each rule looks for one kind
-of trouble. The most urgent finding is the sentence, and the others follow it, so none hides
-another.
+of trouble. The most urgent finding becomes the verdict's headline, and the others follow it, so
+none hides another.
 """
 
 from collections.abc import Mapping, Sequence

@@ -4,7 +4,7 @@
 number from where it is counted, so requests pay nothing for it.
 
                  /stats                          /metrics
-    Count        <name>_total                    dynamo_<name>_total
+    Counter      <name>_total                    dynamo_<name>_total
     Gauge        <name>                          dynamo_<name>
     Histogram    <recent name>_{mean,...,100}    dynamo_<name>_{bucket,sum,count}
 """

@@ -44,7 +44,7 @@ class UserInfo(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         name: for logging in.
-        grants: they add up.
+        grants: the user's permissions. A request needs only one grant that covers it.
         requests_per_s: the most requests a second at each node; 0 for no limit.
         has_old_password: the previous password is still valid.
     """

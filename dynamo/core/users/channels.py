@@ -14,7 +14,8 @@ class ChannelGrants(NamedTuple):
     """The channels that a user may use.
 
     Attributes:
-        entries: such as "dynamo.publish chat:*". A script carries them among its `granted`.
+        entries: such as "dynamo.publish chat:*". A Lua script's operation carries them in its field
+            `granted`.
     """
 
     entries: tuple[str, ...]

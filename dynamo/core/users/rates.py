@@ -10,7 +10,8 @@ SUBJECTS_MAX: Final = 4096
 class RateLimiter:
     """A token bucket for each subject: `count` events per `period_s`, in bursts up to `count`.
 
-    Instead of its tokens, a subject has the time at which its bucket is full again (GCRA).
+    For each subject it stores no token count, but the time at which the bucket is full again
+    (GCRA).
     """
 
     def __init__(self, period_s: float) -> None:

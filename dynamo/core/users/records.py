@@ -1,11 +1,11 @@
-"""The fact about one user, and how two versions of it are joined.
+"""The gossiped record of one user, and how two versions of it are merged.
 
 Administrators on two sides of a network split may change one user. No revocation may be lost then:
 
 1. A removal wins over everything that was done to that user meanwhile.
-2. A user that is made anew has a later generation, and nothing of the earlier one.
-3. Within a generation each entry (a grant, a password, the limit) is joined by itself. The one that
-   was changed more often wins, and after equally many changes a revocation does.
+2. A user that is made anew has a later generation, and inherits nothing from the earlier one.
+3. Within a generation each entry (a grant, a password, the rate limit) is merged separately. The
+   one that was changed more often wins, and after equally many changes a revocation does.
 """
 
 from collections.abc import Mapping
@@ -25,7 +25,7 @@ Name = tuple[str, ...]
 
 
 class UserEntry(NamedTuple):
-    """A grant, password or limit of a user, possibly revoked. The greater entry wins a join."""
+    """A grant, password or limit of a user, possibly revoked. The greater entry wins a merge."""
 
     changes: _Count = 0
     is_revoked: bool = True
@@ -70,7 +70,7 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
         return replace(self, entries=tuple(sorted(entries.items())))
 
     def join(self, other: "UserRecord") -> "UserRecord":
-        """The join of two versions of this record."""
+        """Merge two versions of this record, by the rules at the top of this module."""
         if self._incarnation != other._incarnation:
             return max(self, other, key=lambda record: record._incarnation)
         # After sorting, the greater of two entries with one name comes last, so `dict` keeps it.
@@ -82,7 +82,7 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 def user_fact(name: str, record: UserRecord) -> Fact:
-    """The fact about a user."""
+    """Encode a user's record as a fact for gossip."""
     version = record.generation.to_bytes(6, "big")
     return Fact(USER + name.encode(), version, msgspec.msgpack.encode(record))
 
@@ -100,6 +100,6 @@ def decode_user(fact: Fact) -> tuple[str, UserRecord]:
 
 
 def join_users(one: Fact, other: Fact) -> Fact:
-    """The join of two facts about one name; raises as `decode_user`."""
+    """Merge two gossiped records of one user name; raises as `decode_user`."""
     name, record = decode_user(one)
     return user_fact(name, record.join(decode_user(other)[1]))

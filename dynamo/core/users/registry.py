@@ -24,7 +24,7 @@ LOCAL_ADMIN: Final = "local-admin"
 """The user whose password each node keeps in its data directory. This user is never gossiped."""
 
 NAMES_MAX: Final = 2048
-"""The most user names, including removed users, whose facts are kept."""
+"""The most user names. Removed users count too, since their records are kept."""
 
 USER_BYTES_MAX: Final = 32 * 2**10
 ALL_BYTES_MAX: Final = 4 * 2**20
@@ -42,7 +42,7 @@ class User:
     """A user that exists.
 
     Attributes:
-        passwords: in their stored forms; the current one first.
+        passwords: their hashes; the current one first.
         channels: the channels that the user may use.
         info: the name, grants and rate limit.
     """
@@ -110,10 +110,10 @@ class UserRegistry:
         return self.users[name]
 
     def creation_fact(self, name: str, nonce: bytes, change: UserChange, password: bytes) -> Fact:
-        """The fact that makes a user; `password` is in its stored form.
+        """The fact to gossip that creates a user; `password` is already hashed.
 
         Raises:
-            BadRequest: the name is taken or not valid, there are too many, or as `change`.
+            BadRequest: the name is taken or not valid, there are too many, or `change` is invalid.
         """
         if not _NAME.fullmatch(name) or name == LOCAL_ADMIN:
             raise BadRequest(
@@ -128,7 +128,7 @@ class UserRegistry:
         return self._changed_user_fact(name, record, change, password)
 
     def change_fact(self, name: str, change: UserChange, password: bytes | None) -> Fact:
-        """The fact that changes a user; `password` is the new one in its stored form.
+        """The fact to gossip that changes a user; `password` is the hash of a new one, if any.
 
         Raises:
             BadRequest: there is no such user, or a part of the change would have no effect.
@@ -137,7 +137,7 @@ class UserRegistry:
         return self._changed_user_fact(name, self._records[name], change, password)
 
     def removal_fact(self, name: str) -> Fact:
-        """The fact that removes a user; raises as `user`."""
+        """The fact to gossip that removes a user. Raises `UnknownUser` if there is none."""
         self.user(name)
         return user_fact(name, self._records[name].as_removed())
 

@@ -20,7 +20,7 @@ class TreeDigests(Reply):
         digests: in the order of the requested nodes; empty if `absent` is not.
         absent: requested partitions that this node cannot compare now, because it is not a replica
             or their trees are not loaded. One bit for each partition; b"" if there are none.
-        ns: all values of n for which this node holds keys.
+        ns: all replica counts (`n_val`) for which this node holds keys.
     """
 
     digests: Items[int]

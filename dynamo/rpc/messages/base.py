@@ -1,13 +1,13 @@
 """How a message is declared, and the replies that any request can get.
 
-    @request(2, fence=EpochCheck.KEY, is_write=True, awaits=Awaits.STATES)
+    @request(2, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.STATES)
     class ReplicaPut(Request[Done]):
         key: bytes
 
 Frames, the checks of senders and receivers, and the type of the reply follow from it. A message
 travels as the array of its fields. A receiver skips fields that it does not know, and gives missing
-ones their defaults, so new fields go to the end. A node of level 1 does neither, so a request of
-that level says how many were `added`.
+ones their defaults, so new fields go to the end. A node of feature level 1 does neither, so a
+request that such a node knows declares in `added` how many fields to omit for it.
 
 Nested values (siblings, contexts, facts) are bytes in encodings of their own. Code that uses them
 decodes and checks them; code that only stores or compares them does not need to.
@@ -64,9 +64,11 @@ class Precondition(enum.Enum):
         NOTHING: it reads no object, or its handler fetches them.
         CLOCKS: the clocks of the receiver's own copies of `key` or `keys`, which may have to be
             fetched from the disk (`node/peers/cold_reads.py`).
-        STATES: their states; only their clocks if the request says `version_only`.
+        STATES: the whole states of those copies; only their clocks if the request says
+            `version_only`.
         WITNESSES: it compares or copies data for repair, so a node that is being refilled neither
-            sends nor answers it without witnesses (`node/membership/rollback_check.py`).
+            sends nor answers it until enough peers (*witnesses*) have checked for a rollback
+            (`node/membership/rollback_check.py`).
     """
 
     NOTHING = enum.auto()
@@ -128,11 +130,12 @@ def request(
         fence: how the receiver checks its epoch.
         is_write: it changes what the receiver stores, so a removed node refuses it.
         awaits: what the receiver waits for before it handles the request.
-        is_step: its handler reads the disk, and may start again if it would wait for a page
-            (`storage/steps.py`). So it must do no harm to leave the handler at any read.
-        level: it is sent only to nodes whose program knows this level.
+        is_step: its handler reads the disk, and is aborted and run again if a read would wait for a
+            disk page (`storage/steps.py`). So aborting it at any read must do no harm.
+        level: it is sent only to nodes whose release supports this feature level.
         added: the number of trailing fields that are omitted for a node of level 1.
-        or_else: a further reply, which the layer that sends the request hides from its callers.
+        or_else: another possible type of reply, which the layer that sends the request hides from
+            its callers.
     """
 
     def declare(cls: type[_Request]) -> type[_Request]:

@@ -23,7 +23,7 @@ class Ticket(Struct, frozen=True, array_like=True, gc=False):
 
 @request(140, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class ChangeTickets(Request[Done]):
-    """Changes the sender's tickets at a primary of their keys, and renews their lease.
+    """Registers and withdraws client waits (`Ticket`) at their keys' primary, and renews the lease.
 
     Attributes:
         is_first: this message replaces all earlier tickets. A message without it fails if the

@@ -32,7 +32,7 @@ class TransferKind(enum.IntEnum):
 
 @request(210, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class OfferChunks(Request[Done]):
-    """Puts encoded chunks into the peer's cache, for the heads in the next message."""
+    """Puts encoded chunks into the peer's cache, for the large collections in the next message."""
 
     chunks: Items[bytes]
 
@@ -43,7 +43,7 @@ class MissingChunksReply(Reply):
 
     Attributes:
         is_complete: the peer has stored all chunks under the request's `roots`, so it will accept a
-            head that refers to those roots.
+            collection's root record (*head*) that refers to those roots.
         ids: some of the chunks that are lacking; perhaps none, if the peer is still searching.
         has_nothing: the peer has no trie of this key, so it also lacks all descendants of `ids`.
         took_ms: between regions, the processing time in the answering region.
@@ -59,7 +59,7 @@ class MissingChunksReply(Reply):
     212, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.STATES, is_step=True, level=4
 )
 class FillTries(Request[MissingChunksReply]):
-    """Sends chunks of a large collection to the peer, before the head that refers to them.
+    """Sends chunks of a large collection to the peer, before the root record that needs them.
 
     The peer stores them, and keeps the tries under `roots` from being freed for `pin_s` seconds.
     """

@@ -15,10 +15,10 @@ from dynamo.rpc.messages.base import (
 
 ROWS_MAX: Final = 500
 PARTITIONS_MAX: Final = 2048
-"""The limits of one `FindRows`, which is answered in one turn of the event loop."""
+"""The limits of one `FindRows`, which is answered in one iteration of the event loop."""
 
 UNSURE: Final = 0
-"""In place of a digest: the row is of a hidden sibling, or its record is damaged."""
+"""In place of a digest: the row is of a sibling that reads hide, or its record is damaged."""
 
 
 @reply(69)

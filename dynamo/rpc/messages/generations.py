@@ -8,7 +8,7 @@ class GenerationsStored(Reply):
     """Confirms that the node has stored the requested bucket generations, or later ones.
 
     Attributes:
-        may_lack: it has lost its disk, and may have known later ones.
+        may_lack: it has lost its disk, and may have forgotten later generations.
     """
 
     may_lack: bool
@@ -16,7 +16,7 @@ class GenerationsStored(Reply):
 
 @request(235, fence=EpochCheck.ALL, is_write=True, awaits=Precondition.NOTHING, level=4)
 class StoreGenerations(Request[GenerationsStored]):
-    """Asks a node to store bucket generations, given as encoded facts."""
+    """Asks a node to store buckets' generations (each flush begins one), encoded as for gossip."""
 
     facts: Items[bytes]
     epoch: int
@@ -24,7 +24,7 @@ class StoreGenerations(Request[GenerationsStored]):
 
 @reply(238)
 class GenerationReply(Reply):
-    """The number of the highest generation that a flush quorum of a region knows."""
+    """A bucket's highest generation that a quorum of a region's nodes (`FlushQuorum`) knows."""
 
     number: int
 

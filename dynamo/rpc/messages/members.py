@@ -8,9 +8,11 @@ class MembersSelected(Reply):
     """The answer to `SelectMembers`.
 
     Attributes:
-        content: the packed outline of the key; empty if nothing is left of it.
-        answers: packed, one for each query; empty if they take more than a slice or a page.
-        is_merging: the peer has begun a long join, and should be asked again.
+        content: the key's packed content, without the members that are stored in chunks; empty if
+            nothing is left of the key.
+        answers: packed, one for each query; empty if they exceed the work allowed in one event loop
+            iteration, or the size limit of a reply.
+        is_merging: the peer has begun a long merge of siblings, and should be asked again.
     """
 
     content: bytes

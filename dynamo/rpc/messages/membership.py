@@ -37,7 +37,7 @@ class CompareDelay(Request[DelayReply]):
 
 @request(52, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=2)
 class ReportLineage(Request[Done]):
-    """Reports the latest point in the sender's lineage (`core/cluster/lineage.py`)."""
+    """Reports the latest point in the history of the sender's disk (`core/cluster/lineage.py`)."""
 
     start: bytes
     ticks: int
@@ -45,7 +45,7 @@ class ReportLineage(Request[Done]):
 
 @reply(67)
 class GossipDigest(Reply):
-    """The names and fingerprints of all facts; both empty if the hashes were equal."""
+    """The names and hashes of all the peer's gossiped facts; empty if its `view_hash` is equal."""
 
     names: Items[bytes]
     versions: Items[bytes]
@@ -53,7 +53,7 @@ class GossipDigest(Reply):
 
 @request(5, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class GossipOffer(Request[GossipDigest]):
-    """Starts push-pull gossip with the hash of all facts."""
+    """Starts push-pull gossip with one hash of all cluster metadata (facts) that the sender has."""
 
     view_hash: bytes
 
@@ -69,8 +69,8 @@ class GossipFacts(Reply):
 class GossipExchange(Request[GossipFacts]):
     """Sends facts that the peer lacks and asks for others.
 
-    Repeated until both fact registries are equal, as one message holds only one piece
-    (`core/cluster/facts.py`).
+    Repeated until both fact registries are equal, as one message holds only a limited batch of
+    facts (`core/cluster/facts.py`).
 
     Attributes:
         facts: encoded facts.
@@ -87,7 +87,7 @@ class BucketTypeReply(Reply):
 
     Attributes:
         fact: the newest known fact of this name, encoded; durable if it equals the one sent.
-        members: fact names of the records of all nodes that are not removed.
+        members: all nodes that are not removed, each as the name of its gossiped member record.
     """
 
     fact: bytes
@@ -107,7 +107,7 @@ class ConfirmType(Request[BucketTypeReply]):
 
 @reply(113)
 class LevelPrepared(Reply):
-    """The node is prepared for a level, durably.
+    """The node has durably stored that it is prepared for a feature level.
 
     Attributes:
         members: all nodes that it knows and that are not removed.
@@ -118,7 +118,7 @@ class LevelPrepared(Reply):
 
 @request(49, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=2)
 class PrepareLevel(Request[LevelPrepared]):
-    """Asks the peer to lock out programs that do not know a level."""
+    """Asks the peer to refuse from now on the releases that do not support a feature level."""
 
     level_wanted: int
 
@@ -137,7 +137,7 @@ class AskTime(Request[WallClock]):
 
 @reply(123)
 class RedisAddress(Reply):
-    """Where Redis clients reach a node. The port is 0 if it should get none now."""
+    """Where Redis clients reach a node. The port is 0 if no clients should be sent to it now."""
 
     host: Annotated[str, msgspec.Meta(pattern=r"\A\S{0,253}\Z")]
     port: Annotated[int, msgspec.Meta(ge=0, le=65535)]

@@ -1,4 +1,4 @@
-"""Promises and changes of coordinator. Ballots and stamps travel with reads and writes."""
+"""Paxos promises and changes of coordinator. Ballots and stamps are fields in `replicas.py`."""
 
 from typing import Annotated
 
@@ -10,7 +10,10 @@ from dynamo.rpc.messages.base import EpochCheck, Items, Precondition, Reply, Req
 
 @reply(150)
 class PromisesReply(Reply):
-    """A node's Paxos promises: the term of each requested partition, and its floor for stamps."""
+    """A node's Paxos promises: the term that it has promised for each requested partition.
+
+    It refuses plain SETs that are stamped at or before `floor_us`.
+    """
 
     terms: Items[Annotated[bytes, Meta(max_length=TERM_BYTES)]]
     floor_us: Annotated[int, Meta(ge=0)]

@@ -8,7 +8,7 @@ class LearnPlacement(Request[Done]):
     """Tells the peer a placement. Answered once it uses it or a newer one.
 
     Attributes:
-        fact: encoded fact.
+        fact: the placement, encoded as for gossip.
     """
 
     fact: bytes
@@ -19,7 +19,7 @@ class PlacementReply(Reply):
     """The placement that a node uses.
 
     Attributes:
-        fact: encoded fact; b"" if it has none.
+        fact: the placement, encoded as for gossip; b"" if it has none.
     """
 
     fact: bytes
@@ -41,7 +41,7 @@ class VoteReply(Reply):
         accepted_number: with `accepted_by` the ballot of the placement that it has accepted; 0 if
             it has accepted none.
         accepted_by: the proposer of the accepted ballot.
-        placement: the encoded fact that it has accepted.
+        placement: the encoded placement that it has accepted.
     """
 
     voter: bytes
@@ -60,7 +60,7 @@ class AskVote(Request[VoteReply]):
         epoch: the epoch of the current placement.
         number: with `by` the ballot (`core/rebalancing/paxos.py`).
         by: the node that proposes.
-        placement: the encoded fact to accept; b"" in the first phase.
+        placement: the encoded placement to accept; b"" in the first phase.
     """
 
     epoch: int

@@ -14,10 +14,11 @@ from dynamo.rpc.messages.base import (
 
 @reply(131)
 class SubscriptionChanges(Reply):
-    """What has changed at a node since its last answer to the asker.
+    """The subscriptions that have changed at a node since its last answer to the asker.
 
     Attributes:
-        counts: a name, whether it is a pattern, and its subscribers at that node now.
+        counts: for each channel or pattern: its name, whether it is a pattern, and its current
+            number of subscribers at that node.
         is_first: all earlier answers are void.
         has_more: further changes did not fit.
     """

@@ -1,8 +1,8 @@
 """Messages between regions, and those relayed within a region (`node/extensions/regions/`).
 
-Only the requests that begin with `Region` are answered on the link. They go to any node of the
-other region, its *contact*, which alone needs to know the placement there. `origin` is the id of a
-shared bucket.
+Only the requests that begin with `Region` are accepted from another region. They go to any node of
+the other region, its *contact*, which alone needs to know the placement there. `origin` is the id
+of a shared bucket.
 
 Release 0.3.0 skips the fields that have a default here, and does not send them.
 """
@@ -37,7 +37,7 @@ class Pong(Reply):
         mark: the highest rollback counter that all nodes there have stored.
         is_apart: the contact reaches fewer than half of its region's nodes.
         now_ms: the answering region's cluster time, by which its values expire.
-        offer: a hash of the contact's `SharesReply`.
+        offer: a hash of the `SharesReply` that the contact would send.
     """
 
     origins: Items[bytes]
@@ -61,7 +61,7 @@ class SharesReply(Reply):
     Attributes:
         shares: each an encoded `Share`.
         gone: the nodes that the region has removed.
-        authority: the region's current certificate authority, as on a card.
+        authority: the region's current certificate authority, as in `Card.authority`.
     """
 
     shares: Items[bytes]
@@ -76,7 +76,7 @@ class RegionShares(Request[SharesReply]):
 
 @reply(200)
 class RegionStored(Reply):
-    """A write quorum has each key, except the heads at the positions in `lack_chunks`.
+    """A write quorum has each key, except large collections at the positions in `lack_chunks`.
 
     `took_ms` is the processing time in that region, without the time on the link.
     """
@@ -176,7 +176,7 @@ class RegionOwners(Request[OwnersReply]):
 
 @request(165, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.NOTHING, level=3)
 class RegionTrees(Request[DigestsReply]):
-    """Reads digests from a node's trees of a share. The contact passes it on; see `ReadTrees`.
+    """Like `ReadTrees`, for a shared bucket in another region. The receiver relays it to `node`.
 
     `node` and `epoch` are from `OwnersReply`. Where the nodes of a quorum differ, a placeholder
     digest is returned.
@@ -193,7 +193,7 @@ class RegionTrees(Request[DigestsReply]):
     166, fence=EpochCheck.KEYS, is_write=False, awaits=Precondition.NOTHING, is_step=True, level=3
 )
 class RegionDigests(Request[DigestsReply]):
-    """Reads the digests of a node's copies of some keys. The contact passes it on.
+    """Reads the digests of a node's copies of some keys. The receiver relays it to `node`.
 
     If `node` is "", each is the digest that a write quorum holds, or 0.
     """
@@ -206,14 +206,17 @@ class RegionDigests(Request[DigestsReply]):
 
 @reply(183)
 class BarrierReached(Reply):
-    """Whether the asker has all writes acknowledged before its first request with this ticket."""
+    """Whether the asker has all writes acknowledged before it first sent this `RegionBarrier`."""
 
     is_done: bool
 
 
 @request(167, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
 class RegionBarrier(Request[BarrierReached]):
-    """Asks a region to send all that the asker lacks of a share. It is repeated until done."""
+    """Asks a region to send all writes of a shared bucket that the asker lacks.
+
+    It is repeated until done, with the same number in `ticket`.
+    """
 
     origin: bytes
     ticket: int
@@ -221,7 +224,7 @@ class RegionBarrier(Request[BarrierReached]):
 
 @reply(184)
 class RegionClocks(Reply):
-    """The clocks of all nodes of a region, which agree on members and stored region config.
+    """The monotonic clocks of all nodes of a region, if they agree on members and region config.
 
     Attributes:
         terms: a hash of the shared bucket's settings on which the regions must agree.
@@ -258,7 +261,7 @@ class CollectionBlockers(Reply):
 
 @request(169, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
 class RegionTombstoneCheck(Request[CollectionBlockers]):
-    """Asks whether a region has held exactly these dead states since the given `RegionClocks`."""
+    """Asks whether a region has held these dead keys unchanged since the given `RegionClocks`."""
 
     origin: bytes
     keys: Items[bytes]
@@ -300,8 +303,8 @@ class ComparisonProgress(Reply):
     """The progress of a node's passes: its full comparisons of a share with another region.
 
     Attributes:
-        process: identifies the node's channel, and changes at a restart.
-        begun: how many it has begun.
+        process: identifies the node's replication stream to that region, and changes at a restart.
+        begun: how many comparisons it has begun.
         done: the number of the last comparison that skipped no key.
         has_hints: whether it keeps any hint.
         problem: why its last comparison left something out, if it knows.
@@ -346,7 +349,7 @@ class RegionChangeReadiness(Reply):
 
     Attributes:
         address: where the node listens for other regions; "" if it does not.
-        holds: whether it may hold a key with the prefix.
+        holds: whether it may hold a key with the request's `prefix`.
         report: its `Regions`, in JSON.
     """
 

@@ -22,7 +22,7 @@ KEYS_MAX = 64
 
 
 def empty_if_all_blank(entries: list[bytes]) -> list[bytes]:
-    """The ballots or stamps of a batch, or an empty list if no key has one."""
+    """The Paxos ballots or write stamps of a batch, or an empty list if no key has one."""
     return entries if any(entries) else []
 
 
@@ -106,7 +106,8 @@ class CopiesReply(Reply):
     Attributes:
         data: for each key, as in `CopyReply`.
         skipped: positions of the keys that have to be read with `ReplicaGet` instead: their copies
-            are large, unreadable or may lack writes, or their ballots are not promised.
+            are large, unreadable or may lack writes, or the node does not admit their Paxos
+            ballots.
     """
 
     data: Items[bytes]

@@ -5,7 +5,7 @@ from dynamo.rpc.messages.base import Done, EpochCheck, Precondition, Reply, Requ
 
 @reply(231)
 class SpaceForKey(Reply):
-    """How large a key can become at a replica. All sizes are `content_bytes`.
+    """How large a key can become at a replica. Sizes count only its values (`content_bytes`).
 
     Attributes:
         held_bytes: the size of the replica's durable copy.

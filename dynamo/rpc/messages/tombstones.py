@@ -5,7 +5,7 @@ from dynamo.rpc.messages.base import EpochCheck, Items, Precondition, Reply, Req
 
 @reply(80)
 class TombstoneClock(Reply):
-    """The clock of a node.
+    """A reading of a node's monotonic clock, from which tombstone collection measures its waits.
 
     Attributes:
         members: hash of all member records that it knows.

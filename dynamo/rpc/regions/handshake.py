@@ -38,9 +38,10 @@ class RegionHello(msgspec.Struct, frozen=True):
         node: its id.
         wanted: the region that it talks to.
         slot: tells its connections to one region apart.
-        can: the highest level that its program supports.
-        at: the level at which its cluster runs.
-        own_mark: the highest rollback counter that its region has begun to store.
+        can: the highest feature level that its release supports.
+        at: the feature level at which its cluster runs.
+        own_mark: its region's highest rollback counter (`core/regions/facts.py`), which some of its
+            nodes may not have stored yet.
         your_mark: the highest counter that all nodes of the other region are known to have stored.
     """
 
@@ -127,8 +128,8 @@ class RegionHandshakeParty:
             return f"{theirs.node} has shown no certificate of {theirs.name}"
         if theirs.wanted != region_config.me:
             return f"{theirs.name} has the card of another cluster than {region_config.name}"
-        # The active levels must be equal. It is not enough that the contact supports this level:
-        # its peers may be older, or be downgraded.
+        # The feature levels in use must be equal. It is not enough that the other node supports
+        # this level: its peers may be older, or be downgraded.
         if theirs.at != mine.at:
             (low, behind), (high, ahead) = sorted(
                 [(mine.at, region_config.name), (theirs.at, theirs.name)]
@@ -201,8 +202,8 @@ class RegionHandshakeParty:
             _REMOVED.format(name, region_config.name),
             _RESTORED.format(region_config.name),
         )
-        # A starting node may not have heard the counters yet, and a newer counter may overtake a
-        # hello.
+        # A starting node may not have learnt the rollback counters yet, and the counter may have
+        # risen since the hello was sent. A refusal then proves no rollback.
         is_current = (
             not self._unfit()
             and self._rollback_counters_sent.get(wanted) == self._facts.rollback_counters.own
@@ -229,7 +230,7 @@ class RegionHandshakeParty:
         return HelloVerdict(peer_name(theirs.region, theirs.node, theirs.slot), "", process=process)
 
     def last_start_of(self, node: NodeId) -> bytes:
-        """Always empty: the starts of other regions' nodes are not tracked."""
+        """Always empty: the process starts of other regions' nodes are not tracked."""
         return b""
 
     def encode_welcome(self, node: NodeId, statement: MembershipStatement | None) -> bytes:

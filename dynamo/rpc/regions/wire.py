@@ -1,6 +1,7 @@
-"""The network between regions: with mutual TLS between their authorities, or on one machine.
+"""The network between regions: with mutual TLS, or unencrypted within one machine.
 
-These authorities are trusted on this wire only, so another region cannot pose as a peer or client.
+Other regions' certificate authorities are trusted only for these connections, so another region
+cannot pose as a peer or client.
 """
 
 import asyncio
@@ -28,11 +29,11 @@ class RegionWire(Wire, Protocol):
         ...
 
     def renewed_authority(self, card: Card, offered: str) -> str:
-        """The authority of a card, with the renewals that its region offers."""
+        """The certificate authority on a card, with the renewals that the card's region offers."""
         ...
 
     def valid_until_s(self, card: Card) -> int | None:
-        """When the authority of a card expires, in Unix time; None without TLS."""
+        """When the certificate authority on a card expires, in Unix time; None without TLS."""
         ...
 
     def trust(self, cards: Callable[[], Sequence[Card]]) -> None:
@@ -40,7 +41,7 @@ class RegionWire(Wire, Protocol):
         ...
 
     def proven_names(self, transport: asyncio.BaseTransport) -> str | None:
-        """`REGION/NODE` for each region that vouches for the other end; None without TLS."""
+        """`REGION/NODE` for each region whose CA signed the peer's certificate; None if no TLS."""
         ...
 
 
