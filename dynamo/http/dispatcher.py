@@ -121,7 +121,7 @@ class Dispatcher:
     def answer_now(
         self, request: HttpRequest, ended: PendingReply
     ) -> HttpReply | Awaitable[HttpReply]:
-        """Render a finished key request.
+        """Render the result of a finished single-key read or write.
 
         Returns a small reply directly; otherwise an awaitable that must be passed to `answer`.
         """
@@ -259,7 +259,7 @@ class Dispatcher:
     def admit(self, request: HttpRequest) -> HttpReply | None:
         """Return the reply to a preflight or for overload, or None if the request is admitted.
 
-        An admitted request must be finished with `admission.end`.
+        An admitted request must be finished with `admission.count_ended`.
         """
         admission, method = self.admission, request.method
         if method == "OPTIONS" and (

@@ -1,4 +1,4 @@
-"""Tells a client that its placement is old, so that it fetches the new one. Pure."""
+"""The header that tells a client that its copy of the ring placement is outdated. Pure."""
 
 from typing import Final
 
@@ -10,7 +10,7 @@ _DIGITS_MAX: Final = 20
 
 
 def known_epoch(headers: Headers) -> int | None:
-    """The epoch that a request names; None if it names none, or no whole number."""
+    """The placement epoch in a request's `X-Dynamo-Epoch`; None if absent or no whole number."""
     known = headers.get(EPOCH, "")
     is_number = len(known) <= _DIGITS_MAX and known.isascii() and known.isdigit()
     return int(known) if is_number else None

@@ -49,14 +49,14 @@ class Parameters(msgspec.Struct, frozen=True):
     """The query of a request for an object.
 
     Attributes:
-        asked: the quorum and the TTL, as far as they are given.
+        asked: the quorum and TTL options that the query gives.
         timeout_ms: for the whole request; None if it is not given.
         vtag: the tag of the one sibling to show.
         return_body: whether a write answers with what a read would show.
         trace: whether the answer gets a receipt.
-        return_value: as `return_body`, for a counter of Riak 1.4.
+        return_value: like `return_body`, for a counter of Riak 1.4.
         include_context: whether a set or map is shown with its context.
-        session: from the header with its token; never in the result of `parse_parameters`.
+        session: from the `X-Dynamo-Session` header; `parse_parameters` never sets it.
     """
 
     asked: RequestOptions = NO_OPTIONS

@@ -1,4 +1,4 @@
-"""A reply that waits for a single key request, so that the connection needs no task for it."""
+"""A reply that waits for one key's read or write, so that the connection needs no task for it."""
 
 from collections.abc import Awaitable, Callable, Generator
 from typing import Any, TypeVar
@@ -12,7 +12,7 @@ _T = TypeVar("_T")
 
 
 class PendingReply(Struct):
-    """An unstarted key request, and the function that renders its result. It is awaitable."""
+    """An unstarted read or write of one key, and a function to render its result. Awaitable."""
 
     key_request: KeyRequest[Any]
     render: Callable[[Any], HttpReply]

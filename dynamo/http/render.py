@@ -23,7 +23,7 @@ _TWO_DIGITS: Final = tuple(f"{number:02}" for number in range(60))
 
 
 def random_name(number: int) -> str:
-    """A unique name for a key or a boundary, from `DRAWN_BITS` random bits."""
+    """A unique name for a new key or a multipart boundary, from `DRAWN_BITS` random bits."""
     return base62(number, _DRAWN_DIGITS)
 
 
@@ -82,7 +82,7 @@ def _link_up(style: PathStyle, bucket: bytes) -> str:
 
 
 def link_line(target: PathNames, links: Iterable[Link]) -> str:
-    """The `Link` header line of a value, without its line end: the bucket, then `links`.
+    """A value's `Link` header line, without CRLF: the link to its bucket, then `links`.
 
     Links have no bucket type, so their paths are those of the default type.
     """
@@ -126,7 +126,7 @@ def index_lines(value: Value) -> str:
 
 
 def siblings_text(dots: Iterable[Dot]) -> bytes:
-    """Siblings as plain text: their tags, for use in `?vtag=`."""
+    """The plain text body for siblings: their vtags, for use in `?vtag=`."""
     return ("Siblings:\n" + "".join([f"{vtag(dot)}\n" for dot in dots])).encode()
 
 

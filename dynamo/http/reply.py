@@ -13,8 +13,8 @@ class HttpReply(NamedTuple):
     """A whole answer.
 
     Attributes:
-        head: header lines, each with its CRLF, without length, date and connection. Bytes that are
-            not UTF-8 are surrogates.
+        head: header lines, each with its CRLF, except `Content-Length`, `Date` and `Connection`.
+            Bytes that are not UTF-8 are surrogates.
         body: for HEAD only its length is sent.
         close: whether the connection is closed after it.
     """
@@ -60,7 +60,7 @@ async def as_awaitable(reply: HttpReply) -> HttpReply:
 
 
 def receipt_line(receipt: str) -> str:
-    """The header line with an encoded receipt."""
+    """The header line with an encoded receipt: the trace of what each replica did."""
     return f"X-Dynamo-Replicas: {receipt}\r\n"
 
 

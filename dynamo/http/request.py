@@ -70,7 +70,7 @@ class HttpRequest(msgspec.Struct):
         derived: cached values that are computed from the headers.
         content_length: None if it is not announced.
         keeps_alive: whether the client may send another request on the connection.
-        is_http_1_0: or older; such a client knows no chunks.
+        is_http_1_0: the request is HTTP/1.0 or older, so the client knows no chunked encoding.
         large_head_bytes: the bytes reserved for its request line and headers in `LargeHeadBudget`.
         origin: where its connection comes from.
         warnings: ASCII texts about parts of the request that had no effect. They are sent with the

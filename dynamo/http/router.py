@@ -96,7 +96,7 @@ class Router:
         return self._paths.resolve(split_query(raw_path)[0]) is not None
 
     def accepts_parameter(self, request: HttpRequest, parameter: str) -> bool:
-        """Whether any route at the path of a request has this parameter."""
+        """Whether any route at a request's path accepts this query parameter or header."""
         found = self._paths.resolve(split_query(request.raw_path)[0])
         return bool(found and any(parameter in route.parameters for route, _ in found[0].values()))
 

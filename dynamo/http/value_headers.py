@@ -88,7 +88,7 @@ def parse_value_headers(headers: Headers, content_type: str) -> ValueHeaders:
 
     Args:
         headers: of the request.
-        content_type: the header of that name.
+        content_type: the request's `Content-Type`.
 
     Raises:
         BadRequest: a header is not valid.
@@ -132,11 +132,12 @@ def _add(lines: dict[str, str], name: str, value: str) -> None:
 
 
 def indexes_of(lines: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Field and term of each index entry; the terms of a field are sorted and distinct.
+    """Parse index headers into (field, term) pairs; a field's terms are sorted and distinct.
 
     Raises:
-        BadRequest: a field has no known type, or a term is not of it; the text has a line for each
-            field, and for the first terms. Or the fields are too long for so many terms.
+        BadRequest: a field ends in neither `_bin` nor `_int`, or a term of an `_int` field is no
+            integer; the text has a line for each such field, and for the first such terms. Or the
+            field names, counted once for each term, exceed `FIELDS_CHARS_MAX`.
     """
     entries: list[tuple[str, str]] = []
     wrong: list[str] = []

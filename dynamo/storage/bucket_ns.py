@@ -1,4 +1,4 @@
-"""Remembers the n of each bucket that has keys in the hash trees, to notice when one changes."""
+"""Remembers the replica count (`n_val`) of each bucket in the hash trees, to notice changes."""
 
 from collections.abc import Callable
 from typing import Final
@@ -9,12 +9,12 @@ _BUCKETS_MAX: Final = 10_000
 
 
 class BucketReplicaCounts:
-    """The numbers of replicas of the buckets that were asked for. Keys and buckets are encoded.
+    """The replica count (n) of each bucket that was looked up. Keys and buckets are encoded.
 
     Attributes:
         by_bucket: the n of each bucket.
         is_partial: there were too many buckets, so some are missing from `by_bucket`.
-        seen: all n since the last change.
+        seen: every distinct n that was looked up since the last `clear`.
     """
 
     def __init__(self, n_of: Callable[[Bucket], int]) -> None:
@@ -44,7 +44,7 @@ class BucketReplicaCounts:
         return n
 
     def refresh(self, known: dict[bytes, int]) -> bool:
-        """Look these buckets up again, in place of all others; returns whether no n has changed."""
+        """Replace the cache by a fresh lookup of the `known` buckets. True if no n has changed."""
         self.by_bucket, self._last = {}, (b"", 0)
         return all(self.n_of(bucket) == n for bucket, n in known.items())
 

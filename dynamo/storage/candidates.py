@@ -1,9 +1,9 @@
-"""Finds on the disk the objects that may match a query, in the order of their rows.
+"""Finds on the disk the objects that may match a key or index query, in result order.
 
-Keys are sorted within each partition, so the requested partitions are merged. Terms are sorted in
-their own table. A long row is truncated in its storage key (`records.py`), and the part that
-remains is its *stem*. Rows with the same stem are unordered, so the caller must read all of them
-and sort them.
+A *row* is a query result encoded as sortable bytes (`core/queries/rows.py`). Keys are sorted within
+each partition, so the requested partitions are merged. Index terms are sorted in their own table.
+A long row is truncated in its storage key (`records.py`), and the part that remains is its *stem*.
+Rows with the same stem are unordered, so the caller must read all of them and sort them.
 """
 
 import heapq
@@ -28,13 +28,13 @@ _STORAGE_KEYS_AT_ONCE_MAX = 256
 
 
 class Candidate(NamedTuple):
-    """An object, or an entry of an index.
+    """An object or secondary index entry that may match a query.
 
     Attributes:
         stem: the leading part of the row, by which candidates are sorted.
         storage_key: the storage key of the object or index entry.
-        key: encoded; b"" if the storage key is cut.
-        object_storage_key: the storage key of its object if the storage key is cut, else b"".
+        key: the encoded key; b"" if the storage key is truncated.
+        object_storage_key: its object's storage key if `storage_key` is truncated, else b"".
     """
 
     stem: bytes
@@ -95,7 +95,7 @@ def _within(
                     storage_key if table is Table.OBJECTS else engine.get(table, storage_key)
                 )
                 yield Candidate(stem, storage_key, b"", object_storage_key or b"")
-        # A damaged storage key may be out of order, and must not lead backwards.
+        # A corrupt storage key may be out of order, and must not move the scan backwards.
         if len(storage_keys) < count or storage_keys[-1] < start:
             return
         start, count = next_storage_key(storage_keys[-1]), min(2 * count, _STORAGE_KEYS_AT_ONCE_MAX)

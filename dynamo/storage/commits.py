@@ -1,4 +1,4 @@
-"""The queue of batches that wait for the disk, for both engines: bounded, in order, in groups.
+"""The bounded, ordered queue of write batches that wait for the disk. Both engines use it.
 
 While one group is flushed, later batches gather and become the next group (group commit). So under
 load one flush serves hundreds of writes, and without load a write waits for no other.
@@ -100,7 +100,7 @@ class CommitQueue:
         return max(self._clock_s() - self._commit_started_at_s, self._last_commit_duration_s)
 
     def add(self, batch: Batch, on_commit: OnCommit) -> None:
-        """Gather a commit for the next group.
+        """Queue a batch for the next group commit.
 
         Raises:
             Overloaded: the queue is full.
@@ -120,7 +120,7 @@ class CommitQueue:
         self._next_group.append(QueuedCommit(batch, on_commit, size))
 
     def take_group(self, bytes_max: int = sys.maxsize) -> list[QueuedCommit]:
-        """The next group: all that has gathered, up to the commit that exceeds `bytes_max`."""
+        """Take the queued commits to flush together, ending with one that crosses `bytes_max`."""
         group, self._next_group = self._next_group, []
         if self.queued_bytes > bytes_max:
             for taken, commit in enumerate(group, 1):

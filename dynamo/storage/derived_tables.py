@@ -20,10 +20,11 @@ class ObjectChange(msgspec.Struct, gc=False):
         before: the encoded state until now; b"" if there is none, or `UNREAD`.
         after: the encoded state from now on; b"" if there is none.
         before_digest: the digest of the old state, or 0. Required if `before` is `UNREAD`.
-        is_collected: this is garbage collection: the old state is dead and durable, and all its
-            replicas remove it.
-        is_plain: the new state and any old one are plain (`codec.is_plain`), so only the hash trees
-            and the table of large objects need to look into them.
+        is_collected: this is garbage collection: the old state is a durable tombstone or expired
+            value, and all its replicas remove it.
+        is_plain: the new state and any old one are a single live value without expiry, index
+            entries or chunks (`codec.is_plain`), so only the hash trees and the table of large
+            objects need to look into them.
     """
 
     storage_key: bytes
@@ -46,9 +47,9 @@ class DerivedTable(Protocol):
     ) -> OnQueued:
         """Append this table's operations to the batch. `changes` has one change for each key.
 
-        The engine may refuse the batch, so this must have no other effect. A returned function is
-        called as soon as the batch is queued. What that returns is called when the commit has
-        ended, before anyone else is told.
+        The engine may refuse the batch, so this must have no other effect. It may return a
+        callback, which runs as soon as the batch is queued. That callback may return a second one,
+        which runs when the commit has ended, before the callbacks of the writers.
         """
         ...
 

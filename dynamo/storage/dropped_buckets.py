@@ -1,6 +1,7 @@
-"""Renews the actor before it writes a key that may have been dropped with its dots.
+"""Takes a new actor (vector clock id) before writing a key whose local copy may have been dropped.
 
-Such a write would supersede values that still exist on other nodes (`core/versioning/actors.py`).
+Under the old actor, the write would supersede that actor's earlier values of the key, which still
+exist on other nodes (`core/versioning/actors.py`).
 Objects are dropped unread, so it is unknown which of them had this actor's dots. Renewing the actor
 for each dropped page would add an entry to the clock of every busy key each time. So this remembers
 the buckets and partitions in which objects were dropped, and renews the actor only before a write
@@ -31,7 +32,7 @@ class DroppedBuckets:
 
     def add(self, storage_key: bytes, key: bytes) -> None:
         """Remember the partition and bucket of an object that is being dropped."""
-        # The prefix of generation 0 also matches later generations, so check for their tag.
+        # Generation 0's prefix also matches keys from after a bucket flush, so check for their tag.
         if storage_key.startswith(self._last) and not storage_key.startswith(
             TAG_START, len(self._last[0])
         ):

@@ -50,7 +50,7 @@ class CommitCounts(NamedTuple):
     """What became durable since the engine was opened.
 
     Attributes:
-        groups: flushes to the disk.
+        groups: group commits, each of which is one flush to the disk.
         batches: calls of `Engine.commit`; divided by `groups`, how many shared a flush.
         bytes_written: the size of the keys and values, without the engine's own overhead.
     """
@@ -67,7 +67,7 @@ Reads do not show a batch that failed. It may still be found after a crash.
 """
 
 TREES_PREFIX = b"tree:"
-"""The rows of `META` that begin with this hold the hash trees. They count as data."""
+"""The key prefix of the hash trees' rows in `META`. They count as data for the disk reserve."""
 
 KEY_BYTES_MAX = 511
 """LMDB's limit. All engines have it, so that simulations run into it too."""
@@ -102,7 +102,8 @@ class Engine(PageCache, Protocol):
           and drops keys. A `RemovalBatch` may add bytes, but leaves at least half of the reserve.
 
     Attributes:
-        steps: runs code whose reads must not wait. In a step any read may raise `PageMiss`.
+        steps: runs *steps*: functions that restart rather than block the event loop on the disk
+            (`steps.py`). In a step any read may raise `PageMiss`.
     """
 
     steps: StepRunner
@@ -146,9 +147,9 @@ class Engine(PageCache, Protocol):
         ...
 
     def may_hold(self, table: Table, ranges: Sequence[tuple[bytes, bytes]]) -> list[bool]:
-        """For each start and stop, False only if no committed key is between them.
+        """For each (start, stop) range, whether it may hold a committed key. False is certain.
 
-        Much cheaper than `keys` for each, where most are empty.
+        Much cheaper than calling `keys` for each range, if most ranges are empty.
 
         Raises:
             StorageError: the disk cannot be read.

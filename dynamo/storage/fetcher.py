@@ -1,9 +1,10 @@
 """Fetches objects off the event loop, so that reading them on it does not wait for the disk.
 
-A change of a key is one synchronous function (`objects.py`). Where it cannot start again as a step
-(`steps.py`), as in a batch of clients' requests, its caller asks which keys would wait, and fetches
-them first. Small objects are then in the page cache. A large object is also copied and verified in
-a thread. That copy is used for one turn of the loop, if its clock still matches the stored one.
+A change of a key is one synchronous function (`objects.py`). Where that function cannot restart
+after a page cache miss (`steps.py`), as in a batch of clients' requests, its caller asks which keys
+would wait, and fetches them first. Small objects are then in the page cache. A large object is also
+copied and verified in a thread. That copy is used for one event loop iteration, if its clock still
+matches the stored one.
 
 This is only an optimisation: without it, reads return the same but block the event loop.
 """
@@ -65,7 +66,7 @@ class Fetcher:
         states: keys and states of the large objects that were just fetched, by their storage keys.
         size_bytes, is_large: see `LargeObjects`.
         steps: see `Engine`.
-        hint_rows: returns some keys by the storage keys at which they may have hints.
+        hint_rows: maps each storage key at which the given keys may have a hint to its key.
     """
 
     def __init__(
@@ -89,7 +90,7 @@ class Fetcher:
 
     @property
     def is_cold(self) -> bool:
-        """Whether small objects should be fetched too."""
+        """Whether reads often miss the page cache, so that small objects need fetching too."""
         return self._engine.is_cold
 
     @property
@@ -118,7 +119,7 @@ class Fetcher:
         return missing
 
     def uncached_keys(self, keys: Sequence[bytes], written: Sequence[bytes]) -> set[bytes]:
-        """The keys for which `fetch_for_batch` would read the disk, and has not just done so."""
+        """The keys that `fetch_for_batch` would read from disk, except those just fetched."""
         missing = self._uncached_among([*filterfalse(self._ready.__contains__, keys)], ())
         if written := [key for key in written if key not in missing and key not in self._ready]:
             missing |= self._uncached_among((), written)
@@ -134,7 +135,10 @@ class Fetcher:
     def _small_rows(
         self, keys: Sequence[bytes], written: Sequence[bytes]
     ) -> dict[Table, dict[bytes, bytes]]:
-        """The keys by table and storage key. For a large object, the rows that prove its clock."""
+        """The rows to prefetch, as {table: {storage key: key}}.
+
+        For a large object, these are only the rows that hold and verify its clock.
+        """
         rows = {}
         if written and (hints := self.hint_rows(written)):
             rows[Table.HINTS] = hints
@@ -150,7 +154,10 @@ class Fetcher:
         return rows
 
     def require_cached(self, keys: Sequence[bytes], *, clock_only: bool = False) -> list[bytes]:
-        """`StepRunner.require_cached` for objects. Returns the large ones, which need a `fetch`."""
+        """In a restartable read, raise `PageMiss` unless these objects are in the page cache.
+
+        Returns the keys of the large objects that still need a `fetch`.
+        """
         self._require_rows(keys)
         large = filter(self._large.__contains__, keys) if self._large.exist else ()
         return [key for key in large if self.would_wait(key, clock_only)]
@@ -160,7 +167,7 @@ class Fetcher:
             self.steps.require_cached(table, [*rows])
 
     def require_index_cached(self, keys: Iterable[bytes]) -> None:
-        """`StepRunner.require_cached` for the rows of some keys in the index of the hash trees."""
+        """In a restartable read, raise `PageMiss` unless the keys' hash tree rows are cached."""
         if self.steps.may_restart:
             self.steps.require_cached(Table.TREES, [*map(self._index.storage_key, keys)])
 
@@ -177,7 +184,7 @@ class Fetcher:
         Args:
             keys: the encoded keys.
             until_s: the deadline, by the loop's clock.
-            on_done: may read them without waiting, and so may a task that it wakes.
+            on_done: may read the objects without waiting, and so may a task that it wakes.
             written: the keys that will be written, as for `keys_to_fetch`.
         """
         large = [*filter(self._large.__contains__, keys)] if self._large.exist else []
@@ -209,7 +216,7 @@ class Fetcher:
         until_s: float,
         then: Callable[[], None],
     ) -> None:
-        """As `fetch`, but of large objects only the clocks. Large objects are never batched."""
+        """Like `fetch`, but reads only the clocks of large objects, which are never batched."""
         small = [*filterfalse(self._large.__contains__, keys)] if self._large.exist else keys
         fetch = _Fetch(small, None, until_s, lambda _is_in_time: then())
         self._prefetch(fetch, self._small_rows(keys, written))
@@ -225,7 +232,7 @@ class Fetcher:
         self._engine.read(Table.OBJECTS, storage_key, unseal, on_done)
 
     def _read_large(self, fetch: _Fetch) -> None:
-        """The large object is read last, to hold its memory briefly."""
+        """Read the fetch's large object, if any. It comes last, so that it is held only briefly."""
         if fetch.large is None:
             self._arrived(fetch, None)
         elif (storage_key := self._storage_key(fetch.large)) in self._reading:
@@ -239,7 +246,7 @@ class Fetcher:
             self.steps.start(partial(self._arrived_with_clock, fetch, found))
 
     def _arrived_with_clock(self, fetch: _Fetch, found: _StateBefore) -> None:
-        """A long read may have evicted the small rows."""
+        """Finish a fetch, but first recheck its small rows: a long read may have evicted them."""
         self._require_rows(fetch.keys)
         self.steps.may_restart = False
         self._arrived(fetch, found)

@@ -21,13 +21,13 @@ _LOG_BYTES: Final = 2 * 2**30
 """Enough free space for the write-ahead log, which stays open while 1.4 GB are free."""
 
 _SCATTERED_S: Final = 300.0
-"""After so long without a failed write, half as much space counts as scattered."""
+"""After this long without a failed write, the estimate of fragmented free space is halved."""
 
 WAIT_S_MAX: Final = 1.0
 WAITING_MAX: Final = 10_000
 
 _QUEUED_S: Final = 0.001
-"""How long a released write may take to reach the engine's queue: a few turns of the loop."""
+"""How long a write that stops waiting may take to reach the engine: a few event loop iterations."""
 
 _KEY_BYTES_MAX: Final = 2**16
 """What the entries of a new key may need besides its state: a page in each table, and copies."""
@@ -94,7 +94,7 @@ class FreeSpace:
                 self._end_wait(name)
 
     def record_no_space(self) -> None:
-        """Note that a write did not fit. If much space is free, count it as scattered."""
+        """Note that a write did not fit. If much space is free, count it as fragmented."""
         free_bytes, wanted_bytes = self._measured()
         self.is_near = is_nearly_full(free_bytes, wanted_bytes)
         if self.is_near:
@@ -106,7 +106,7 @@ class FreeSpace:
         self._scattered_until_s = asyncio.get_running_loop().time() + _SCATTERED_S
 
     def missing_bytes(self, margin: float = 0.0) -> int:
-        """The bytes to free to reach the target, raised by `margin`, and fit the waiting writes."""
+        """The bytes to free to fit the waiting writes and have the target * (1 + `margin`) free."""
         if not self.is_near:
             return 0
         free_bytes, wanted_bytes = self._measured()
@@ -135,7 +135,7 @@ class FreeSpace:
     def free_content_bytes(self) -> tuple[int, int]:
         """The bytes of values that can still be added: (by a write, by a removal).
 
-        Each figure is half of the available space, since disk pages may be half empty.
+        Each is half of the available space, since disk pages may be half empty.
         """
         free_bytes = max(self._free_bytes_for_state() - self._engine.queued_bytes, 0)
         return free_bytes // 2, self._engine.spare_bytes // 2

@@ -3,9 +3,9 @@
     storage key  "large:" | encoded key        in the table `META`
     record       checksum | size of the state (8 bytes) | encoded clock
 
-Such a *head* is stored in the batch of its object. It is only advisory, because a failed commit or
-a release without heads may have left a wrong one, or none. So a clock is trusted only if the index
-of the hash trees has its digest. Scrubbing corrects the heads.
+Such a summary record, a *head*, is stored in the batch of its object. It is only advisory, because
+a failed commit or an older release may have left a wrong one, or none. So a clock is trusted only
+if the index of the hash trees has its digest. Scrubbing corrects the heads.
 """
 
 from collections.abc import Sequence
@@ -26,7 +26,7 @@ LARGE_BYTES_MIN: Final = 2**18
 """States of this size or more are read in a thread. Smaller ones cost less on the event loop."""
 
 KEYS_MAX: Final = 100_000
-"""So many keys of large objects are kept in memory. For more, each key is looked up."""
+"""The most keys of large objects kept in memory. With more, other keys are looked up on disk."""
 
 _TABLE: Final = Table.META
 _PREFIX: Final = b"large:"
@@ -34,7 +34,7 @@ _SIZE_BYTES: Final = 8
 
 
 class LargeObjects:
-    """The heads of the large objects, as a `DerivedTable`. Keys are encoded.
+    """The size and clock (*head*) of each large object, as a `DerivedTable`. Keys are encoded.
 
     Attributes:
         exist: false until the first large object, so that all further checks can be skipped.
@@ -57,7 +57,7 @@ class LargeObjects:
         return key in self._keys or (not self._has_all and self._head(key) is not None)
 
     def clock(self, key: bytes) -> bytes | None:
-        """The encoded clock of a durable large object; None if only its record can tell."""
+        """The encoded clock of a durable large object; None if the object must be read for it."""
         with suppress(StorageError):
             clock = (self._head(key) or b"")[_SIZE_BYTES:] if key in self else None
             if clock and digest_of(key, clock) == self._index.digest(key):
@@ -76,7 +76,7 @@ class LargeObjects:
         return None
 
     def correct_head(self, key: bytes, state: bytes) -> None:
-        """Rewrite a key's head if it does not match the newest state (b"": no object)."""
+        """Rewrite a key's stored size and clock if they differ from `state` (b"": no object)."""
         is_large = len(state) >= LARGE_BYTES_MIN
         if self._head(key) != _head_of(state) if is_large else key in self:
             with suppress(Overloaded):
@@ -86,7 +86,7 @@ class LargeObjects:
     def add_derived_operations(
         self, changes: Sequence[ObjectChange], batch: list[Operation]
     ) -> OnQueued:
-        """Add the heads of the objects that are or were large to their batch."""
+        """Add to the batch the size and clock rows of the objects that are or were large."""
         large = [
             change
             for change in changes
@@ -111,15 +111,15 @@ class LargeObjects:
             self._has_all = False
 
     def proves_object_exists(self, key: bytes) -> bool:
-        """Always false: a head may be stale, so it does not prove that the object exists."""
+        """Always false: a stored size and clock may be stale, so they prove no object."""
         return False
 
     def mark_suspect(self, storage_key: bytes) -> None:
-        """A record may be damaged. Its cached clock stays, since each use verifies it."""
+        """Do nothing: the stored clock of a damaged record can stay, since each use verifies it."""
 
 
 def head_storage_key(key: bytes) -> bytes:
-    """Where the head of an encoded key is in the table `META`."""
+    """The key of the `META` row that holds a large object's size and clock."""
     return storage_key_of(_PREFIX, key)
 
 

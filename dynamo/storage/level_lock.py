@@ -1,18 +1,18 @@
-"""Keeps releases that do not support the cluster's level from opening a node's data."""
+"""Keeps releases that do not support the cluster's feature level from opening a node's data."""
 
 from dataclasses import dataclass
 from typing import Protocol
 
 
 class LevelLock(Protocol):
-    """The level that a node's data may have. On disk it is the format of the data directory."""
+    """The feature level of a node's data. On disk it is the data directory's format version."""
 
     @property
     def level(self) -> int:
-        """The lowest level that a program must know to open the data."""
+        """The lowest feature level that a release must support to open the data."""
 
     def raise_level(self, level: int) -> None:
-        """Lock out older programs; it is durable when this returns.
+        """Lock out releases below this feature level; it is durable when this returns.
 
         Raises:
             StorageError: it could not be written.

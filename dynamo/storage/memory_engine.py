@@ -1,9 +1,8 @@
 """An engine in memory, for simulations and tests, whose faults are chosen by the caller.
 
 A `Disk` outlives the engines that are opened on it, as a disk outlives processes. A simulation may
-copy it, restore a copy, wipe it, fill it up, flip bits on it, or have it acknowledge flushes that
-it does not make. An engine commits in groups, as the real one does: batches that gathered while the
-last group was committed become durable together, after a delay that the simulation chooses.
+it does not make. An engine does group commit, as the real one does: batches that were queued while
+the last group was committed become durable together, after a delay that the simulation chooses.
 
 A crash may keep any part of a group that `Engine` allows, while LMDB keeps all of it or nothing. So
 a store that is right on this disk is right on LMDB.
@@ -82,12 +81,12 @@ class Disk:
         self.restore(Disk())
 
     def start_losing_fsyncs(self) -> None:
-        """From now on, acknowledge commits as durable that are only in a cache."""
+        """From now on, acknowledge commits as durable although a power cut would lose them."""
         if self._kept is None:
             self._kept = self.copy()
 
     def lose_unsynced_commits(self) -> None:
-        """Lose power, and with it all commits since `start_losing_fsyncs`, but no later ones."""
+        """Simulate a power cut: undo all commits since `start_losing_fsyncs`, and end that mode."""
         if self._kept is not None:
             self.restore(self._kept)
 
@@ -164,7 +163,8 @@ class MemoryEngine:
     """An `Engine` over a `Disk`.
 
     Attributes:
-        is_cold: while it is set, reads off the loop take time. Otherwise they end at once.
+        is_cold: simulates a store far larger than memory. While it is set, background reads take
+            time. Otherwise they end at once.
         read_s: returns the duration of the next such read, in seconds.
         cache: the rows that a cold store has in memory.
         on_stall: called when a read of a cold store would block the event loop.
@@ -181,7 +181,7 @@ class MemoryEngine:
 
         Args:
             disk: what is durable.
-            delay_s: how long the next group takes, in seconds.
+            delay_s: returns how long the next group commit takes, in seconds.
             queued_bytes_max: as for the real engine.
         """
         self.is_cold = False
@@ -333,7 +333,7 @@ class MemoryEngine:
 
     @property
     def pending_commit_count(self) -> int:
-        """How many commits may survive a crash now: those of the group that is being committed.
+        """The number of commits in the group being flushed, which may survive a crash now.
 
         After a failed flush this still counts the failed group, any part of which may have reached
         the disk.

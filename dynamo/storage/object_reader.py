@@ -42,7 +42,7 @@ class ObjectReader:
         repaired: how many of them were replaced since, by another replica's copy or by a new write.
         large: which objects are large.
         fetcher: reads objects off the loop, ahead of the methods here.
-        steps: runs code that calls them, so that it does not block the loop on a slow disk.
+        steps: restarts code that calls these methods, rather than let it block on a slow disk.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class ObjectReader:
             engine: the storage engine.
             partition_of: the partition of an encoded key.
             on_loss: called with the storage key of each record that is found lost.
-            index: that of the hash trees, if they may have a journal.
+            index: the index of the hash trees. Pass it if they may have a journal.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -151,20 +151,20 @@ class ObjectReader:
             return None
 
     def prefetch(self, keys: Iterable[bytes], bytes_max: int, on_done: Callable[[], None]) -> None:
-        """Prepare `get` for keys that are probably not in memory (`Engine.prefetch`)."""
+        """Load these objects into the page cache in the background (`Engine.prefetch`)."""
         self._engine.prefetch({_TABLE: self.storage_keys_of(keys)}, bytes_max, on_done)
 
     def is_lost(self, key: bytes) -> bool:
-        """Whether the record of a key was found lost, and not replaced since."""
+        """Whether a key's record was found corrupt or missing, and not replaced since."""
         return bool(self._lost) and self._is_lost(self._storage_key(key))
 
     @property
     def has_lost_records(self) -> bool:
-        """Whether any record was found lost, and not replaced since."""
+        """Whether any record was found corrupt or missing, and not replaced since."""
         return bool(self._lost)
 
     def partitions_with_lost_records(self) -> list[int]:
-        """The partitions that have such a record, in order. A damaged key may name any number."""
+        """The sorted partitions with lost records. A corrupt storage key may yield any number."""
         return sorted({int.from_bytes(lost[:PARTITION_BYTES]) for lost in self._lost})
 
     def _is_lost(self, storage_key: bytes) -> bool:
@@ -172,7 +172,7 @@ class ObjectReader:
         return at < len(self._lost) and self._lost[at] == storage_key
 
     def _lose(self, storage_key: bytes) -> None:
-        """Note a lost record; once, however often it is read before it is replaced."""
+        """Note a corrupt or missing record, only once however often it is read before repair."""
         if not self._is_lost(storage_key):
             insort(self._lost, storage_key)
             self.corrupted += 1
@@ -206,11 +206,11 @@ class ObjectReader:
     def storage_keys_between(self, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
         """As `storage_keys`, from the storage key `start` to before `stop`."""
         storage_keys = self._engine.keys(_TABLE, start, stop, limit + 1)
-        # A damaged storage key may be out of order, and must not lead backwards.
+        # A corrupt storage key may be out of order, and must not move the scan backwards.
         return [storage_key for storage_key in storage_keys if storage_key >= start][:limit]
 
     def keys_at(self, storage_keys: Sequence[bytes]) -> list[bytes]:
-        """`key_of` for some storage keys, in any order, without the keys that are lost."""
+        """The encoded keys for these storage keys, in any order, without unreadable ones."""
         keys = [
             storage_key[PARTITION_BYTES:]
             for storage_key in storage_keys
@@ -277,8 +277,8 @@ class ObjectReader:
     ) -> Page:
         """The first live key of each bucket in a partition, found by jumping from bucket to bucket.
 
-        The page also has the deleted and lost keys before each first live one, with b"" as the
-        state of the lost: other replicas may know them as live.
+        The page also has the deleted keys and the keys of corrupt records that come before each
+        first live key, since other replicas may know them as live. A corrupt record's state is b"".
 
         Args:
             partition: the partition to list.
@@ -320,7 +320,7 @@ class ObjectReader:
         bytes_max: int,
         on_done: Callable[[], None],
     ) -> None:
-        """Prepare `read_range` for objects that are probably not in memory."""
+        """Load the objects of a `read_range` into the page cache, in the background."""
         self._engine.prefetch_ranges([KeyRange(_TABLE, start, stop, limit, bytes_max)], on_done)
 
     def read_range(
@@ -383,7 +383,7 @@ class ObjectReader:
         return [(key, state) for _, key, state in rows[:limit]], more or len(rows) > limit
 
     def _lost_between(self, start: bytes, end: bytes | None) -> list[tuple[bytes, bytes]]:
-        """Storage keys of lost records behind `start` and before `end`, with their keys."""
+        """(storage key, key) of each corrupt or missing record with start < storage key < end."""
         first = bisect_right(self._lost, start)
         last = len(self._lost) if end is None else bisect_left(self._lost, end)
         lost: list[tuple[bytes, bytes]] = []

@@ -126,7 +126,7 @@ class ObjectStore(ObjectReader):
             derived_tables: the tables that are updated together with the objects.
             owner: "cluster/node", which is hashed into the actors so that reports can find their
                 node.
-            index: that of the hash trees, if they may have a journal.
+            index: the index of the hash trees. Pass it if they may have a journal.
         """
         super().__init__(engine, partition_of, self._mark_suspect, index)
         self.dot_generator = DotGenerator(lambda: rng.randbytes(ACTOR_BYTES), owner)
@@ -143,7 +143,7 @@ class ObjectStore(ObjectReader):
         self._dropped = DroppedBuckets(self.dot_generator.renew_actor)
 
     def _mark_suspect(self, storage_key: bytes) -> None:
-        """Renew the actor and tell the derived tables: a lost state may have held own dots."""
+        """Tell the derived tables of a lost state. Renew the actor, whose dots it may have held."""
         self.dot_generator.renew_actor()
         for derived_table in self._derived_tables:
             derived_table.mark_suspect(storage_key)
@@ -213,8 +213,8 @@ class ObjectStore(ObjectReader):
 
         Raises:
             CodecError: a state or key does not decode; that key and the later ones are not stored.
-            ChunksMissing: a head has chunks that are not here; no key may be stored.
-            NoRoom: the disk is full, and a new key is deleted or expires; likewise.
+            ChunksMissing: a large collection has chunks that are not here; no key may be stored.
+            NoDiskSpace: the disk is full, and a new key is deleted or expires; likewise.
             Overloaded: too much waits for the disk; likewise.
             StorageError: the disk cannot be read; likewise.
         """
@@ -236,7 +236,7 @@ class ObjectStore(ObjectReader):
             change.after = incoming if is_newer else self._merged(key, held, incoming, concurrent)
             held_bytes += len(held)
         self._commit(batch.values(), on_done, awaited, may_be_definite=len(states) == 1)
-        for merge in concurrent:  # only now: a batch that is refused comes again
+        for merge in concurrent:  # only after queueing: a refused batch will be retried
             self.on_concurrent(*merge)
 
     def _changes_if_range_empty(
@@ -286,7 +286,8 @@ class ObjectStore(ObjectReader):
     def _check_own_dots(self, theirs: Siblings, ours: Siblings) -> None:
         counter, live = theirs.entries.get(actor := self.dot_generator.actor, (0, ()))
         if live and counter > ours.version_vector().get(actor, 0):
-            # Only a restore brings back this actor's dot. Its next dots may be in use too.
+            # Only a restore can send a dot of this actor that this copy lacks. The actor's next
+            # dots may be in use too.
             self.dot_generator.renew_actor()
 
     def _merged(self, key: bytes, held: bytes, incoming: bytes, concurrent: list[_Merge]) -> bytes:
@@ -329,7 +330,7 @@ class ObjectStore(ObjectReader):
                 self._lose(change.storage_key)
             self._dropped.before_write(change.storage_key, key)
             state = decode_siblings(held)
-            # Minted only now: a loss or a drop found above has changed the actor.
+            # The dot is made only here, since the checks above may have renewed the actor.
             after = encode_siblings(make_state(state, *self.dot_generator.next_dot()))
             size_bytes += len(held) + len(after)
             if states and size_bytes > _BATCH_BYTES_MAX:
@@ -339,7 +340,7 @@ class ObjectStore(ObjectReader):
             states.append(after)
             if size_bytes > _BATCH_BYTES_MAX:
                 break
-        # The second write of a key is sent with the first one in its state.
+        # If a key is written twice, its second state contains the first, so no failure is definite.
         self._commit(batch.values(), on_done, {}, may_be_definite=len(states) <= len(batch))
         if self.on_written is not None:
             self.on_written(batch.keys())
@@ -374,7 +375,7 @@ class ObjectStore(ObjectReader):
         """Remove objects that other nodes hold, in one commit and without reading them.
 
         Args:
-            digests: the digest of each key's durable state, read in this turn of the loop.
+            digests: the digest of each key's durable state, read in this event loop iteration.
             on_done: called once they are durably gone.
 
         Returns:
@@ -393,7 +394,7 @@ class ObjectStore(ObjectReader):
         return len(changes)
 
     def drop_lost(self, start: bytes, stop: bytes, on_done: OnCommit) -> None:
-        """Like `drop`, for the lost records of a range that no replica will repair."""
+        """Like `drop`, for the corrupt or missing records of a range that nobody will repair."""
         end = bisect_left(self._lost, stop) if stop else None
         within = self._lost[bisect_left(self._lost, start) : end]
         lost = [storage_key for storage_key in within if storage_key not in self._pending]
@@ -409,11 +410,11 @@ class ObjectStore(ObjectReader):
     def collect_batch(
         self, keys: Collection[bytes], is_agreed: Callable[[bytes, bytes], bool], on_done: OnCommit
     ) -> list[bytes]:
-        """Remove dead objects that all replicas are about to collect. Returns the keys that stay.
+        """Remove deleted or expired objects that all replicas collect. Returns the keys that stay.
 
         Args:
             keys: the keys, without duplicates.
-            is_agreed: whether a key's newest state is the dead state that the replicas agreed on.
+            is_agreed: whether a key's newest state is the one that the replicas agreed to collect.
             on_done: called once the other keys are durably gone, also those that were missing.
 
         Raises:
@@ -485,7 +486,8 @@ class ObjectStore(ObjectReader):
     ) -> None:
         """Queue a batch, and call `on_done` when it and the `awaited` commits have ended.
 
-        With `may_be_definite`, nothing of the caller's states is stored unless this batch is.
+        `may_be_definite` promises that none of the caller's states is stored unless this batch is,
+        so that a full disk can be reported as a definite failure.
         """
         self._queue(batch, awaited)
         if not awaited:

@@ -1,4 +1,4 @@
-"""Reads sealed records in the order of their storage keys, one page at a time."""
+"""Reads checksummed records in the order of their storage keys, one page at a time."""
 
 from collections.abc import Callable
 

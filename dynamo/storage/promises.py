@@ -25,17 +25,18 @@ _TERM: Final = b"term/%d"
 
 
 class PromiseStore:
-    """The promises of one node. They bind it at once, and are confirmed only when durable.
+    """One node's Paxos promises. They bind it at once, and are confirmed only when durable.
 
     Attributes:
-        terms: the highest promised term of each partition; b"" if there was none.
-        floor_us: no plain SET up to this instant is accepted.
+        terms: each partition's highest promised term (ballot number); b"" if there was none.
+        floor_us: the stamp floor. No plain SET stamped at or before this time is accepted.
     """
 
     def __init__(self, engine: Engine, partitions: int, stamped_prefix: bytes) -> None:
         """Load the promises. Only keys that begin with `stamped_prefix` can have plain SETs.
 
-        The stamps of a consistent bucket are never above the floor of a majority, so need no rise.
+        The stamps of a consistent bucket are never above the floor that a majority has promised,
+        so dropping one need not raise the floor.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -55,7 +56,7 @@ class PromiseStore:
         )
 
     def promise(self, terms: Mapping[int, bytes], floor_us: int, on_done: OnCommit) -> None:
-        """Raise the terms of some partitions and the floor, unless they are higher.
+        """Raise these partitions' promised terms and the stamp floor. Neither is ever lowered.
 
         Raises:
             Overloaded: too much waits for the disk.
@@ -84,7 +85,7 @@ class PromiseStore:
     def add_derived_operations(
         self, changes: Sequence[ObjectChange], batch: list[Operation]
     ) -> OnQueued:
-        """Store the floor with the changes that drop a stamp."""
+        """If these changes discard a stamp above the stamp floor, raise it in the same batch."""
         lost: list[bytes] = []
         for change in changes:
             if change.before and change.key.startswith(self._stamped_prefix):

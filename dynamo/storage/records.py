@@ -3,8 +3,8 @@
     storage key  prefix | encoded key                                    up to 510 bytes
                  its first 495 bytes | BLAKE2b-128 of the encoded key    if longer: 511 bytes
     record       checksum (8 bytes) | body
-    body         payload                                                 of one up to 510 bytes
-                 u16 length of the encoded key | encoded key | payload   of one of 511
+    body         payload                                                 storage key up to 510 bytes
+                 u16 length of the encoded key | encoded key | payload   storage key of 511 bytes
                  the payload in a short form (`short_forms.py`)          from format 10
 
 An LMDB key has at most 511 bytes and a client's key up to 8 KiB, so the storage keys of long keys
@@ -34,7 +34,7 @@ PARTITION_BYTES = 2
 """
 
 SHORTENED_BYTES_MIN = 300
-"""The smallest state that is stored in a short form (`short_forms.py`).
+"""The smallest state that is stored in a compact encoding (`short_forms.py`).
 
 If a smaller state were shortened, its tombstone would need more space than its deletion frees.
 """
@@ -80,7 +80,8 @@ def next_storage_key(storage_key: bytes) -> bytes:
 def seal(storage_key: bytes, key: bytes, payload: bytes, shorten: bool = False) -> bytes:
     """Build the record of `key`: its payload with a checksum that is bound to `storage_key`.
 
-    With `shorten` (feature level 5), the payload is stored in a short form if one matches it.
+    With `shorten` (feature level 5), the payload is stored in a compact encoding if one of
+    `short_forms.py` matches it.
     """
     if len(storage_key) == KEY_BYTES_MAX:
         payload = len(key).to_bytes(_LENGTH_BYTES, "big") + key + payload
@@ -119,7 +120,7 @@ def unseal(storage_key: bytes, prefix_bytes: int, record: bytes) -> tuple[bytes,
 def unseal_in_steps(
     storage_key: bytes, prefix_bytes: int, record: bytes | memoryview
 ) -> tuple[bytes, bytes] | None:
-    """`unseal` for a large record in a thread; None if it is damaged.
+    """Like `unseal`, but piece by piece, for a large record in a thread; None if it is damaged.
 
     To copy or hash 40 MB in one call would keep the interpreter's lock from the event loop for
     20 ms. `join` releases it.

@@ -1,6 +1,6 @@
 """The table of the secondary indexes, which is updated together with the objects.
 
-    "t" | hash of bucket and field | row     nothing; if the storage key is cut, that of the object
+    "t" | hash of bucket and field | row     empty; the object's storage key if this is truncated
     "k" | storage key of the object          the storage keys of its terms
 
 Terms have no partition in front, so a query is one seek. The second kind of entry lets an object be
@@ -32,7 +32,7 @@ _COMPLETE_MARK: Final = b"terms"
 """The key of the `META` row which records that all objects have been indexed."""
 
 _LOST_MAX: Final = 10_000
-"""The surplus entries of further corrupt objects wait for a query, or for the daily scan."""
+"""The most corrupt objects to track. Others keep stale entries until a query or the daily scan."""
 
 _encode_storage_keys = msgspec.msgpack.Encoder().encode
 _decode_storage_keys = msgspec.msgpack.Decoder(list[bytes]).decode
@@ -71,7 +71,7 @@ class SecondaryIndex:
         return None
 
     def _is_unread(self, change: ObjectChange) -> bool:
-        """Whether only the list of an object tells its former entries."""
+        """Whether the old state is unknown, so that its index entries must be looked up on disk."""
         return change.before is UNREAD or (not change.before and change.storage_key in self._lost)
 
     def _follow(
@@ -130,12 +130,12 @@ class SecondaryIndex:
         return False
 
     def mark_suspect(self, storage_key: bytes) -> None:
-        """A corrupt object stays indexed until it is replaced, so that queries ask for it."""
+        """Note a corrupt object. It stays indexed until replaced, so that queries ask for it."""
         if self._is_used and len(self._lost) < _LOST_MAX:
             self._lost.add(storage_key)
 
     def is_up_to_date(self, object_storage_key: bytes, key: bytes, state: bytes) -> bool:
-        """Whether the object at a storage key has the durable entries of this state.
+        """Whether the durable index entries of an object are those that this state should have.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -152,7 +152,7 @@ class SecondaryIndex:
         )
 
     def repair(self, objects: Sequence[tuple[bytes, bytes, bytes]], on_done: OnCommit) -> None:
-        """Store the entries of objects, each given as storage key, key and newest state.
+        """Rewrite the index entries of objects, each given as (storage key, key, newest state).
 
         Raises:
             Overloaded: too much waits for the disk.
@@ -170,7 +170,7 @@ class SecondaryIndex:
         self._engine.commit(batch, on_done)
 
     def remove_surplus(self, storage_keys: Iterable[bytes]) -> None:
-        """Remove surplus entries. No change of their objects may be on its way.
+        """Remove index entries that match no object. Their objects must have no pending change.
 
         Raises:
             Overloaded: too much waits for the disk.
@@ -180,7 +180,7 @@ class SecondaryIndex:
         )
 
     def mark_complete(self, on_done: OnCommit) -> None:
-        """Note on the disk that every object has its entries.
+        """Note on the disk that every object has its secondary index entries.
 
         Raises:
             Overloaded: too much waits for the disk.

@@ -46,7 +46,7 @@ _Match = Callable[[bytes], re.Match[bytes] | None]
 
 
 class ShortForm(NamedTuple):
-    """A short form: its tag, and then the fields of its template in the order of their first use.
+    """A compact encoding of a state: a tag, then each field of its template once, in order.
 
     Attributes:
         tag: its index in `FORMS`, as one byte.

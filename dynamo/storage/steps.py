@@ -1,18 +1,19 @@
-"""Keeps the event loop from waiting for a slow disk: a step that would wait starts again later.
+"""Restartable reads: code that would block the event loop on the disk starts again later.
 
 Stores read synchronously, and a page that is not in memory would stop the whole node. So code that
 reads runs as a *step*: a function that may be called again until it has committed or answered.
 
-1. While the store is cold, each read of a step first checks that its pages are in the page cache.
-2. If some are not, it raises `PageMiss`. A thread reads them all side by side.
+1. While the store is *cold* (reads often miss the page cache), each read of a step first checks
+   that its pages are in the page cache.
+2. If some are not, it raises `PageMiss`. A thread reads them all concurrently.
 3. The step starts again, with all its checks, as if it had been called only now.
 
 For example, a peer asks for a page of keys. The handler's scan misses 40 leaves, and the loop
 serves others for a millisecond. The handler then runs from its start, and answers.
 
-Any read may fail with `StorageError`, so code is already prepared to be left at one. This is only
-an optimisation: outside a step a read returns the same, but may block the event loop. The swarm's
-judge finds such reads (`tests/simulation/support/stalls.py`).
+Any read may fail with `StorageError`, so code is already prepared for an exception at any read.
+This is only an optimisation: outside a step a read returns the same, but may block the event loop.
+The simulation tests find such reads (`tests/simulation/support/stalls.py`).
 """
 
 import asyncio
@@ -26,10 +27,10 @@ from dynamo.errors import DynamoError
 from dynamo.storage.tables import KeyRange, Table, TableKeys
 
 RESTARTS_MAX: Final = 256
-"""After this many restarts a step waits for the disk. Its pages may be evicted as they arrive."""
+"""After this many restarts a read blocks on the disk: its pages may be evicted as they arrive."""
 
 WASTED_S_MAX: Final = 0.5
-"""A step that is awaited waits for the disk once its abandoned attempts took this much CPU time.
+"""`StepRunner.run` blocks on the disk once its abandoned attempts took this much CPU time.
 
 A long script may miss one chunk after another, and would repeat all its work for each.
 """
@@ -41,7 +42,7 @@ _T = TypeVar("_T")
 
 
 class PageCache(Protocol):
-    """What steps need of an `Engine`.
+    """The part of an `Engine` that checks and fills the page cache, for restartable reads.
 
     Attributes:
         is_cold: reads often have to wait for the disk, so they should be prefetched.
@@ -50,11 +51,11 @@ class PageCache(Protocol):
     is_cold: bool
 
     def uncached_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """The keys for which `get` would wait for the disk; none unless the store is cold."""
+        """The keys for which `get` would wait for the disk; none unless `is_cold`."""
         ...
 
     def is_range_cached(self, rows: KeyRange) -> bool:
-        """Whether a scan would not wait for the disk. True unless the store is cold."""
+        """Whether a scan would not wait for the disk. Always true unless `is_cold`."""
         ...
 
     def prefetch(self, keys: TableKeys, bytes_max: int, on_done: Callable[[], None]) -> None:
@@ -71,7 +72,7 @@ class PageCache(Protocol):
 
 
 class PageMiss(BaseException):
-    """A read would have waited for the disk. It is no error, so no `except Exception` sees it.
+    """A read would block on the disk. A `BaseException`, so that error handlers cannot swallow it.
 
     Attributes:
         prefetch: reads the missing pages, and calls its argument then.
@@ -102,7 +103,7 @@ class _Restart:
 
 
 class StepRunner:
-    """Runs the steps that read from one engine.
+    """Runs *steps*: functions that read from an engine, and restart after a page cache miss.
 
     Attributes:
         may_restart: a step is running, and has neither committed nor answered.
@@ -115,7 +116,10 @@ class StepRunner:
         self._cpu_s = cpu_s
 
     async def run(self, step: Callable[_P, _T], /, *args: _P.args, **named: _P.kwargs) -> _T:
-        """The result of a step. The caller continues in the same turn of the event loop."""
+        """Run a function, again after each `PageMiss`, and return its result.
+
+        The caller continues in the same event loop iteration as the successful attempt.
+        """
         wasted_s = 0.0
         for _ in range(RESTARTS_MAX if self._engine.is_cold else 0):
             began_s = self._cpu_s()
@@ -132,7 +136,10 @@ class StepRunner:
         return step(*args, **named)
 
     async def take_items(self, items: Iterator[_T], count: int = sys.maxsize) -> list[_T]:
-        """The next items of an iterator that reads. No generator will do: a miss would end it."""
+        """Take up to `count` items from an iterator that reads the store, retrying cache misses.
+
+        It must not be a generator, which a `PageMiss` would end.
+        """
         taken: list[_T] = []
         while len(taken) < count and (item := await self.run(next, items, None)) is not None:
             taken.append(item)
@@ -141,7 +148,7 @@ class StepRunner:
     def run_and_respond(
         self, step: Callable[[], _T], respond: Callable[[_T | DynamoError], None]
     ) -> None:
-        """Call `respond` once, perhaps at once, with the result of a step or with its error."""
+        """Run a restartable function; call `respond` once, maybe at once, with result or error."""
 
         def answering() -> None:
             try:
@@ -156,9 +163,9 @@ class StepRunner:
     def start(
         self, step: Callable[[], None], until_s: float | None = None, restarts: int = RESTARTS_MAX
     ) -> None:
-        """Run a step now, and again after each miss. It must handle its own errors.
+        """Run a function now, and again after each `PageMiss`. It must handle its own errors.
 
-        At `until_s`, by the loop's clock, it runs again without its pages, and should give up.
+        At `until_s` (loop time) it runs again even if its pages are missing, and should give up.
         """
         if not (restarts and self._engine.is_cold):
             step()
@@ -170,7 +177,7 @@ class StepRunner:
             miss.prefetch(_Restart(partial(self.start, step, until_s, restarts - 1), until_s).soon)
 
     def run_once(self, step: Callable[[], _T]) -> _T:
-        """Run a step once. Raises `PageMiss`."""
+        """Run a function once, letting its reads raise `PageMiss` instead of blocking."""
         may_outer_restart, self.may_restart = self.may_restart, True
         try:
             return step()
@@ -178,10 +185,10 @@ class StepRunner:
             self.may_restart &= may_outer_restart
 
     def require_cached(self, table: Table, keys: Sequence[bytes]) -> None:
-        """Raise `PageMiss` in a step if `get` would wait for any of these keys.
+        """In a restartable read, raise `PageMiss` if `get` would wait for any of these keys.
 
-        Each read does this itself. A step that reads many keys one by one can name them first, so
-        that they are fetched side by side, and it restarts only once.
+        Each read does this itself. Code that reads many keys one by one can name them first, so
+        that they are fetched concurrently, and it restarts only once.
         """
         if self.may_restart and (missing := self._engine.uncached_keys(table, keys)):
             raise PageMiss(partial(self._engine.prefetch, {table: missing}, _BYTES_MAX), missing)

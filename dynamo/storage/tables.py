@@ -14,9 +14,9 @@ class Table(enum.StrEnum):
     HINT_ORDER = "hint_order"
     TREES = "trees"
     TOMBSTONES = "tombstones"
-    EXPIRIES = "expiries"  # empty at level 1, whose releases refuse a log that names it
-    TERMS = "terms"  # likewise empty below level 3
-    CHUNKS = "chunks"  # likewise empty below level 4
+    EXPIRIES = "expiries"  # empty at feature level 1, whose releases refuse a log that names it
+    TERMS = "terms"  # likewise empty below feature level 3
+    CHUNKS = "chunks"  # likewise empty below feature level 4
 
 
 TableKeys = Mapping[Table, Sequence[bytes]]

@@ -6,7 +6,7 @@ objects. It is stored and removed in the batch that changes the object. A table 
 would cost a further removal for each write.
 
     tombstone    since when (8 bytes) | encoded key
-    expiry       instant of death (8 bytes) | size of the state (4 bytes) | encoded key
+    expiry       time of expiry (8 bytes) | size of the state (4 bytes) | encoded key
 
 The key is there only if the storage key does not hold all of it.
 
@@ -59,7 +59,7 @@ class DuePage(NamedTuple):
 
     @property
     def oldest_ms(self) -> int:
-        """The earliest instant of the entries, of which there must be one."""
+        """The earliest deletion or expiry time of the entries. The page must not be empty."""
         return _earliest_ms(self.rows)
 
     @property
@@ -132,7 +132,7 @@ class DeadKeyList:
         return iter(next_partition, None)
 
     def require_all_cached(self) -> None:
-        """`StepRunner.require_cached` for the whole list."""
+        """In a restartable read, raise `PageMiss` unless the whole list is in the page cache."""
         self._engine.steps.require_ranges_cached(
             KeyRange(self._table, b"", None, self.entry_count + 1)
         )
@@ -177,7 +177,7 @@ class DeadKeyList:
         return rows[:limit], rows[limit - 1][0] if len(rows) > limit else b""
 
     def remove_wrong_entry(self, key: bytes, on_done: OnCommit) -> None:
-        """Remove a wrong entry. No change of the object may be on its way.
+        """Remove a key's entry that does not match its object, which must have no pending change.
 
         Raises:
             Overloaded: too much waits for the disk; nothing was removed.
@@ -185,7 +185,7 @@ class DeadKeyList:
         self._engine.commit([self.delete_operation(key)], on_done)
 
     def is_entry_for(self, at_ms: int) -> bool:
-        """Whether a state with this `death_ms` belongs in this list."""
+        """Whether a state that expires at this time (0: a tombstone) belongs in this list."""
         return (at_ms > 0) is (self._table is Table.EXPIRIES)
 
     def put_operation(self, storage_key: bytes, key: bytes, facts: bytes) -> PutRow:
@@ -251,7 +251,7 @@ class TombstoneStore(DeadKeyList):
         self, changes: Sequence[ObjectChange], batch: list[Operation]
     ) -> OnQueued:
         """Append the updates of the tombstone and expiry lists to the objects' batch."""
-        # storage keys, with the list that each enters
+        # The storage keys to report to `on_gone`, each with the list that it is added to, if any.
         gone: list[tuple[bytes, DeadKeyList | None]] = []
         removed: list[bytes] = []
         for change in changes:

@@ -3,9 +3,9 @@
     storage key  partition (2 bytes) | position (4 bytes) | encoded key
     record       checksum | digest (8 bytes)
 
-An entry is stored in the batch of its object (`trees.py`): here, or in a large store in the journal
-(`tree_journal.py`), which reads lay over the index. Trees without a snapshot are built from the
-index, and the keys below a leaf are listed from it.
+An entry is stored in the batch of its object (`trees.py`). In a large store it goes to the journal
+first (`tree_journal.py`), whose entries override those of the index. Trees without a snapshot are
+built from the index, and the keys below a leaf are listed from it.
 """
 
 import struct
@@ -41,7 +41,7 @@ _clock_bytes = struct.Struct(">I").unpack_from
 
 
 class TreeEntry(NamedTuple):
-    """An entry of the index.
+    """One object's entry in the index of the hash trees.
 
     Attributes:
         storage_key: the storage key of the entry itself.
@@ -66,7 +66,7 @@ class TreeEntry(NamedTuple):
 
 
 class TreeIndex:
-    """Reads the durable entries. Keys are encoded.
+    """Reads the durable entries (key and digest) of the hash trees' index. Keys are encoded.
 
     Attributes:
         journal: has the newest entries.
@@ -86,7 +86,7 @@ class TreeIndex:
     def page(
         self, partition: int, after: bytes, limit: int, bytes_max: int = sys.maxsize
     ) -> tuple[list[TreeEntry], bool]:
-        """Durable entries of a partition behind a storage key, and whether more follow.
+        """A partition's durable entries after the storage key `after`, and whether more follow.
 
         Args:
             partition: the partition to list.
@@ -107,7 +107,7 @@ class TreeIndex:
     def entries_in_span(
         self, partition: int, first: int, last: int, after: bytes, limit: int
     ) -> tuple[list[TreeEntry], bool]:
-        """Durable entries at positions from `first` to `last`, behind the storage key `after`.
+        """Durable entries at tree positions `first` to `last`, after the storage key `after`.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -193,7 +193,7 @@ class TreeIndex:
         found: list[tuple[bytes, bytes]] = []
         while len(found) < limit:
             stored = dict(self._engine.scan(_TABLE, start, stop, limit))
-            # A damaged storage key may be out of order, and must not lead backwards.
+            # A corrupt storage key may be out of order, and must not move the scan backwards.
             end = next_storage_key(max(start, *stored)) if len(stored) == limit else stop
             rows = sorted((stored | self.journal.records_between(start, end)).items())
             found += [(key, record) for key, record in rows if record is not None]
@@ -234,12 +234,12 @@ def entry_operation(storage_key: bytes, key: bytes, digest: int) -> Operation:
 
 
 def digest_in(record: bytes | None) -> int:
-    """The digest in a record that is known to be sound; 0 for none."""
+    """The digest in an index record, without verifying its checksum; 0 for None."""
     return int.from_bytes(record[-_DIGEST_BYTES:]) if record else 0
 
 
 def split_storage_key(storage_key: bytes) -> tuple[int, bytes]:
-    """The position and the encoded key in a storage key. A long key is cut, behind its bucket."""
+    """The tree position and key in a storage key. A long key is truncated but keeps its bucket."""
     return int.from_bytes(storage_key[PARTITION_BYTES:_PREFIX_BYTES]), storage_key[_PREFIX_BYTES:]
 
 

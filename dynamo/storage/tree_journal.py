@@ -34,7 +34,7 @@ from dynamo.storage.tables import Table
 PREFIX: Final = TREES_PREFIX + b"j"
 
 BEHIND_BYTES_MAX: Final = 48 * 2**20
-"""How far checkpoints may lag behind the rows. This bounds the entries in memory."""
+"""The most journal bytes that may wait for a checkpoint. This bounds the entries in memory."""
 
 _NUMBER_BYTES: Final = 8
 _ROW_BYTES: Final = 32
@@ -56,12 +56,12 @@ _decode: Final = msgspec.msgpack.Decoder(list[IndexChange]).decode
 
 
 class TreeJournal:
-    """Numbers the rows of the journal, and keeps the durable entries that the index may lack.
+    """The log of changes to the hash trees' index. Entries that the index may lack stay in memory.
 
     Attributes:
         is_on: changes of the index go to the journal. It is never turned off.
-        next_number: that of the next row.
-        valid_from: the number behind the last gap. Earlier snapshots are void.
+        next_number: the sequence number of the next journal row.
+        valid_from: the first row number after the last gap. Earlier tree snapshots are invalid.
         new_bytes: the size of the rows that no checkpoint has been started for.
         is_damaged: a row was unreadable at the start, so any entry may be out of date.
     """
@@ -77,9 +77,10 @@ class TreeJournal:
     # -- rows ------------------------------------------------------------------------------------
 
     def make_row(self, changes: Sequence[IndexChange]) -> tuple[PutRow, Callable[[], OnCommit]]:
-        """The next row, and what to call if its batch is queued (see `DerivedTable`).
+        """Build the next journal row, and the callback for when its batch is queued.
 
-        Raises `Overloaded` while checkpoints lag. They then have the disk to themselves.
+        See `DerivedTable` for the callback. Raises `Overloaded` while checkpoints lag, so that they
+        have the disk to themselves.
         """
         if self.new_bytes > BEHIND_BYTES_MAX:
             raise Overloaded("the disk does not keep up with the writes; try again later")
@@ -93,7 +94,7 @@ class TreeJournal:
         return partial(self._remember, changes)
 
     def commit(self, changes: Sequence[IndexChange], on_done: OnCommit) -> None:
-        """Store a row in a batch of its own. Raises `Overloaded`."""
+        """Store these index changes as a journal row in their own batch. Raises `Overloaded`."""
 
         def ended(error: StorageError | None) -> None:
             remember(error)
@@ -104,7 +105,7 @@ class TreeJournal:
         remember = on_queued()
 
     def invalidate_snapshots(self) -> None:
-        """Leave a gap."""
+        """Skip a row number. That gap in the journal invalidates all earlier tree snapshots."""
         self.next_number += 1
         self.valid_from = self.next_number
 
@@ -145,7 +146,7 @@ class TreeJournal:
         start, stop = row_key(number), row_key(2**64 - 1)
         while rows := self._engine.scan(Table.META, start, stop, _PAGE_ROWS, _PAGE_BYTES):
             yield from rows
-            # A damaged storage key may be out of order, and must not lead backwards.
+            # A corrupt storage key may be out of order, and must not move the scan backwards.
             start = next_storage_key(max(start, *(storage_key for storage_key, _ in rows)))
 
     # -- the entries in memory -------------------------------------------------------------------
@@ -169,7 +170,7 @@ class TreeJournal:
                     del self._sections[prefix]
 
     def record_at(self, storage_key: bytes) -> bytes | None:
-        """The record of an entry in memory; None if it is removed, b"" if only the disk knows."""
+        """An index entry's record from memory; None if it was deleted, b"" if not in memory."""
         section = self._sections.get(storage_key[:_SECTION_BYTES])
         return section.get(storage_key, b"") if section else b""
 
@@ -192,14 +193,17 @@ class TreeJournal:
         return [key for prefix in prefixes for key in self._sections.get(prefix, ())]
 
     def storage_keys_of(self, rows: Sequence[_Row]) -> list[bytes]:
-        """The sorted storage keys of the entries in some rows; of all, if one is damaged."""
+        """The sorted storage keys that these journal rows change.
+
+        If a row is damaged, returns the storage keys of all entries in memory instead.
+        """
         found = [changes_in(*row) for row in rows]
         if None in found:
             return [key for section in self._sections.values() for key in section]
         return sorted({change[0] for changes in found for change in changes or ()})
 
     def index_rows(self, storage_keys: Sequence[bytes]) -> list[Operation]:
-        """The operations that store those of some entries that are in memory."""
+        """The operations that write these entries to the index, skipping any not in memory."""
         return [
             DeleteRow(Table.TREES, key) if record is None else PutRow(Table.TREES, key, record)
             for key, record in zip(storage_keys, map(self.record_at, storage_keys), strict=True)
@@ -208,12 +212,12 @@ class TreeJournal:
 
 
 def row_key(number: int) -> bytes:
-    """The storage key of a row."""
+    """The storage key of the journal row with this sequence number."""
     return PREFIX + number.to_bytes(_NUMBER_BYTES)
 
 
 def changes_in(storage_key: bytes, record: bytes) -> list[IndexChange] | None:
-    """The content of a row; None if it is damaged."""
+    """The index changes in a journal row; None if it is damaged."""
     try:
         return _decode(unseal(storage_key, 0, record)[1])
     except (Corrupted, msgspec.DecodeError):

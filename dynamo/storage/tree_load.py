@@ -21,11 +21,11 @@ from dynamo.storage.tree_index import TreeIndex
 from dynamo.storage.tree_snapshots import PartitionTrees
 
 Toggle = Callable[[PartitionTrees, bytes, int, int, int], None]
-"""Changes a key in trees. Takes the key, its position, the XOR of both digests, and the new one."""
+"""Updates a key in hash trees. Arguments: trees, key, position, old XOR new digest, new digest."""
 
 
 class TreeLoad:
-    """The load of one partition. Keys are encoded.
+    """Builds one partition's hash trees from the index, page by page. Keys are encoded.
 
     Attributes:
         trees: made of what was read so far.
@@ -43,7 +43,7 @@ class TreeLoad:
     def follow_change(
         self, storage_key: bytes, key: bytes, position: int, toggled: int, digest: int
     ) -> None:
-        """Apply or note a change that is queued now."""
+        """Apply a newly queued write to the trees, or save it if the load has not got that far."""
         if storage_key > self._last:
             self._changed[storage_key] = key, position, digest
         else:

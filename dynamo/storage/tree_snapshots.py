@@ -28,7 +28,7 @@ _T = TypeVar("_T")
 
 
 class PartitionTrees(dict[int, HashTree]):
-    """The trees of one partition by n; those that never had a key are left out.
+    """One partition's hash trees by replica count (n). Those that never had a key are left out.
 
     Attributes:
         shares: additional trees for the buckets shared with other regions, by key prefix.
@@ -45,7 +45,7 @@ class PartitionTrees(dict[int, HashTree]):
 
 
 class TreeSnapshot(msgspec.Struct, array_like=True):
-    """The trees of a partition at one point of the journal. The index has all earlier rows.
+    """A partition's hash trees as of one journal position. The index has all earlier changes.
 
     Attributes:
         first_lacking: the number of the first row of the journal that it lacks.
@@ -68,7 +68,7 @@ class TreeSnapshot(msgspec.Struct, array_like=True):
 
 
 class SnapshotHeader(msgspec.Struct, array_like=True):
-    """What decided in which trees the keys of the snapshots are.
+    """The settings that assigned keys to hash trees when the snapshots were taken.
 
     Attributes:
         valid_from: see `TreeJournal`.
@@ -84,11 +84,11 @@ class SnapshotHeader(msgspec.Struct, array_like=True):
 
 
 class StoredTrees:
-    """Reads the snapshots at a start, and knows which are due.
+    """Reads the hash tree snapshots at startup, and tracks which of them need rewriting.
 
     Attributes:
         shared: the key prefixes that have trees of their own.
-        numbers: `first_lacking` of each partition's snapshot.
+        numbers: for each partition, the number of the first journal row that its snapshot lacks.
     """
 
     def __init__(
@@ -133,7 +133,7 @@ class StoredTrees:
                 yield partition, snapshot.to_trees(), lacking.get(partition, [])
 
     def is_valid(self, partition: int) -> bool:
-        """Whether a start would restore the trees of a partition."""
+        """Whether a restart could restore this partition's hash trees from its snapshot."""
         return partition in self._with_trees and self.numbers[partition] >= self._journal.valid_from
 
     def renew_later(self, partition: int) -> None:
@@ -141,7 +141,7 @@ class StoredTrees:
         self._with_trees.discard(partition)
 
     def header(self) -> SnapshotHeader:
-        """The header for the snapshots that were taken since the last gap."""
+        """The header for the snapshots taken since `TreeJournal.invalidate_snapshots` last ran."""
         n_vals_hash = self._n_vals_hash() if self._ns.is_partial else None
         n_by_bucket = {} if self._ns.is_partial else self._ns.by_bucket
         return SnapshotHeader(self._journal.valid_from, self.shared, n_by_bucket, n_vals_hash)
@@ -156,7 +156,7 @@ class StoredTrees:
 
 
 def take_snapshot(first_lacking: int, trees: PartitionTrees | None) -> TreeSnapshot:
-    """A snapshot of trees that hold exactly the rows before `first_lacking`."""
+    """A snapshot of hash trees that reflect exactly the journal rows before `first_lacking`."""
     if trees is None:
         return TreeSnapshot(first_lacking)
     return TreeSnapshot(first_lacking, trees.key_count, _packed(trees), _packed(trees.shares))

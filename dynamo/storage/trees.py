@@ -1,4 +1,4 @@
-"""Keeps the hash trees of a node in step with its objects.
+"""Keeps the hash trees of a node up to date with its objects.
 
 The disk has an index with an entry for each object, stored in the object's own batch
 (`tree_index.py`). The trees above it are in memory: one for each partition and n, because two
@@ -114,7 +114,7 @@ class MerkleTrees:
             self._ns.seen.update(trees)
             self._loaded[partition] = trees
 
-    # -- in step with the objects ----------------------------------------------------------------
+    # -- updates with the objects ----------------------------------------------------------------
 
     def add_derived_operations(
         self, changes: Sequence[ObjectChange], batch: list[Operation]
@@ -167,11 +167,11 @@ class MerkleTrees:
     # -- what is in memory -----------------------------------------------------------------------
 
     def trees_of(self, partition: int) -> PartitionTrees | None:
-        """The trees of a partition by n, without those that have no keys; None if not loaded."""
+        """A partition's trees by replica count, omitting those without keys; None if not loaded."""
         return self._loaded.get(partition)
 
     def trees_for_n(self, partitions: Iterable[int], n: int) -> list[HashTree | None]:
-        """The tree of each partition for one n; None if it has no keys, or is not loaded."""
+        """Each partition's tree for keys with n replicas; None if it has none or is unloaded."""
         return [trees.get(n) if trees else None for trees in map(self._loaded.get, partitions)]
 
     def trees_for_share(self, partitions: Iterable[int], prefix: bytes) -> list[HashTree | None]:
@@ -198,7 +198,7 @@ class MerkleTrees:
         return sorted(self._ns.seen)
 
     def on_properties_changed(self) -> None:
-        """Load all trees anew if a bucket has another n now."""
+        """Reload all trees if the `n_val` of a bucket has changed, or may have."""
         if self._ns.is_partial or not self._ns.refresh(self._ns.by_bucket):
             self._ns.clear()
             self.unload(range(self._partitions))
@@ -222,7 +222,7 @@ class MerkleTrees:
         return [p for p in range(self._partitions) if p not in self._loaded]
 
     def begin_load(self, partitions: Iterable[int]) -> None:
-        """Note all changes in these partitions from now on.
+        """Begin to build these partitions' trees from the index, tracking writes from now on.
 
         `call_when_durable` has to be called next.
 
@@ -269,12 +269,12 @@ class MerkleTrees:
     # -- what is wrong on disk --------------------------------------------------------------------
 
     def repair(self, key: bytes, newest: bytes | None, on_done: OnCommit) -> None:
-        """Store the entry that a key should have in its newest state.
+        """Rewrite a key's index entry to match its newest state.
 
         Raises:
             Overloaded: too much waits for the disk.
         """
-        self.unload([self._partition_of(key)])  # first, so that the gap precedes the row
+        self.unload([self._partition_of(key)])  # first, so the journal gap precedes the new row
         entry = entry_operation(self.index.storage_key(key), key, state_digest(key, newest))
         if self._journal.is_on:
             self._journal.commit([(entry.key, entry.value, 0)], on_done)
@@ -291,7 +291,7 @@ class MerkleTrees:
         self.unload([entry.partition])
 
     def mark_complete(self, on_done: OnCommit) -> None:
-        """Note on the disk that every object has its entry.
+        """Note on the disk that every object has its entry in the index of the hash trees.
 
         Raises:
             Overloaded: too much waits for the disk.
@@ -314,7 +314,7 @@ class MerkleTrees:
             self.mark_suspect(partition_prefix(self._partition_of(key)) + key)
 
     def recheck(self, partitions: Iterable[int]) -> None:
-        """Have all entries of these partitions checked."""
+        """Schedule a check of all index entries of these partitions."""
         for partition in partitions:
             self.mark_suspect(partition_prefix(partition))
 

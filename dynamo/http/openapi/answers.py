@@ -115,7 +115,7 @@ def json_response(description: str, schema: str, *headers: str) -> Json:
 
 
 def empty_response(description: str) -> Json:
-    """One answer without a body."""
+    """An OpenAPI response without a body."""
     return response_object(description, None, ("Vary",))
 
 

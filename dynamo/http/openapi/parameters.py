@@ -1,7 +1,7 @@
 """Parameters of requests: in paths, queries and headers. Pure.
 
-Their names come from the code that reads them. One without an entry here raises an error when the
-description is made.
+Their names come from the code that reads them. A name without an entry here raises an error when
+the OpenAPI document is built.
 """
 
 from collections.abc import Mapping, Sequence
@@ -255,7 +255,7 @@ DESCRIBING: Final = (
 
 
 def references(names: Sequence[str]) -> list[Json]:
-    """References to parameters.
+    """The OpenAPI `$ref`s to the parameters with these names.
 
     Raises:
         KeyError: there is none of that name.

@@ -75,7 +75,10 @@ class AdminRequests:
         return report_reply(await compare(keys_max=_keys_max(given), timeout_s=timeout_s))
 
     async def hidden_writes(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of the hidden writes, with example keys of the buckets that the caller may list."""
+        """GET of the concurrent writes that buckets without siblings have hidden from readers.
+
+        It has example keys only of the buckets that the caller may list.
+        """
         credentials, logins = request.derived[credentials_in], self._api.logins
 
         def may_list(bucket: Bucket) -> bool:

@@ -164,7 +164,7 @@ class BucketHandlers:
     async def keys(
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply | StreamedReply:
-        """GET of the keys of a bucket; paths of the old style show its properties as well."""
+        """GET of a bucket's keys. The old path `/riak/BUCKET` shows its properties as well."""
         given = parse_query(query)
         wanted = given.get("keys")
         lists = wanted in ("true", "stream")

@@ -1,10 +1,10 @@
-"""The handlers for `/admin/cluster`, which change the members.
+"""The handlers for `/admin/cluster`, which change the cluster's membership.
 
-/admin/cluster          GET shows the progress of the current move
+/admin/cluster          GET shows the progress of the current move (rebalancing)
 /admin/cluster/plans    POST shows what some changes would do, such as {"leave":["n2"]}
 /admin/cluster/commit   POST begins a plan: {"plan":"8f3a02c1"}
 /admin/cluster/abort    POST cancels the unfinished moves
-/admin/cluster/upgrade  GET tells whether the level can be raised; POST raises it
+/admin/cluster/upgrade  GET tells whether the feature level can be raised; POST raises it
 """
 
 from typing import TypeVar
@@ -31,7 +31,7 @@ class ClusterChanges:
         self._bodies = bodies
 
     async def status(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of the current move."""
+        """GET of the progress of the current rebalancing."""
         return _reply(await self._plans.status())
 
     async def plan(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
@@ -42,14 +42,14 @@ class ClusterChanges:
         return _reply(await self._plans.plan(decode_json_body(body, Changes)))
 
     async def commit(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """Commit a plan, which starts its moves."""
+        """Commit a planned membership change, which starts moving partitions."""
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
         return _reply(await self._plans.commit(decode_json_body(body, Commit).plan))
 
     async def abort(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """Cancel the unfinished moves."""
+        """Cancel the unfinished partition moves."""
         return _reply(await self._plans.abort())
 
     async def check_upgrade(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:

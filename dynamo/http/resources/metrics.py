@@ -50,7 +50,7 @@ class MetricsHandler:
 
         Args:
             metrics: what is shown.
-            node_id: of the node that they are about.
+            node_id: the node that the metrics are about.
             health: returns the cluster's health, or None if it is unknown.
         """
         self._health = health

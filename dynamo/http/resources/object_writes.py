@@ -121,7 +121,7 @@ class ObjectWrites:
                 condition=condition,
             )
             answer = partial(self._answer, request, at, at is not target)
-            if isinstance(work, KeyRequest):  # saves the usual put a call
+            if isinstance(work, KeyRequest):  # inlines `render_when_done` for the usual put
                 return PendingReply(work, answer)
             return render_when_done(work, answer)
 
@@ -132,7 +132,7 @@ class ObjectWrites:
             return put(body, timeout_s)
 
         async def later(timeout_s: float) -> HttpReply:
-            if condition is not None:  # spares the client a body that would be refused
+            if condition is not None:  # checked first, so the client need not send a refused body
                 key = Key(target.bucket_type, target.bucket, target.key)
                 timeout_s = await api.objects.require_condition(
                     key, condition, wanted.asked, timeout_s, trace, wanted.session

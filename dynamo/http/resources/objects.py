@@ -72,7 +72,7 @@ class ObjectHandlers:
         query: str,
         takes_ttl: bool = True,
     ) -> Awaitable[HttpReply]:
-        """Call `handle` with the query, a trace and a session. Not a coroutine, for speed."""
+        """Call `handle` with the parsed query, trace and session. Not a coroutine, for speed."""
         wanted = NO_PARAMETERS
         if query:
             wanted = parse_parameters(query)
@@ -98,7 +98,7 @@ class ObjectHandlers:
         session = self._api.objects.session(request.headers[SESSION])
         try:
             reply = await handle(request, target, replace(wanted, session=session), trace)
-        except ConditionFailed as failed:  # that is a read, which advances the session
+        except ConditionFailed as failed:  # checking it read the key, which advances the session
             reply = reply_to(failed, request.method)
         return reply._replace(head=f"{reply.head}{SESSION}: {session.to_token()}\r\n")
 
@@ -120,7 +120,7 @@ class ObjectHandlers:
     async def _run_traced(
         self, handle: Handle, request: HttpRequest, target: PathNames, wanted: Parameters
     ) -> HttpReply:
-        """Call `handle`, wait for the receipt, and add it to the answer or to the error."""
+        """Call `handle`, wait for all replicas, and add their trace to the answer or the error."""
         clock_s = asyncio.get_running_loop().time
         trace = self._api.objects.new_trace()
         until_s = clock_s() + wanted.request_timeout_s(self._api.config.request_timeout_s)

@@ -35,7 +35,7 @@ class RegionRequests:
         self.wait = self._post_handler(WaitRequest, regions.wait_for_region)
 
     async def status(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of all regions and shares."""
+        """GET of all regions, and of the buckets that are shared with them."""
         return self._reply(request, await self._regions.status())
 
     def _reply(self, request: HttpRequest, report: object) -> HttpReply:

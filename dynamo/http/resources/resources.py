@@ -41,7 +41,7 @@ class ResourceHandlers:
     def __init__(
         self, api: Api, metrics: Sequence[Metric], description: Callable[[], bytes]
     ) -> None:
-        """`metrics` is what the HTTP interface counts; `description` makes `/openapi.json`."""
+        """`metrics` are the HTTP server's own; `description` builds `/openapi.json`."""
         bodies = BodyReader(
             body_bytes_max=api.config.object_bytes_max, reading_bytes_max=api.memory_bytes_max
         )

@@ -22,7 +22,7 @@ _POSTS: Final = {
     "channels": ("shareChannels", "ChannelSharing", "Share channels; or change or end that."),
     "wait": ("waitForRegion", "Awaited", "Wait until a region has all that was acknowledged here."),
 }
-"""By last path segment, which also names the handler: operation id, body schema and description."""
+"""The POST routes by last path segment (also the handler): operation id, schema, description."""
 
 
 def routes() -> Iterator[HttpRoute]:

@@ -48,14 +48,14 @@ class HttpRoute:
     Attributes:
         method: in upper case.
         path: a template (`http/paths.py`); its names are described as parameters.
-        handler: picks the handler among those of a node.
-        name: of the operation in OpenAPI.
-        description: its summary ends at the first colon or semicolon.
-        answers: by status.
+        handler: selects the route's handler from a node's `ResourceHandlers`.
+        name: the OpenAPI operation id.
+        description: for OpenAPI. The text before its first colon or semicolon is the summary.
+        answers: the OpenAPI responses, by status.
         parameters: names from `openapi/parameters.py`, for the query and the headers.
-        needs: the permissions, on the bucket or type in the path, or else on any. Empty for any
-            login, and None if it is public.
-        tag: the section of the description.
+        needs: the required permissions, on the bucket or type in the path, or else on any. Empty
+            if any login is enough, and None if the route is public.
+        tag: the section of the OpenAPI document that lists the route.
         body: describes the body of the request.
         before_join: it is answered before the node has joined its cluster.
         any_site: it has no data and changes nothing, so pages of other sites may ask for it.
@@ -123,5 +123,5 @@ def placeholders_in(path: str) -> list[str]:
 
 
 def report_responses(schema: str) -> Answers:
-    """The answers of a report under `/admin`."""
+    """The OpenAPI responses of a report under `/admin`."""
     return {**ALWAYS, "200": json_response("As the asked node knows it.", schema)}

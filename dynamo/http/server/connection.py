@@ -1,8 +1,8 @@
 """One client connection: its requests are answered one at a time, in order.
 
 A request is admitted or refused in the callback that reads it, so a refusal needs no task. Nor does
-a request that is one key request with a small answer. All others run in one task that lives as long
-as the connection. Key request and task are cancelled when the client disconnects.
+a read or write of one key (a *key request*) with a small answer. All others run in one task that
+lives as long as the connection. Key request and task are cancelled when the client disconnects.
 One timer bounds all waits between two requests; a request only moves its deadline.
 
 For example, for the GET of a small value, `data_received` parses the request, and `advance` admits
@@ -157,8 +157,8 @@ class HttpConnection(asyncio.Protocol):
             elif reader.requests:
                 self._begin(reader.requests.pop(0))
             elif reader.unparsed:
-                # Parse the rest in the next turn, so that a long pipeline does not hold up other
-                # connections.
+                # Parse the rest in the next event loop iteration, so that a long pipeline does not
+                # hold up other connections.
                 self._loop.call_soon(self.data_received, b"")
                 break
             elif reader.error is not None:

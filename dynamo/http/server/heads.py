@@ -61,7 +61,7 @@ class UnknownMethod(UnreadableRequest):
 
 
 class PartialHead(NamedTuple):
-    """What is known of a request that is not handled.
+    """The method, `Origin` and path of a request that is refused unhandled, as far as known.
 
     Attributes:
         origin: its `Origin`; "" if it has none, and None if the head was not read that far.
@@ -87,7 +87,7 @@ class HeaderFields(msgspec.Struct, frozen=True):
 def decode_header_fields(lines: tuple[Line, ...], *, is_short: bool = False) -> HeaderFields:
     """Decode lines that the parser has accepted, and join those of the same name.
 
-    For a short head, the decoding of all lines but the `VARYING` ones is cached.
+    With `is_short`, the decoding of all lines but the `VARYING` ones is cached.
 
     Raises:
         UnreadableRequest: a unique header occurs twice, `Host` is invalid, or the body
@@ -116,7 +116,7 @@ def decode_header_fields(lines: tuple[Line, ...], *, is_short: bool = False) -> 
 
 @lru_cache(maxsize=128)
 def decode_header_fields_cached(lines: tuple[Line, ...]) -> HeaderFields:
-    """`decode_header_fields` for a short head.
+    """A cached `decode_header_fields`, for requests with few and short header lines.
 
     A client sends the same lines with most of its requests.
     """
@@ -228,7 +228,7 @@ def with_host_of(target: str, lines: list[Line]) -> tuple[Line, ...]:
 
 
 class LargeHeadBudget:
-    """Counts the memory of large heads, from their arrival until they are answered.
+    """Counts the memory of large request heads, from their arrival until they are answered.
 
     Attributes:
         held_bytes: on all connections.
@@ -238,7 +238,7 @@ class LargeHeadBudget:
         self.held_bytes = 0
 
     def reserve(self, size_bytes: int) -> None:
-        """Reserve memory for a head.
+        """Reserve memory for a request's request line and headers.
 
         Raises:
             Overloaded: the limit would be exceeded; nothing was reserved.
@@ -248,5 +248,5 @@ class LargeHeadBudget:
         self.held_bytes += size_bytes
 
     def release(self, size_bytes: int) -> None:
-        """Release the memory of a head."""
+        """Release the memory that `reserve` counted for a request."""
         self.held_bytes -= size_bytes

@@ -44,8 +44,8 @@ class RequestReader:
     Attributes:
         requests: the requests whose head is complete, in order. The connection takes them from
             here.
-        arriving_body: the body of the newest request, while incomplete. After an `error` it stays
-            so.
+        arriving_body: the body of the newest request, while incomplete. It stays set after an
+            `error`.
         unparsed: buffered input, which the next `feed` parses first.
         error: why nothing after `requests` can be read.
         is_between_requests: whether the parser has seen nothing of the next request.
@@ -116,7 +116,7 @@ class RequestReader:
         self.unparsed = b"" if at >= end or self._parser is None else data[at:]
 
     def next_head(self) -> PartialHead:
-        """What is known of the next request, also if it could not be read."""
+        """The method, `Origin` and path of the next request, as far as they could be read."""
         return _head_of(self.requests[0]) if self.requests else self._failed_head
 
     def close(self) -> None:
@@ -155,7 +155,7 @@ class RequestReader:
         )
 
     def _hold_head(self) -> None:
-        """Check the head that is arriving, and count its memory if it is large."""
+        """Check the size of the arriving request head, and reserve memory for it if it is large."""
         check_bounds(self._target, self._lines, self._head_bytes)
         memory_bytes = self._head_bytes + LINE_BYTES * len(self._lines)
         if memory_bytes > HEAD_BYTES_COMMON:
@@ -199,7 +199,7 @@ class RequestReader:
         if self._head_bytes <= SLICE_BYTES and len(lines) <= _SHORT_LINES_MAX:
             fields = decode_header_fields_cached(tuple(lines))
         else:
-            check_target(self._target)  # only now, so that the answer can go by `Origin`
+            check_target(self._target)  # only here, so that the error's CORS headers know `Origin`
             self._hold_head()
             check_lines(lines)
             fields = decode_header_fields(tuple(lines))

@@ -24,7 +24,7 @@ class ReplySender:
     """Writes to one transport. Data sent after the transport has closed is dropped.
 
     Attributes:
-        resumed: None while the client keeps up; else it is set when the client has caught up.
+        resumed: None while the client keeps up; else an event that is set once it has caught up.
     """
 
     __slots__ = ("_transport", "resumed")
@@ -34,11 +34,11 @@ class ReplySender:
         self.resumed: asyncio.Event | None = None
 
     def pause(self) -> None:
-        """The transport's buffer is full."""
+        """Note that the transport's write buffer is full, so that `drain` waits."""
         self.resumed = asyncio.Event()
 
     def resume(self) -> None:
-        """The transport's buffer has room again."""
+        """Note that the transport's write buffer has room again, and wake `drain`."""
         if self.resumed is not None:
             self.resumed.set()
             self.resumed = None

@@ -1,8 +1,8 @@
 """The chunks that a node has recently made, received, read or freed.
 
 Chunks are immutable, so the cache needs no invalidation and is shared by all keys. New chunks wait
-here until their head is stored. Freed chunks stay for a while, because a read or a concurrent write
-may still refer to them.
+here until their *head*, the collection's root record, is stored. Freed chunks stay for a while,
+because a read or a concurrent write may still refer to them.
 """
 
 import asyncio
@@ -20,10 +20,10 @@ _ENTRY_BYTES: Final = 256
 
 
 class ChunkCache:
-    """An LRU cache that never evicts a chunk in the turn of the event loop that added it.
+    """An LRU cache of chunks that never evicts one in the event loop iteration that added it.
 
     Attributes:
-        receivers: for each new chunk, the nodes and regions that have been sent it with a head.
+        receivers: for each new chunk, the nodes and regions that were sent it with a write.
     """
 
     def __init__(self) -> None:
@@ -60,7 +60,7 @@ class ChunkCache:
         """Cache received chunks.
 
         If `passes_on_from` names the sender, the chunks count as new, so this node forwards them to
-        other nodes along with their head.
+        other nodes along with their collection's root record.
 
         Raises:
             CodecError: a new one does not decode.
@@ -91,7 +91,7 @@ class ChunkCache:
     def take_unsent(self, roots: Iterable[ChunkId], to: str, bytes_max: int) -> list[bytes]:
         """Take the new chunks under `roots` that a node or region lacks, up to `bytes_max`.
 
-        Chunks that do not fit must be copied separately: later heads do not offer them again.
+        Chunks that do not fit must be copied separately: later calls do not offer them again.
         """
         receivers, waiting, found = self.receivers, [*roots], []
         while waiting:

@@ -36,16 +36,16 @@ from dynamo.storage.steps import PageMiss
 from dynamo.storage.tables import Table
 
 SLICE_CHUNKS: Final = 128
-"""How many chunks are stored or freed in one turn of the event loop. That takes about 4 ms."""
+"""The most chunks stored or freed in one event loop iteration (a *slice*). It takes about 4 ms."""
 
 SLICE_BYTES: Final = 2**20
-"""A slice ends once it has read this much, since a chunk is as large as its largest member."""
+"""The most bytes to read per event loop iteration, as a chunk is as large as its largest member."""
 
 RECEIVED_MAX: Final = 256
-"""The most received chunks in a head's batch. More are stored before the head, in slices."""
+"""The most received chunks to commit with their root record. More are stored in earlier commits."""
 
 PINS_MAX: Final = 16
-"""The most pins of one key. A further pin replaces the one that would expire first."""
+"""The most `Pin`s on one key's chunks. A further pin replaces the one that would expire first."""
 
 Roots: TypeAlias = Sequence[ChunkId]
 
@@ -71,7 +71,7 @@ class ChunkBatch:
 
 @dataclass(slots=True, eq=False)
 class Pin:
-    """Keeps tries on the disk until a deadline (loop time), or until their head is stored."""
+    """Keeps tries of chunks on disk until a deadline (loop time) or their root record is stored."""
 
     walk: TrieWalk
     until_s: float = 0.0
@@ -89,9 +89,9 @@ class ChunkTable:
     """The engine, cache and callbacks that all `KeyChunks` of a node share.
 
     Attributes:
-        durable_roots: returns the roots of the durable head at a storage key. Raises `StorageError`
-            if the record is lost.
-        sweep_later: asks for a sweep of the rows with a prefix.
+        durable_roots: returns the trie roots in the durable record at a storage key. Raises
+            `StorageError` if the record is lost.
+        sweep_later: schedules a garbage scan (`sweep.py`) of the chunk rows with a prefix.
         on_change: called with a key whose `is_idle` may have changed.
     """
 
@@ -107,7 +107,7 @@ class KeyChunks:
     """The chunks of one key at this node. Methods raise `StorageError` if the disk cannot be read.
 
     Attributes:
-        garbage: walks the tries that have lost their head or pin.
+        garbage: walks the tries that have lost their root record (*head*) or pin, to delete them.
         last_copy: the pin of the last completed copy to this node, until a head is stored.
     """
 
@@ -129,7 +129,7 @@ class KeyChunks:
 
     @property
     def is_freeing(self) -> bool:
-        """Whether chunks of a replaced head are still waiting to be deleted."""
+        """Whether chunks of a replaced version of the collection still wait to be deleted."""
         is_deleting = any(batch.deletes and batch.roots is None for batch in self._pending)
         return is_deleting or bool(self.garbage.waiting)
 
@@ -147,7 +147,7 @@ class KeyChunks:
         return data
 
     def find(self, chunk_id: ChunkId) -> bytes | None:
-        """An encoded chunk from the cache, or else one that is `stored_chunk`."""
+        """An encoded chunk from the cache, a pending batch or the disk; None if it is missing."""
         if (data := self._cache.get(chunk_id)) is None and (data := self.stored_chunk(chunk_id)):
             self._cache.put(chunk_id, data)
         return data
@@ -162,7 +162,7 @@ class KeyChunks:
         return self._cache.decode(chunk_id, data)
 
     def next_slice(self, walk: TrieWalk, others: TrieSet) -> dict[ChunkId, bytes]:
-        """Continue a walk for one turn of the event loop. Returns the chunks that `others` lack."""
+        """Continue a walk for one event loop iteration. Returns the chunks that `others` lack."""
         found: dict[ChunkId, bytes] = {}
         self._require_walk_cached(walk, others, SLICE_CHUNKS)
         try:
@@ -173,12 +173,12 @@ class KeyChunks:
         return found
 
     def require_cached(self, ids: Iterable[ChunkId]) -> None:
-        """`StepRunner.require_cached` for some chunks."""
+        """In a restartable read, raise `PageMiss` unless these chunks are in the page cache."""
         if (steps := self._table.engine.steps).may_restart:
             steps.require_cached(Table.CHUNKS, [self.prefix + chunk_id for chunk_id in ids])
 
     def require_paths_cached(self, root: ChunkId, keys: Iterable[bytes]) -> None:
-        """Like `require_cached`, for the paths to the first of some keys, level by level."""
+        """Like `require_cached`, for the trie paths to the first `SLICE_CHUNKS` of these keys."""
         if not self._table.engine.steps.may_restart:
             return
         level = {root: [*map(path_of, islice(keys, SLICE_CHUNKS))]}
@@ -198,13 +198,13 @@ class KeyChunks:
             steps.require_cached(Table.CHUNKS, rows)
 
     def add(self, chunk_id: ChunkId, data: bytes, chunk: TrieChunk) -> None:
-        """Cache a chunk made by an update. It is stored and sent with a head that refers to it."""
+        """Cache a chunk made by an update. It is stored and sent with a record that uses it."""
         self._cache.put(chunk_id, data)
         self._cache.decode(chunk_id, data, chunk)
         self._cache.receivers[chunk_id] = ()
 
     def newest_roots(self) -> Roots:
-        """The roots of the newest head, pending or durable; empty if its record is lost."""
+        """The trie roots in the key's newest record, pending or durable; empty if that is lost."""
         try:
             heads = self._pending_heads() or [self._table.durable_roots(self.storage_key)]
         except StorageError:
@@ -219,11 +219,11 @@ class KeyChunks:
         return [root for roots, pin in pins if pin.is_complete == are_complete for root in roots]
 
     def _trusted(self, newest: Roots) -> TrieSet:
-        """The tries with no missing chunk: those of the newest head and complete pins (rule 1)."""
+        """The tries known to lack no chunk: those of the newest record and of complete pins."""
         return TrieSet(self.load, partial=[*newest, *self._pinned_roots(are_complete=True)])
 
     def needed_roots(self) -> TrieSet:
-        """The tries that must be kept: those of durable and pending heads, and of pins (rule 3)."""
+        """The tries that must be kept: those of the durable and pending records, and of pins."""
         heads = [self._table.durable_roots(self.storage_key), *self._pending_heads()]
         whole = [root for roots in heads for root in roots] + self._pinned_roots(are_complete=True)
         return TrieSet(self.load, whole, self._pinned_roots(are_complete=False))
@@ -231,7 +231,7 @@ class KeyChunks:
     # -- heads -----------------------------------------------------------------------------------
 
     def batch_for_head(self, before: Roots, after: Roots) -> ChunkBatch:
-        """Plan the batch for a head that replaces the newest one. This changes nothing yet.
+        """Plan the chunk writes and deletes for a new root record. This changes nothing yet.
 
         Raises:
             ChunksMissing: some chunks are not on this node, or so many are new that they need a
@@ -281,7 +281,7 @@ class KeyChunks:
     def pin(self, roots: Roots, for_s: float, *, awaits_head: bool) -> Pin:
         """Create or renew a pin.
 
-        It protects the chunks that `roots` reach; `store_pinned_slice` stores more.
+        It keeps the chunks below `roots` from deletion; `store_pinned_slice` stores missing ones.
         """
         if (pin := self.pins.get(name := tuple(roots))) is None:
             if len(self.pins) >= PINS_MAX:
@@ -293,7 +293,7 @@ class KeyChunks:
         return pin
 
     def store_pinned_slice(self, roots: Roots, on_done: OnCommit) -> None:
-        """Store the next slice of a pin's available chunks. Any error removes the pin.
+        """Store the next `SLICE_CHUNKS` available chunks of a pin. Any error removes the pin.
 
         `on_done` is called when they are on the disk, perhaps at once.
 
@@ -347,7 +347,7 @@ class KeyChunks:
         self._table.on_change(self)
 
     def free_garbage_slice(self, on_done: OnCommit) -> None:
-        """Delete a slice of the garbage. After an error the rest is left to a sweep.
+        """Delete up to `SLICE_CHUNKS` garbage chunks. After an error `sweep.py` deletes the rest.
 
         `on_done` is called when it is gone, perhaps at once.
         """
@@ -365,7 +365,7 @@ class KeyChunks:
             on_done(None)
 
     def sweep_later(self) -> None:
-        """Schedule a sweep of all chunks of the key."""
+        """Schedule a scan of all the key's chunks for garbage and missing ones (`sweep.py`)."""
         self._table.sweep_later(self.prefix)
 
     # -- commits ---------------------------------------------------------------------------------
@@ -377,7 +377,7 @@ class KeyChunks:
         return [*deletes, *[row_of(storage_key, prefix, *chunk) for chunk in batch.puts.items()]]
 
     def commit(self, batch: ChunkBatch, on_done: OnCommit) -> None:
-        """Commit a batch without a head. Raises `Overloaded`."""
+        """Commit a batch that changes only chunks, not the key's record. Raises `Overloaded`."""
         operations = self.engine_operations(batch)
         if self._table.space.is_reserve_allowed(self.storage_key):
             operations = RemovalBatch(operations)
@@ -401,8 +401,8 @@ class KeyChunks:
         self._pending.remove(batch)
         if error is not None:
             self.sweep_later()
-            # After a failed removal, stop protecting old tries from garbage collection, so that the
-            # retry can free the chunks that it replaces.
+            # After a failed removal, stop protecting old trie roots from garbage collection, so
+            # that the retry can free the chunks that it replaces.
             for roots in [*self.pins] if batch.is_removal else ():
                 self.unpin(roots)
         if not self._pending_heads():

@@ -4,7 +4,7 @@
     value     length of what was cut (1 byte) | what was cut | the chunk
 
 So the chunks of a partition, of a bucket and of a key are each one range. Keys share no rows, so
-the head of one key decides whether a row is needed. A chunk's id is its checksum.
+one key's record decides whether a row is needed. A chunk's id is its checksum.
 """
 
 from typing import Final

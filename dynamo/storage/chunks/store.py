@@ -1,4 +1,4 @@
-"""The table of chunks, as a `DerivedTable` of the objects: no head is stored without its chunks."""
+"""The table of chunks, a `DerivedTable`: no large collection is stored without its chunks."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
@@ -18,21 +18,21 @@ from dynamo.storage.records import PARTITION_BYTES, after_prefix, unseal
 from dynamo.storage.tables import KeyRange, Table
 
 SWEEPS_MAX: Final = 10_000
-"""The most ranges that wait for a sweep. Further ranges are widened to whole partitions."""
+"""The most key ranges that wait for a garbage scan. Further ones are widened to partitions."""
 
 _POLL_S: Final = 0.01
 
 _Planned = list[tuple[KeyChunks, ChunkBatch, bool]]
-"""For each changed key: its chunks, its planned batch, and whether its old head was unread."""
+"""For each changed key: its chunks, its planned batch, and whether its old record was unread."""
 
 
 class ChunkStore:
     """The chunks of all keys of a node.
 
     Attributes:
-        busy: the keys that are not idle, by storage key.
+        busy: the keys with a pending batch, a pin or garbage, by storage key.
         with_garbage: the busy keys that have chunks to free.
-        sweeps: the prefixes of the rows that wait for a sweep, in order.
+        sweeps: the prefixes of the rows that wait for a garbage scan (`sweep.py`), in order.
         has_work: set when there is a pin, garbage or a sweep.
         exist: false until the node has its first chunk, so that most checks can be skipped.
     """
@@ -111,10 +111,10 @@ class ChunkStore:
     def add_derived_operations(
         self, changes: Sequence[ObjectChange], batch: list[Operation]
     ) -> OnQueued:
-        """Add operations that store the chunks of the new heads and delete the unreferenced ones.
+        """Add operations that store the new states' chunks and delete the unreferenced ones.
 
         Raises:
-            ChunksMissing: a head cannot be stored yet.
+            ChunksMissing: a state cannot be stored yet, because it lacks chunks.
             CodecError: a chunk is malformed.
         """
         if self.exist and self.engine.steps.may_restart:
@@ -153,8 +153,8 @@ class ChunkStore:
                 chunks.sweep_later()
 
     def proves_object_exists(self, key: bytes) -> bool:
-        """Always false: chunks may exist without a head."""
+        """Always false: chunks may outlive their object's record, or arrive before it."""
         return False
 
     def mark_suspect(self, storage_key: bytes) -> None:
-        """Do nothing: a corrupt head's chunks stay, so that its repair need not resend them."""
+        """Do nothing: a corrupt record's chunks stay, so that its repair need not resend them."""

@@ -1,7 +1,7 @@
-"""Checks a page of the table of chunks: deletes what no trie needs, and finds what a head lacks.
+"""Checks a page of the table of chunks: deletes unreferenced chunks, and finds missing ones.
 
 Most garbage is freed from the root of its trie (`key_chunks.py`). A sweep is for when that root is
-unknown: after a restart, a failed commit, or the removal of a head that was not read. It keeps
+unknown: after a restart, a failed commit, or the removal of a record that was not read. It keeps
 nothing on the disk and only deletes, so it needs no free space.
 """
 
@@ -29,7 +29,7 @@ class MissingChunk(NamedTuple):
 
     @property
     def is_needed(self) -> bool:
-        """Whether the newest head refers to the chunk, and it is still not stored."""
+        """Whether the key's newest record refers to the chunk, and it is still not stored."""
         newest = TrieSet(self.chunks.load, partial=self.chunks.newest_roots())
         return newest.has(self.id, self.path) and not self.chunks.stored_chunk(self.id)
 
@@ -37,7 +37,7 @@ class MissingChunk(NamedTuple):
 def sweep_rows(
     store: ChunkStore, rows: Sequence[tuple[bytes, bytes]]
 ) -> tuple[int, list[MissingChunk]]:
-    """Begin to delete the garbage among rows that were read in this turn of the loop.
+    """Begin to delete the garbage among chunk rows that were read in this event loop iteration.
 
     Returns:
         The number of garbage rows, and the missing chunks that the other rows refer to.
@@ -52,7 +52,7 @@ def sweep_rows(
     )
     missing, batches = list[MissingChunk](), list[tuple[KeyChunks, ChunkBatch]]()
     for chunks, own in [(store.chunks_at(name), own) for name, own in by_key if name is not None]:
-        with suppress(Corrupted):  # the head is lost; its replacement asks for another sweep
+        with suppress(Corrupted):  # the key's record is lost; its replacement schedules a sweep
             if garbage := _garbage_among(own, chunks, missing):
                 batch = ChunkBatch(None, deletes=garbage)
                 # Queue their children too: a walk from the root stops at a deleted chunk, and the
@@ -62,7 +62,7 @@ def sweep_rows(
                 ):
                     batch.retired += children_of(data)
                 batches.append((chunks, batch))
-    # All is read before the first commit, which ends a step.
+    # All reads come before the first commit, after which a `PageMiss` could not restart this.
     for own in [own for name, own in by_key if name is None]:
         # If a key needs these damaged rows, the next sweep of the partition finds them missing.
         store.engine.commit([DeleteRow(Table.CHUNKS, row_key) for row_key, _ in own], _ignore)
@@ -73,7 +73,7 @@ def sweep_rows(
 
 
 def missing_roots(chunks: KeyChunks) -> list[MissingChunk]:
-    """The roots of the newest head that are not stored."""
+    """The trie roots of the key's newest record that are not stored."""
     return [
         MissingChunk(chunks, one, "")
         for one in chunks.newest_roots()

@@ -84,7 +84,7 @@ class TrieSet:
 
 
 class TrieWalk:
-    """Visits parents before their children. It can be continued later, against other tries.
+    """A resumable walk over tries of chunks, parents first. Each part may skip different tries.
 
     Attributes:
         waiting: the chunks to visit, each with what its path must begin with.
@@ -113,7 +113,7 @@ class TrieWalk:
 
         The walk stays as it is.
 
-        It leaves out what lies below a missing chunk, so each call gets one level further down.
+        It leaves out what lies below an uncached chunk, so each call gets one trie level deeper.
         """
         rows: list[bytes] = []
         scout = TrieWalk()

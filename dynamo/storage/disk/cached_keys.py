@@ -1,4 +1,4 @@
-"""Tells which keys of a cold store are in memory, and remembers the answers for a moment.
+"""Tells which keys of a store are in the page cache, and remembers the answers for a moment.
 
 A request asks about its key several times, and a check of its pages costs more than a read.
 """
@@ -36,7 +36,7 @@ class CachedKeys:
             self._cached[table].update(some)
 
     def clear(self) -> None:
-        """Check each key again. Its page may have been evicted."""
+        """Forget which keys were cached, since their pages may have been evicted."""
         for cached in self._cached.values():
             cached.clear()
         self._pages.forget_branches()

@@ -2,8 +2,8 @@
 
     data/
       format.json   the format's version, and the cluster, node and partitions that the data is of
-      lineage.json  tells this directory from copies of it
-      backup.json   only in a backup: of when it is
+      lineage.json  the history of the node's starts, which tells this directory from copies of it
+      backup.json   only in a backup: when it was taken
       lock          locked (flock) while a process uses the directory
       engine/       the storage engine's own files
       processes/    with `dynamo serve --processes`: the data directories 2/, 3/, ... of the others
@@ -71,7 +71,7 @@ class DataDirectory:
     Attributes:
         path: the directory.
         engine_path: the storage engine's directory in it; it exists.
-        lineage: the file with its lineage.
+        lineage: the file with its history of starts, which reveals clones and rollbacks.
     """
 
     def __init__(self, path: Path, *, cluster: str, node_id: NodeId, partitions: int) -> None:
@@ -142,11 +142,11 @@ class DataDirectory:
 
     @property
     def level(self) -> int:
-        """See `LevelLock`."""
+        """The lowest feature level that a release must support to open this directory."""
         return min(level for level, newest in FORMAT_OF_LEVEL.items() if self._format <= newest)
 
     def raise_level(self, level: int) -> None:
-        """See `LevelLock`."""
+        """Write the format version of this feature level, which locks out older releases."""
         try:
             _write_format(self.path, self._owner, FORMAT_OF_LEVEL[level])
         except OSError as error:

@@ -18,7 +18,7 @@ LINEAGE_FILE: Final = "lineage.json"
 
 
 class LineageStore(Protocol):
-    """Stores one lineage."""
+    """Stores a data directory's lineage: its history of starts, which reveals clones."""
 
     def read(self) -> Lineage | None:
         """The lineage that was written last; None if there is none.
@@ -39,11 +39,11 @@ class LineageStore(Protocol):
 
 
 def store_new_start(store: LineageStore, drawn: bytes) -> Lineage:
-    """Store a new start, before other nodes hear of it; `drawn` are `START_BYTES` random bytes.
+    """Add this process start to the directory's history, before other nodes hear of it.
 
-    If the disk is full, the node uses its last start again. A start that other nodes remember and
-    the directory does not would make the directory look like a clone. A directory that is shut out
-    stays as it is.
+    `drawn` is `START_BYTES` random bytes. If the disk is full, the node uses its last start again.
+    A start that other nodes remember and the directory does not would make the directory look like
+    a clone. A directory that was already found stale or cloned (`shut_out`) stays as it is.
 
     Raises:
         StartupError: the lineage cannot be read, or there is no last start.
@@ -63,7 +63,7 @@ def store_new_start(store: LineageStore, drawn: bytes) -> Lineage:
 
 
 def detached_lineage(lineage: Lineage | None, drawn: bytes) -> Lineage:
-    """The lineage for a clone that starts a separate cluster.
+    """The history of starts for a cloned directory that begins a separate cluster.
 
     `drawn` is `ID_BYTES` random bytes.
     """
@@ -71,7 +71,7 @@ def detached_lineage(lineage: Lineage | None, drawn: bytes) -> Lineage:
 
 
 class LineageMemory:
-    """A lineage in memory, for simulated disks."""
+    """A `LineageStore` in memory, for simulated disks."""
 
     def __init__(self, lineage: Lineage | None = None) -> None:
         self._lineage = lineage
@@ -91,7 +91,7 @@ class LineageMemory:
 
 
 class LineageFile:
-    """The lineage of a data directory."""
+    """A `LineageStore` that keeps a data directory's history of starts in `lineage.json`."""
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / LINEAGE_FILE
@@ -133,7 +133,7 @@ class LineageFile:
 
 
 def encode_lineage(lineage: Lineage) -> bytes:
-    """The content of a lineage's file."""
+    """The content of `lineage.json`, a data directory's history of starts."""
     fields = {
         "directory": lineage.directory.hex(),
         "originals": [original.hex() for original in lineage.originals],

@@ -10,7 +10,7 @@ a pipe takes them at once, however slow the disk is that the copy is written to.
 
 The log is read after that moment, so it contains everything that a checkpoint had written by then.
 It also lacks nothing older, provided that the checkpoint position is the same before and after: no
-generation is overwritten until the position has moved. If it has moved, the copy starts again.
+log file is overwritten until the position has moved. If it has moved, the copy starts again.
 """
 
 import os

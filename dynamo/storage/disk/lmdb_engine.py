@@ -2,7 +2,7 @@
 
 Reads run on the event loop, or ahead of it in threads (`readers.py`). Writes run in a thread, one
 group of batches at a time, because a flush takes up to milliseconds, for which the loop must not
-stand still. The two take turns: the thread makes a group durable (`log/logged_store.py`), then the
+stand still. The two alternate: the thread makes a group durable (`log/logged_store.py`), then the
 loop lets reads see it (`log/overlay.py`) and hands over the next.
 """
 
@@ -164,9 +164,9 @@ class LmdbEngine:
         self.steps.may_restart = False
         if not self._is_group_under_way:
             self._is_group_under_way = True
-            # Deferred, so that all batches of this turn of the event loop form one group. And once
-            # more, until this turn's messages are sent: a writer that wakes earlier only takes
-            # turns with the loop for the interpreter's lock.
+            # Deferred, so that all batches of this event loop iteration form one group commit. And
+            # once more, until this iteration's messages are sent: a writer thread that wakes
+            # earlier only competes with the loop for the interpreter's lock.
             self._loop.call_soon(self._loop.call_soon, self._start_group)
 
     @property
@@ -226,14 +226,14 @@ class LmdbEngine:
         self._queue.finish_group(group, errors)
 
     def _free_memtables(self, memtables: list[Memtable]) -> None:
-        """Free memtables in steps. All at once would block the event loop for over 10 ms."""
+        """Free memtables piece by piece. All at once would block the event loop for over 10 ms."""
         if any(memtable.free_one_run() for memtable in memtables):
             self._loop.call_soon(self._free_memtables, memtables)
         else:
             memtables.clear()
 
     def _checkpoint_if_idle(self, groups_before: int) -> None:
-        """Have the log written to LMDB if no group was stored since the last call."""
+        """Have the log written to LMDB if nothing was committed since the last call."""
         groups = self._queue.counts.groups
         self._idle_timer = self._loop.call_later(self._idle_s, self._checkpoint_if_idle, groups)
         if groups == groups_before and not (self._is_group_under_way or self._store.is_settled):

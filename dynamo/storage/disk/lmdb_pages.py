@@ -29,18 +29,21 @@ from dynamo.storage.tables import KeyRange, Table, TableKeys
 _ERRORS: Final = (lmdb.Error, OSError, *LAYOUT_ERRORS)
 
 _ROUNDS_MAX: Final = 16
-"""Pages may be evicted as they arrive, and a damaged branch may name pages beyond the file."""
+"""Limits prefetch rounds: pages may be evicted on arrival, or lie beyond a damaged file's end."""
 
 _RESIDENT_BIT: Final = bytes(state & 1 for state in range(256))
 
-# It returns at once, so it keeps the interpreter's lock.
+# `mincore` returns at once, so it is called without releasing the interpreter's lock.
 _mincore = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p)(
     ("mincore", ctypes.CDLL(None))
 )
 
 
 class PageLoader:
-    """The pages of one open store. Any thread may call it, and no method raises."""
+    """Checks which pages of an LMDB store are cached, and loads the others.
+
+    Any thread may call it, and no method raises.
+    """
 
     def __init__(self, env: lmdb.Environment, file: int) -> None:
         self._env = env
@@ -69,7 +72,7 @@ class PageLoader:
         return True
 
     def load_keys(self, keys: TableKeys, value_bytes_max: int) -> None:
-        """Read the pages of some keys, with so much of each value at most. This blocks."""
+        """Load these keys' pages, with up to `value_bytes_max` of each value. This blocks."""
         with suppress(*_ERRORS), self._env.begin() as reading:
             walkers = {table: self._walker(reading, table) for table in keys if keys[table]}
             left = [(walker, key) for table, walker in walkers.items() for key in keys[table]]
@@ -90,7 +93,7 @@ class PageLoader:
                 self._read({*chain.from_iterable(found)})
 
     def forget_branches(self) -> None:
-        """Check each branch again. It may have been evicted."""
+        """Forget the parsed branch pages, since they may have been evicted from the page cache."""
         self._walkers = {}
 
     def _walker(self, reading: lmdb.Transaction, table: Table) -> TreeWalker:

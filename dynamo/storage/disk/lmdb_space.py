@@ -28,7 +28,7 @@ _STEP_BYTES: Final = 2**20
 _IDLE_RESERVATION_BYTES_MAX: Final = 2**24
 
 _COPIES_BYTES: Final = 2**25
-"""Pages that three transactions of a checkpoint replace, before LMDB reuses the first of them."""
+"""Room for the page copies of three checkpoint transactions, after which LMDB reuses pages."""
 
 _MAP_RESERVE_ONE_IN: Final = 16
 _MAP_RESERVE_BYTES_MIN: Final = 2**19
@@ -135,10 +135,10 @@ class LmdbSpace:
 
     @property
     def keys_at_once_max(self) -> int:
-        """How many keys one transaction may change, so that its copies stay out of the reserve.
+        """How many keys one transaction may change without its page copies using the reserve.
 
-        Each key copies a leaf and a branch, which LMDB reuses only after three transactions.
-        Scattered over the reserve, they would leave no adjacent pages for a placement.
+        Each key copies a leaf and a branch page, which LMDB reuses only after three transactions.
+        Scattered over the reserve, they would leave no adjacent pages to store a ring placement.
         """
         return (self.data_bytes + self._map_reserve_bytes) // (2 * 3 * self._page_bytes)
 
@@ -155,7 +155,7 @@ class LmdbSpace:
         """Reserve space for all writes that LMDB has yet to store, including earlier reservations.
 
         Raises:
-            NoRoom: there is not enough free space.
+            NoDiskSpace: there is not enough free space.
         """
         file_bytes, needed_bytes = self.file_bytes, self.needed_bytes(keys, size_bytes)
         if file_bytes + needed_bytes <= self._reserved_end:

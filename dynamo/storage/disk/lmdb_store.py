@@ -51,7 +51,8 @@ class CheckpointPosition(NamedTuple):
     """Identifies a store's log and where its replay starts. No position is ever used twice.
 
     Attributes:
-        generation: the first log generation that the tables may lack.
+        generation: the first log generation (the writes between two checkpoints) that the tables
+            may lack.
         salt: identifies the log's files; b"" if there is no log, and the tables have everything.
     """
 
@@ -93,7 +94,8 @@ class LmdbStore:
         position: the stored checkpoint position.
         space: how large the store is and may become.
         pages: finds and reads the pages that are not in memory.
-        is_cold: many are not, so each operation first reads all that it needs, side by side.
+        is_cold: many pages are not in memory, so each operation first loads all that it needs,
+            concurrently.
     """
 
     def __init__(self, path: Path, *, sync: bool, map_bytes_max: int, partitions: int = 0) -> None:
@@ -264,13 +266,12 @@ class LmdbStore:
         *,
         use_reserve: bool = True,
     ) -> None:
-        """Store changes, and a checkpoint position if one is given, in one transaction, and
-        flush it.
+        """Store changes, and any given checkpoint position, in one transaction, and flush it.
 
-        Without `use_reserve`, the changes may take only the space for data.
+        Without `use_reserve`, the changes may not use the space that is reserved for a full disk.
 
         Raises:
-            NoRoom: it does not fit; the store is as before.
+            NoDiskSpace: it does not fit; the store is as before.
             lmdb.Error: the disk failed, and nobody knows what is on it.
         """
         if self.is_cold:

@@ -84,7 +84,7 @@ class TreeWalker:
         return page
 
     def missing_pages_for_key(self, key: bytes, value_bytes_max: int) -> Extent | None:
-        """The next pages that a lookup would wait for, with so much of its value at most."""
+        """The next pages that a lookup would wait for, up to `value_bytes_max` of its value."""
         if not self._depth:
             return None
         number = self._root
@@ -144,7 +144,7 @@ class TreeWalker:
     def _leaves(
         self, number: int, depth: int, first_key: bytes, start: bytes
     ) -> Iterator[tuple[bytes, int, bool]]:
-        """The leaves from `start` on, and missing branches: lowest key, page, whether a leaf."""
+        """Yield (lowest key, page, is leaf) for leaves and uncached branches from `start`."""
         if depth == 1 or (branch := self._branch(number)) is None:
             yield first_key, number, depth == 1
             return

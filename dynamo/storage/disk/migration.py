@@ -90,9 +90,9 @@ class _HintMigration:
         return moved
 
     def _convert_hint(self, storage_key: bytes, record: bytes) -> tuple[bytes, bytes] | None:
-        """New storage key and record of a hint; None if it is unreadable and so is its row.
+        """A hint's new storage key and record; None if its record and order row are unreadable.
 
-        An unreadable record is moved as it is. The node will drop it and count it in the ledger.
+        An unreadable record is moved as it is. The node will drop it and count it in `HintCounts`.
         """
         name_end = 1 + storage_key[0]
         try:

@@ -40,10 +40,10 @@ Reading in threads doubles the CPU time of a request, so it is cheaper to wait f
 
 _PROBES_KEPT: Final = 16
 _PROBE_RANK: Final = 2
-"""The third quickest probe is the time of the disk.
+"""The disk's latency is taken to be that of the third quickest probe read.
 
-The others also waited for a core or the interpreter. By their median, a busy node would take its
-disk for slow, and turn to threads just when it has no CPU time for them.
+Slower probes also waited for a core or the interpreter's lock. Going by the median, a busy node
+would think its disk slow, and start reading in threads just when it has no CPU time for them.
 """
 
 _ASSUMED_READ_S: Final = 0.003
@@ -52,10 +52,10 @@ _ASSUMED_READ_S: Final = 0.003
 _COLD_S: Final = 1.0
 
 _SLOW_READ_S_MIN: Final = 0.0005
-"""A disk is slow if no probe is quicker. One page fault would double the latency of a request."""
+"""A disk is slow if no probe read beats this. One page fault would double a request's latency."""
 
 _SLOW_COLD_S: Final = 10.0
-"""How long after its last miss a store on a slow disk stays cold."""
+"""How long after the last page cache miss on a slow disk reads still check their pages first."""
 
 _THREAD: Final = getattr(resource, "RUSAGE_THREAD", resource.RUSAGE_SELF)
 
@@ -66,7 +66,7 @@ class _Misses(NamedTuple):
     """How many pages were read from the disk until an instant.
 
     Attributes:
-        of_loop: without the page faults of other threads, as of a checkpoint, which delay nobody.
+        of_loop: the same without page faults of other threads (a checkpoint's), which delay nobody.
     """
 
     at_s: float
@@ -84,7 +84,7 @@ class ReaderThreads:
 
         Args:
             data: the file.
-            set_cold: is told regularly whether the store is cold.
+            set_cold: is told regularly whether reads should check the page cache first.
             pages_read: counts the pages that were read without a page fault.
         """
         self._data = data

@@ -1,4 +1,4 @@
-"""Keeps disk space back for what a full node must still store: facts, votes and deletions.
+"""Reserves disk space for what a full node must still store: gossip, Paxos votes and deletions.
 
 The store leaves some space free (`lmdb_space.py`), but another program may take that. So a file
 beside the store holds as much again. It is removed for a write that needs the space, and for a
@@ -19,7 +19,7 @@ _PARTITION_BYTES: Final = 32
 """The bytes reserved per partition in a placement. A moving one takes about 20 with N=3."""
 
 _VERSIONS: Final = 8
-"""How many versions of a placement and its vote the reserve holds.
+"""How many versions of the ring placement and of its Paxos vote the reserve holds.
 
 LMDB keeps three of each, and each needs adjacent pages.
 """
@@ -28,7 +28,7 @@ _FILE: Final = "reserve"
 
 
 def placements_bytes(partitions: int) -> int:
-    """The space that a store needs to keep storing new placements and votes."""
+    """The space that a store needs to keep storing new ring placements and their Paxos votes."""
     return _VERSIONS * _PARTITION_BYTES * partitions
 
 

@@ -37,7 +37,7 @@ class HintRow(msgspec.Struct, frozen=True, order=True, gc=False):
         target: the node that the hint is for.
         sequence: its position in the order of delivery; unique. A write that is joined to a
             hint moves it behind the hints of earlier commits.
-        since: the sequence of the first write in it, which is undelivered while the hint exists.
+        since: the sequence number of the first write that was merged into this hint.
         hinted_at_ms: when the last write in it came, by the wall clock.
         size_bytes: the size of the key and the state together.
         key: the encoded key.
@@ -52,7 +52,7 @@ class HintRow(msgspec.Struct, frozen=True, order=True, gc=False):
 
 
 class HintCounts(NamedTuple):
-    """The ledger: what became of all hints since the data directory was made.
+    """The hint *ledger*: counts of what became of all hints since the data directory was made.
 
     In every state of the disk, stored = delivered + superseded + expired + the hints held now.
 
@@ -95,7 +95,7 @@ def hint_storage_key(target: NodeId, partition: int, key: bytes) -> bytes:
 
 
 def row_storage_key(target: NodeId, sequence: int) -> bytes:
-    """The storage key of a hint's row."""
+    """The storage key of a hint's row in the delivery order (`Table.HINT_ORDER`)."""
     return prefix_of(target) + sequence.to_bytes(_SEQUENCE_BYTES, "big")
 
 
@@ -121,7 +121,7 @@ def unseal_hint(storage_key: bytes, record: bytes) -> tuple[HintRow, bytes]:
 
 
 def seal_row(row: HintRow) -> bytes:
-    """The row of a hint."""
+    """Encode a hint's row in the delivery order (`Table.HINT_ORDER`), with a checksum."""
     payload = _ROW.pack(row.since, row.hinted_at_ms, row.size_bytes) + row.key
     return seal(row_storage_key(row.target, row.sequence), b"", payload)
 
@@ -165,12 +165,12 @@ def replace_hint_operations(
 
 
 def seal_ledger(counts: HintCounts) -> bytes:
-    """The ledger as it is stored."""
+    """Encode the hint counts for the disk, with a checksum."""
     return seal(LEDGER_STORAGE_KEY, b"", _LEDGER.pack(*counts))
 
 
 def unseal_ledger(sealed: bytes | None, *, held: int) -> HintCounts:
-    """Decode the ledger. If it is missing or damaged, start a new one that counts `held` hints."""
+    """Decode the stored hint counts. If missing or damaged, start new ones with `held` hints."""
     try:
         if sealed is not None:
             return HintCounts(*_LEDGER.unpack(unseal(LEDGER_STORAGE_KEY, 0, sealed)[1]))

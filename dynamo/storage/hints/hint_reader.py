@@ -25,7 +25,7 @@ _OPENING_ROWS = 1000
 _ROWS_AT_ONCE = 8
 
 OnUnreadable = Callable[[NodeId, bytes | int], None]
-"""Called with the target, and the key of an unreadable record or the sequence of such a row."""
+"""Called with the target node, and an unreadable record's key or order row's sequence number."""
 
 
 class HintReader:
@@ -124,7 +124,7 @@ class HintReader:
             return None
 
     def storage_keys_of(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Some keys by the storage keys at which they may have hints, for any node."""
+        """Map each storage key at which these keys may have a hint, for any node, to its key."""
         targets = self.counts_by_target() if self._totals else ()
         return {self._storage_key(target, key): key for target in targets for key in keys}
 
@@ -133,7 +133,7 @@ class HintReader:
         return not self._engine.uncached_keys(Table.HINTS, [self._storage_key(target, key)])
 
     def require_cached(self, rows: Iterable[HintRow]) -> None:
-        """`StepRunner.require_cached` for the hints of some rows."""
+        """In a restartable read, raise `PageMiss` unless these hints are in the page cache."""
         if self.steps.may_restart:
             self.steps.require_cached(
                 Table.HINTS, [self._storage_key(one.target, one.key) for one in rows]

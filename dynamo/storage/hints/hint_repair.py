@@ -1,4 +1,4 @@
-"""Repairs hints whose record or row is unreadable.
+"""Repairs hints whose record, or whose row in the delivery order, is unreadable.
 
 A record names the sequence of its row, and a row the key of its record. So when one of them is
 unreadable, its other half is found by reading all rows or all records for the target. That takes
@@ -28,7 +28,7 @@ _ROWS_AT_ONCE = 256
 
 
 class RepairedHints(NamedTuple):
-    """What to store so that each record has a row again, and each row a record.
+    """The result of a repair, after which each hint has both its record and its order row again.
 
     Attributes:
         operations: what to store.

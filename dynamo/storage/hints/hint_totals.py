@@ -101,7 +101,7 @@ class HintTotals:
         self.size_bytes += size_bytes
         self._held[target] = held
         if not held.hints:
-            # Not always 0: an unreadable row counts as one of no size until it is repaired.
+            # The size may not be 0 yet: an unreadable row counts as a hint of size 0 until repair.
             self.size_bytes -= held.size_bytes
             del self._held[target]
 

@@ -6,7 +6,7 @@ others: a hint that does not fit is refused, and the writer is told.
 
 Changes are stored in batches, one at a time. Those that come while a batch is being committed
 gather, and the next batch is made of them and of what is on the disk by then. So no hint is ever
-built on a commit that fails. The ledger of all hints is stored in the same batch, which keeps it
+built on a commit that fails. The ledger (`HintCounts`) is stored in the same batch, which keeps it
 exact in every state that a crash can leave. The price is that a hint may wait for one commit more
 than a write of the node's own.
 """
@@ -55,7 +55,7 @@ _REMOVALS_MIN: Final = 64
 """A batch may always remove this many hints. More need free space for the rewritten pages."""
 
 _COLD_HINTS_MAX: Final = 512
-"""The most hints in a batch of a cold store. Checking their pages takes the event loop 5 ms."""
+"""The most hints per batch while reads miss the page cache. Checking their pages takes 5 ms."""
 
 OnDone = Callable[[DynamoError | None], None]
 """Called once on the event loop: None if the change is durable, else why nothing of it is."""
@@ -92,8 +92,8 @@ class _HintBatch:
 
     Attributes:
         sequence: the last sequence number assigned.
-        counted: what is added to the ledger, by the names of its fields.
-        operations: what to store, except the ledger.
+        counted: the increments of the `HintCounts`, by field name.
+        operations: what to store, except the `HintCounts`.
         changes: the hints that change.
         merges: the merges whose reserved space is released at the end.
         told: the callbacks, each with an error that overrides the commit's outcome, or None.
@@ -118,7 +118,7 @@ class HintStore(HintReader):
 
     Attributes:
         quota: how much may be held.
-        counts: the ledger; durable.
+        counts: how many hints were ever stored, delivered, superseded and expired; durable.
         corrupted: how many records and rows were unreadable, and were repaired or dropped.
     """
 
@@ -274,11 +274,11 @@ class HintStore(HintReader):
         assert not self._is_closing, "a change after close"
         if not self._is_busy:
             self._is_busy = True
-            # Deferred, so that all changes of this turn of the event loop form one batch.
+            # Deferred, so that all changes of this event loop iteration form one batch.
             asyncio.get_running_loop().call_soon(self._begin)
 
     def _begin(self) -> None:
-        """Choose the hints of the next batch. Others that come while they are fetched wait."""
+        """Choose the next batch's hints. Changes to other hints wait while its pages are loaded."""
         if self._unreadable:
             self.steps.start(partial(self._commit, self._repair))
             return
@@ -327,7 +327,7 @@ class HintStore(HintReader):
         """Fill a batch with the queued changes of some hints."""
         if self.steps.may_restart:
             self.steps.require_cached(Table.HINTS, [*starmap(self._storage_key, names)])
-            self.steps.may_restart = False  # the changes leave their queues now
+            self.steps.may_restart = False  # a restart would lose the changes dequeued below
         for name in names:
             waiting = merges.get(name, [])
             taken = self._change(batch, name, self._removals.get(name, ()), waiting)

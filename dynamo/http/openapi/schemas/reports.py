@@ -1,4 +1,4 @@
-"""Schemas of reports and of changes of the members, made from their structs. Pure."""
+"""JSON Schemas of reports and of admin requests, generated from their structs. Pure."""
 
 import inspect
 import re

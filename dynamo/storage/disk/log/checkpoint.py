@@ -96,7 +96,7 @@ def drain(store: LmdbStore, memtables: Sequence[Memtable]) -> None:
     """Write memtables, given newest first, to LMDB, using as little free space as possible.
 
     Raises:
-        NoRoom: some of it does not fit.
+        NoDiskSpace: some of it does not fit.
         lmdb.Error, StorageError: the disk failed.
     """
     freeing: dict[Table, list[Row]] = {table: [] for table in Table}

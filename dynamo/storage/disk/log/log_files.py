@@ -1,4 +1,4 @@
-"""The two files of the log: generations are written to them in turns.
+"""The two files of the write-ahead log, which alternate with each checkpoint (*generation*).
 
 A file is filled with zeros before frames are written to it, and then written over and over. So the
 flush of a frame changes no size and allocates no block, which spares the file system a commit of
@@ -26,7 +26,7 @@ log = logging.getLogger(__name__)
 
 LOG_FILES: Final = ("log.0", "log.1")
 
-_GROWTH_BYTES: Final = 2**18  # zero-filled in one step, which delays a group by under 1 ms
+_GROWTH_BYTES: Final = 2**18  # zero-filled at once, which delays a commit by under 1 ms
 
 _SPARE_BYTES: Final = 2**20
 """Space reserved after the last frame, for the writes that free space on a full disk."""
@@ -41,7 +41,7 @@ class LogFile(NamedTuple):
 
 
 def read_log(store: Path, position: CheckpointPosition) -> tuple[LogFile, LogFile]:
-    """The generation that `position` names, and the next one, which may have no frames.
+    """Read both log files: the generation that `position` names, and the next, which may be empty.
 
     Raises:
         Corrupted: the log lacks something that was durable.
@@ -137,7 +137,7 @@ class LogWriter:
         """Write a frame, durably. After an error, the next frame takes its place.
 
         Raises:
-            NoRoom: it does not fit.
+            NoDiskSpace: it does not fit.
         """
         generation, salt = self.position
         turn = generation % 2
@@ -153,7 +153,7 @@ class LogWriter:
         self.end, self.has_failed_frame = end, False
 
     def rotate(self) -> None:
-        """Begin the next generation. It overwrites the one before the current."""
+        """Switch to the other log file for the next generation, overwriting its old frames."""
         self.position = CheckpointPosition(self.position.generation + 1, self.position.salt)
         self._end_before, self.end = self.end, BLOCK_BYTES
 

@@ -46,13 +46,13 @@ _STUCK_FILL_MAX: Final = 2.0
 
 
 class LogLimits(NamedTuple):
-    """When a checkpoint begins. Memory and disk hold two generations at most.
+    """When a checkpoint begins. Memory and disk hold two log generations (one file each) at most.
 
     Attributes:
         bytes_max: the size of a generation's frames.
-        keys_max: the weight of its memtable. A key takes about 150 bytes besides its data.
-        rest_s: the time without a write. Also the pause between attempts to open the log, or to
-            close one that is stuck.
+        keys_max: the limit of its `Memtable.weight`. A key takes about 150 bytes besides its data.
+        rest_s: the idle time after which a checkpoint begins. Also the pause between attempts to
+            open the log, or to close one whose content does not fit into LMDB.
     """
 
     bytes_max: int = 32 * 2**20
@@ -107,7 +107,7 @@ class LoggedStore:
         return [self.failure] * len(batches)
 
     def do_idle_step(self) -> None:
-        """While idle, take the next step towards an empty log. Never raises."""
+        """While idle, start or finish a checkpoint, so that the log gets empty. Never raises."""
         if self._log is None or self.is_settled:
             return
         try:
@@ -156,7 +156,7 @@ class LoggedStore:
 
     def _write_logged(self, log: LogWriter, batches: Sequence[Batch]) -> None:
         fill = self._fill_fraction(log)
-        # Back-pressure: the second half of a generation is handed out as the checkpoint advances.
+        # Back-pressure: once the log is half full, writes advance only as the checkpoint does.
         # So writers that outrun LMDB wait for one transaction at a time, not for all at the end.
         if self._await_checkpoint(log, 2 * fill - 1) and fill >= 1:
             self._rotate(log)
@@ -218,7 +218,7 @@ class LoggedStore:
     # -- checkpoints -----------------------------------------------------------------------------
 
     def _fill_fraction(self, log: LogWriter) -> float:
-        """How full the current generation is; 1 at its limit."""
+        """How full the current log file or memtable is, whichever is fuller; 1 at its limit."""
         limits = self._limits
         return max(log.end / limits.bytes_max, self.overlay.memtables[0].weight / limits.keys_max)
 
@@ -266,7 +266,7 @@ class LoggedStore:
         self._log = log
 
     def _open_log(self) -> None:
-        """Open the log if there is space for two full generations, so that it will stay open."""
+        """Open the log if there is space for two full log files, so that it will stay open."""
         limits, space = self._limits, self._store.space
         self._retry_at_s = time.monotonic() + limits.rest_s
         log_bytes = 2 * limits.bytes_max

@@ -20,7 +20,7 @@ _RUN_BYTES: Final = 2
 _DELETE_WEIGHT: Final = 16
 """A delete fills a memtable as much as this many keys, because scans must step over it.
 
-Deletes in `META` count once: nearly all trim the journal of the hash trees, behind its scans.
+Deletes in `META` count once: nearly all trim the hash trees' journal, where scans do not pass.
 """
 
 
@@ -42,7 +42,7 @@ class _SortedKeys:
             run.append(key)
 
     def pop(self) -> list[bytes]:
-        """Remove and return one run of keys; empty if no keys are left."""
+        """Remove and return the keys that share one two-byte prefix; empty if no keys are left."""
         if not self._prefixes:
             return []
         prefix = self._prefixes.pop()
@@ -112,7 +112,7 @@ class Memtable:
         return first is not None and (stop is None or first < stop)
 
     def free_one_run(self) -> bool:
-        """Free one run of keys of a discarded memtable. Returns False if none was left."""
+        """Free a discarded memtable's keys of one two-byte prefix. False if none was left."""
         for table, values in self.values.items():
             if keys := self._orders[table].pop():
                 for key in keys:

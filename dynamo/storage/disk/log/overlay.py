@@ -25,7 +25,7 @@ class MemtableOverlay:
 
     Attributes:
         memtables: two at most, the newest first; none without a log. The writer replaces them.
-        steps: set while the store is cold. Each read then checks its pages first.
+        steps: set while reads often miss the page cache. Each read then checks its pages first.
     """
 
     def __init__(self, store: LmdbStore) -> None:
@@ -63,7 +63,7 @@ class MemtableOverlay:
         return keys
 
     def stored_range(self, rows: KeyRange) -> KeyRange:
-        """The rows of LMDB that a scan reads: also those that memtables delete at its start."""
+        """The range that a scan reads in LMDB: longer by the rows at its start that are deleted."""
         deleted = 0
         for memtable in self.memtables:
             for key, value in memtable.rows(rows.table, rows.start):
@@ -147,7 +147,7 @@ class MemtableOverlay:
         return self._counts[table]
 
     def load_pages_for_counts(self, batches: Sequence[Batch]) -> None:
-        """Read the pages that `make_visible` will look into. For the writer's thread."""
+        """Load the pages that `make_visible` reads to count rows. For the writer's thread."""
         keys = {
             table: [one.key for batch in batches for one in batch if one.table is table]
             for table in [*self._counts]
