@@ -67,9 +67,9 @@ async def await_commit(begin: Callable[[OnCommit], None]) -> None:
 
 
 async def await_commit_in_step(steps: StepRunner, begin: Callable[[OnCommit], _T]) -> _T:
-    """As `await_commit`, for a `begin` that reads first, and so runs as a step.
+    """As `await_commit`, for a `begin` that reads from the disk before it commits.
 
-    Returns its result.
+    `steps` restarts `begin` if a page is not cached. Returns the result of `begin`.
     """
     ended: asyncio.Queue[StorageError | None] = asyncio.Queue(1)
     result = await steps.run(begin, ended.put_nowait)

@@ -20,7 +20,7 @@ from dynamo.settings.schema import ClusterConfig, NodeConfig
 TASKS_MAX: Final = 10_000
 """The most background tasks at a time.
 
-It bounds the work that peers cause, mostly by forwarding.
+It bounds the work that peers can cause on this node, mostly by forwarding requests.
 """
 
 
@@ -55,7 +55,7 @@ class NodeContext:
     counters: Counters
 
     def ms_since(self, at_s: float) -> int:
-        """The time since an instant of the loop's clock."""
+        """The milliseconds since the instant `at_s` of the event loop's clock."""
         return int(1000 * (self.clock_s() - at_s))
 
 

@@ -98,8 +98,8 @@ class Node(Assembly):
             cluster: the settings that all nodes have in common.
             config: the settings of this node.
             engine: the disk.
-            lineage: the file on the disk that identifies its data.
-            level_lock: locks older programs out of the disk.
+            lineage: the file with the data directory's history, by which rollbacks are detected.
+            level_lock: locks releases with a lower feature level out of the disk.
             wire: the network.
             rng: the source of all randomness.
             wall_ms: the wall clock.
@@ -107,8 +107,8 @@ class Node(Assembly):
                 resolution of milliseconds.
             frame_bytes_max: maximum size of a message between nodes, the same on all nodes.
                 Simulations use a small one, so that small values count as large.
-            level_max: the highest level that the node supports. Simulations lower it for an older
-                program.
+            level_max: the highest feature level that the node supports. Simulations lower it to
+                imitate an older release.
             backup: the backup from which the disk was restored, if any.
             planner: computes placements; None to do that on the event loop.
             region_wire: the network to other regions; None for `wire`, without TLS.

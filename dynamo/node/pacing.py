@@ -16,11 +16,11 @@ request takes longer than the highest target, traffic no longer counts as light 
 to its initial value.
 
 The target is 1.5 times the 99th percentile without background work, within limits. That percentile
-differs by a factor of 100 between machines and loads, so it is measured, in a *lull*: one second in
-5.5, in which the rate is the lowest. All nodes with requests have their lull at the same time of
-the wall clock. A node that measured alone would take what the work of others costs as normal, and
-add its own on top. TCP BBR has this problem with its round trip time, and the same solution
-(ProbeRTT).
+differs by a factor of 100 between machines and loads, so it is measured in a *lull*: for one second
+in every 5.5, background work runs at its lowest rate. All nodes with requests have their lull at
+the same wall clock time. A node that measured alone would count the background work of others as
+base latency, and add its own on top. TCP BBR has this problem with its round trip time, and the
+same solution (ProbeRTT).
 
 While partitions move, the factor is 2.5. Copies that restore a lost replica also have a minimum
 rate, whatever the latencies are (`streaming/copy_budget.py`).
@@ -37,7 +37,7 @@ from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.node.part import Job, Part
 
 WINDOW_S = 0.5
-"""Duration of a window: long enough for some hundred requests under load."""
+"""How long latencies are measured before the rate is adapted: some hundred requests under load."""
 
 SAMPLES_MIN = 20
 """With few requests, a window continues until there are enough for a 99th percentile."""
@@ -52,9 +52,9 @@ Light traffic ends at a much higher rate, so that a random burst seldom ends it.
 RATE_MIN = 20.0
 RATE_START = 50.0
 RATE_MAX = 20_000.0
-"""Units per second. The minimum is not zero, because what is never repaired is lost in the end. The
-initial rate takes a few per cent of a CPU core. If latencies stay low, the rate is ten times as
-high after about eight seconds."""
+"""Units of background work per second. The minimum is not zero, because what is never repaired is
+lost in the end. The initial rate takes a few per cent of a CPU core. If latencies stay low, the
+rate is ten times as high after about eight seconds."""
 
 GROWTH = 1.2
 
@@ -74,7 +74,8 @@ a lower factor, only one request in a hundred could meet a page, however idle th
 _MOVE_ACTIVE_S = 10.0
 """How long after the last copied page a partition move still counts as running.
 
-This keeps `MOVING_TARGET_FACTOR` and the current rate across the pauses between a move's waves.
+This keeps `MOVING_TARGET_FACTOR` and the current rate across the pauses between the batches of
+partitions (*waves*) of one move.
 """
 
 TARGET_S_MIN = 0.003
@@ -84,8 +85,8 @@ CYCLE_WINDOWS = 11
 LULL_WINDOWS = 2
 """The first windows of each cycle are a *lull*: background work slows to measure base latency.
 
-A lull is long compared with the errors of clocks. The cycle is a prime number, so that a load with
-a round period does not always fall into the lull.
+A lull is long compared with the skew between clocks. The cycle has a prime number of windows, so
+that a load with a round period does not always fall into the lull.
 """
 
 LULL_SAMPLES_MIN = 100
@@ -144,7 +145,7 @@ class Pacer(Part):
         self._lull_until_s = 0.0
         self._is_lull = False
         self._lull_p99s_s: deque[float] = deque(maxlen=_LULLS_KEPT)
-        # When the work admitted so far is paid for: at the adaptive rate, and at each minimum rate.
+        # When the admitted work would end if done at the adaptive rate, and at each minimum rate.
         self._next_s = clock_s()
         self._guaranteed_s = {"copies": self._next_s, "other": self._next_s}
         self._move_active_until_s = -math.inf
@@ -232,7 +233,7 @@ class Pacer(Part):
         return max(int(1000 * self._charge_s(units, 0.0)), 0) if units else 0
 
     def charge_copy_ms(self, units: float, rate_min: float) -> int:
-        """`charge_ms` for a page of a partition. Copies have their own guaranteed `rate_min`."""
+        """`charge_ms` for a page of a partition copy, which is guaranteed its own `rate_min`."""
         if not units:
             return 0
         if not rate_min:
@@ -254,14 +255,14 @@ class Pacer(Part):
         return next_s - now_s
 
     def _end_s(self, begin_s: float, units: float) -> float:
-        """When `units` of work are paid for: at `RATE_MIN` during a lull, then at `rate`."""
+        """When `units` of work end, if done at `RATE_MIN` during a lull and then at `rate`."""
         if self._is_light or not self._is_lull:
             return begin_s + units / self.rate
         lull_units = min(units, max(self._lull_until_s - begin_s, 0.0) * RATE_MIN)
         return begin_s + lull_units / RATE_MIN + (units - lull_units) / self.rate
 
     async def step(self) -> None:
-        """Wait for the end of the window, and evaluate it."""
+        """Wait for the end of the measuring window, and adapt the rate to its latencies."""
         wall_s = self._wall_ms() / 1000
         next_window = round(wall_s / WINDOW_S) + 1
         await asyncio.sleep(next_window * WINDOW_S - wall_s)

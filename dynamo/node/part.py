@@ -41,7 +41,7 @@ Job = Callable[[], Awaitable[None]]
 
 
 class Part:
-    """A part of a node. Subclasses override the methods that they need."""
+    """A component with message handlers, jobs or metrics. Subclasses override what they need."""
 
     def handlers(self) -> Handlers:
         """The handlers for the types of requests that this part answers."""
@@ -57,7 +57,7 @@ class Part:
 
 
 def immediate_handler(answer: Callable[[Any], Reply]) -> Handler:
-    """A handler that answers immediately."""
+    """Make a handler that replies at once with the result of `answer(request)`."""
     return lambda request, asked: asked.respond(answer(request))
 
 

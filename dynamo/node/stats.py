@@ -1,8 +1,8 @@
 """Counts what a node does. Derived metrics are computed only when they are read.
 
 Names are Riak's where Riak has the same metric, because existing tools read `/stats`. Events of the
-last minute are counted in a ring of buckets, one per second. Sizes and latencies are counted per
-half minute, of which the last two are used.
+last minute are counted in a circular buffer with one slot per second. Sizes and latencies are
+counted per half minute, of which the last two are used.
 
 To add a metric, add one line: in `Counters` for something that only increases by one, otherwise in
 the list of `Stats`, or in the `metrics` of the part that has the number. `/stats` and `/metrics`
@@ -129,7 +129,7 @@ class Distribution:
 
         Args:
             clock_s: the clock.
-            bounds: upper bounds of the buckets since the start, ascending.
+            bounds: ascending upper bounds of the histogram buckets for all values since the start.
             unit: the resolution; `recent` returns multiples of it.
         """
         self._clock_s = clock_s

@@ -7,8 +7,8 @@ everything that hints and read repair have missed, and restores keys whose recor
 lost. A node that is getting its missing data in bulk is left alone meanwhile
 (`stores/catch_up.py`).
 
-A state is sent in the same turn of the event loop in which it is read, and merged in the turn in
-which it arrives. Collecting deleted keys relies on this: no old state may be kept in memory.
+A key's state is sent in the event loop iteration in which it is read, and merged in the iteration
+in which it arrives. Tombstone collection relies on this: no old state may be kept in memory.
 """
 
 import asyncio
@@ -90,7 +90,7 @@ class AntiEntropy(Part):
     # -- when ------------------------------------------------------------------------------------
 
     async def step(self) -> None:
-        """Exchange with the next peer. If no other is due, wait for the interval or an event."""
+        """Sync with the next peer. If no other peer is due, wait for the interval or an event."""
         if self._answers.catch_up_tracker.is_active:
             self._reachable.clear()  # all peers are due afterwards
             await asyncio.sleep(QUIET_S)

@@ -33,7 +33,7 @@ KEYS_PAGE_MAX = 1000
 KEYS_PAGE_BYTES_MAX = 2**20
 
 BREADTH_MAX = 4096
-"""Maximum number of tree nodes per level in a comparison. Later ones find the other differences."""
+"""The most nodes compared per tree level. Later comparisons find the remaining differences."""
 
 _TRIES = 3
 
@@ -64,9 +64,10 @@ class TreeAnswers(Part):
         return {ReadTrees: self._on_read, ListTreeKeys: immediate_handler(self.list_keys)}
 
     def _on_read(self, request: ReadTrees, asked: IncomingCall) -> None:
-        """Answer a request for digests: anti-entropy at once, a report (no epoch) once durable.
+        """Answer a request for digests: at once for anti-entropy, after a commit for a report.
 
-        The hash trees include uncommitted writes, and are unloaded if such a commit fails.
+        A report's request has no epoch. The hash trees include uncommitted writes, and are unloaded
+        if such a commit fails.
         """
         answer = self.read_digests(request)
         if request.epoch != ANY_EPOCH or not answer.digests:
@@ -253,7 +254,7 @@ class TreeComparison:
             storage_key: gives the order of encoded keys, see `TreeIndex.storage_key`.
             turn: any number. It decides which differences come first, and which are omitted if
                 there are very many.
-            admit: waited for before messages, with their cost in keys.
+            admit: the rate limiter. It is awaited before messages, with their cost in keys.
             epoch: the epoch of the placement that both sides have to know.
         """
         self.partitions = list(partitions)
@@ -396,7 +397,7 @@ def _check_nodes(nodes: Sequence[int], most: int, tree: SharedTree) -> None:
 
 
 def _first_leaf(node: int, nodes: int) -> int:
-    """Sorts tree nodes by the first leaf below them."""
+    """A sort key that orders tree nodes by the first leaf below them."""
     return node << (nodes.bit_length() - 1 - node.bit_length())
 
 

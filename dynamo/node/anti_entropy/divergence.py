@@ -40,7 +40,7 @@ READ_AGAIN_S = 1.0
 KEYS_AT_ONCE = 32
 
 SUSPECTS_MAX = 2000
-"""Maximum number of keys that are read. Beyond it, whole partitions are reported as different."""
+"""The most keys that are rechecked. Beyond it, whole partitions are reported as different."""
 
 _TRIES = 3
 
@@ -262,4 +262,4 @@ class DivergenceChecker:
 
 
 async def _no_pacing(_units: int) -> None:
-    """No pacing, because an operator waits for the answer."""
+    """Admit work without a rate limit, because an operator waits for the report."""

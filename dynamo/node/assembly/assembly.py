@@ -308,7 +308,7 @@ class Assembly(LowerLayers, ABC):
         self._versions.on_detached.append(self.regions.channels.request_comparison_for_key)
 
     def _all_parts(self) -> list[Part]:
-        """List all parts, and build those that no other part refers to."""
+        """List all parts of the node. Those that no other part refers to are built here."""
         ctx, view, time, stores = self.ctx, self.view, self.time, self.stores
         parts = [
             ctx.tasks,
@@ -404,7 +404,7 @@ class Assembly(LowerLayers, ABC):
         self._parts.append(self.reports)
 
     def _serve(self) -> None:
-        """Register all parts' handlers. Only the handlers for peers split large key states."""
+        """Register all parts' message handlers. Large states are split only for peers."""
         self._handlers |= merge_handlers(self._parts)
         large = LargeStateAnswers(
             self.replica.get, self.replica.put, part_bytes_max=self.config.siblings_bytes_max

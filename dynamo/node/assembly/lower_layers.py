@@ -116,8 +116,8 @@ class LowerLayers:
         properties = PropertyRegistry(
             ctx.cluster.types,
             ctx.cluster.bucket_defaults,
-            # All nodes must derive identical facts from the bucket types in the settings, so they
-            # name the same claimant: the lowest id.
+            # All nodes must derive identical gossiped facts from the bucket types in the settings,
+            # so they all name the same creator (`claimant`): the lowest node id.
             claimant=min([ctx.me, *(seed.node_id for seed in ctx.config.seeds)]),
             shows_built_in=bool(ctx.config.redis_port),
         )

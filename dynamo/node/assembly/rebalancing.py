@@ -1,10 +1,10 @@
 """Puts together the parts with which a cluster is founded, grows and shrinks (`placement/`).
 
-plans, steering      choose the next placement: on an operator's command, or because it is due
+plans, move_driver             choose the next placement, on command or because it is due
     |
-surveys, proposer    ask all nodes for their progress; run the vote
+progress_poller, proposer      ask all nodes for their progress; run the vote
     |
-copying, leaving     this node's own part in a move
+new_replicas, decommissioner   this node's own part in a move: copy partitions, or leave
 """
 
 import logging
@@ -120,7 +120,7 @@ class Rebalancing:
 
     @property
     def _awaits_level(self) -> bool:
-        """Whether this node's machine or weight of 0 needs a higher level than the cluster has."""
+        """Whether this node's `machine` setting or weight of 0 needs a higher feature level."""
         return self._view.level < self._seat.required_level
 
     def _progress(self) -> MoveProgress:
@@ -190,7 +190,7 @@ class Rebalancing:
             for node, progress in ready.items()
             if node not in awaiting
         }
-        # A node whose machine or weight needs a higher cluster level reports these settings only
+        # A node whose machine or weight needs a higher feature level reports these settings only
         # after the level is raised, so wait for its next report.
         if awaiting and not is_late:
             return

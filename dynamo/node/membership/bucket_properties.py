@@ -26,7 +26,7 @@ class BucketProperties:
 
         Raises:
             BadRequest: the changes are not valid.
-            LevelTooLow: they set a TTL at level 1.
+            LevelTooLow: they set a TTL, and the cluster is at feature level 1.
             OutcomeUnknown: the change is not on this node's disk yet, but is in effect.
         """
         if len(bucket.bucket) > BUCKET_BYTES_MAX:
@@ -64,7 +64,7 @@ class BucketProperties:
             await self._publisher.publish(fact)
 
     def _check_shared(self, bucket: Bucket, after: Properties) -> None:
-        """Refuse properties that would change how a shared bucket treats conflicts."""
+        """Refuse to change the conflict policy or data type of a bucket that regions share."""
         prefix = prefix_of(bucket)
         for shared in self._view.regions.region_config.shares.values():
             overlaps = prefixes_overlap(prefix, shared.prefix)

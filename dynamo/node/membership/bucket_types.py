@@ -5,7 +5,7 @@ policy the others do not know. So before a node activates a type, every node of 
 confirm that it has this version of the type on disk. A node that is down prevents this, because it
 might return without the type. Nodes that join at the same time are not missed: each confirmation
 lists all members that its node knows, and a joining node serves only after a node that knows it has
-told it all facts (`node/membership/cluster_joiner.py`).
+sent it all gossiped facts (`node/membership/cluster_joiner.py`).
 
 Two nodes may activate a type at the same time. Each needs the other's confirmation, and a node that
 has activated a version accepts no other. So a type has only one set of properties once it is used.
@@ -85,7 +85,7 @@ class BucketTypeManager(Part):
         Raises:
             BadRequest: the type is not valid or is active, there are too many types, or another
                 node created it again meanwhile.
-            LevelTooLow: it has a TTL at level 1, or is consistent below level 6.
+            LevelTooLow: it has a TTL at feature level 1, or is `consistent` below level 6.
             NotReady: this node is activating the type.
             OutcomeUnknown: the type was created again, but another node may be activating the old
                 version; or the type is not on this node's disk yet.
@@ -242,7 +242,7 @@ class BucketTypeManager(Part):
         return BucketTypeReply(encode_fact(newest), [member_fact_name(node) for node in present])
 
     def _check_not_activating(self, fact: Fact) -> None:
-        """Refuse a fact that would replace an activation which is being stored."""
+        """Refuse a new version of a bucket type while this node is storing its activation."""
         if fact.name in self._types_being_activated:
             raise NotReady(f"{self._view.me} is activating the type now")
 

@@ -1,4 +1,4 @@
-"""What a node does at its start in case its directory is a clone (`core/cluster/lineage.py`)."""
+"""Startup checks for a data directory that may be a clone (`core/cluster/lineage.py`)."""
 
 import asyncio
 import shlex
@@ -24,10 +24,10 @@ CHECK_S = 0.5
 
 
 async def forget_original_starts(tracker: LineageTracker, fact_store: FactStore) -> None:
-    """Remove the original cluster's start numbers from the disk of a detached clone.
+    """After `dynamo detach`, make a cloned directory forget the original nodes' process starts.
 
-    The clone is linked to no region. The buckets that its original shared are fenced
-    (`core/regions/fences.py`).
+    The clone is also unlinked from all regions. The buckets that its original shared with them are
+    fenced (`core/regions/fences.py`).
 
     Raises:
         StorageError: the disk failed.

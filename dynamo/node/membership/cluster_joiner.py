@@ -5,8 +5,9 @@ asks its seeds, and announces that it is joining. It serves as soon as it knows 
 coordinator for keys that others hold. The others then let partitions move to it
 (`placement/move_driver.py`).
 
-A node serves only after another node has told it all its facts, if any can be reached. With some of
-the facts missing it would use wrong bucket properties. It keeps asking as long as any node answers.
+A node serves only after it has received all gossiped facts from another node, if any can be
+reached. With some facts missing it would use wrong bucket properties. It keeps asking as long as
+any node answers.
 
 While there is no placement, only the seed with the lowest id may make one. So only one node can
 found a cluster, even if the network is split at that moment. All others wait for it.
@@ -30,10 +31,10 @@ from dynamo.rpc.peers import Peers
 log = logging.getLogger(__name__)
 
 FOUNDER_WAIT_S = 3.0
-"""How long the founder waits for the other seeds, for each turn in which they are dialled."""
+"""How long the founder waits for the other seeds, per `REDIALS_AT_ONCE` seeds to dial."""
 
 DIALLED_S_MAX = 1.25 * REDIAL_S_MAX
-"""How long a sole seed waits for nodes of an existing cluster to dial it, before it founds one."""
+"""How long the only seed waits to be dialled by an existing cluster, before it founds a new one."""
 
 QUIET_S = 0.25
 """The founder makes the first placement once no new node has appeared for this long."""
@@ -68,8 +69,8 @@ class ClusterJoiner:
     ) -> None:
         """Prepare to join.
 
-        `callers` returns the nodes that are connected either way, and `found` tries to make the
-        first placement of a cluster.
+        `callers` returns the nodes that have a connection to or from this one, and `found` tries to
+        make the first placement of a cluster.
         """
         self._callers = callers
         self._view = view
@@ -185,7 +186,7 @@ class ClusterJoiner:
         )
 
     def _informed_peers(self) -> Set[NodeId]:
-        """The connected peers to ask: members if any, as joiners may know little."""
+        """The connected peers to gossip with: full members if any, as joining nodes know less."""
         there = self._view.peers() & self._peers.connected_peers
         return there & self._other_holders() or there
 

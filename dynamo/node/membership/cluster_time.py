@@ -1,9 +1,10 @@
-"""Compares wall clocks with the other machines, for the time by which values expire.
+"""Compares this node's wall clock with its peers', to find the time by which values expire.
 
-`core/cluster/cluster_time.py` computes the cluster time. It is *not synchronised*, and keys with a
-TTL are refused, while the votes are tied, while a node that could be asked may still outvote this
-one, and after the own wall clock has jumped. A jump may be a wrong clock, or a suspend during which
-the monotonic clock stood still, so that all offsets are wrong. One answer of a peer tells which.
+`core/cluster/cluster_time.py` computes this *cluster time*, with each machine's clock as one vote.
+It is *not synchronised*, and keys with a TTL are refused, while the votes are tied, while reachable
+nodes that have not answered may still outvote this one, and after this node's wall clock has
+jumped. A jump may be a wrong clock, or a suspend during which the monotonic clock stood still, so
+that all offsets are wrong. One answer of a peer tells which.
 """
 
 import asyncio
@@ -23,7 +24,7 @@ from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.membership import AskTime, WallClock
 
 CHECK_S: Final = 1.0
-"""The pause between checks, and the time limit for an answer."""
+"""The pause between clock comparisons, and the time limit for a peer's answer."""
 
 INTERVAL_S: Final = 5.0
 PEERS_AT_ONCE: Final = 8
@@ -112,7 +113,7 @@ class ClusterTime(Part):
         return int(max(1000 * self._stopwatch_s() + self._agreement.passed_ms, 0))
 
     def stable_passed_ms(self) -> int:
-        """`majority_passed_ms` if all members have been in reach until repair was done; else 0."""
+        """`majority_passed_ms` if all members are reachable and none returned lately; else 0."""
         view = self._view
         is_calm = self._stopwatch_s() >= self._returned_s + REPAIR_S
         return (

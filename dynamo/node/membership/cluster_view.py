@@ -1,8 +1,9 @@
-"""The cluster as this node sees it: facts, members, ring, and the nodes that can be reached.
+"""The cluster as this node sees it: gossiped facts, members, ring, and the reachable nodes.
 
-Facts arrive by gossip and become the same on all nodes; the ring follows from the placement among
-them, once that is on disk (`peers/epochs.py`). Which nodes can be reached is this node's own
-judgement, updated by `heartbeats.py`. All parts of the node find the replicas of a key here.
+Facts (records of cluster metadata) arrive by gossip and become the same on all nodes. One is the
+placement, from which the ring follows once it is on disk (`peers/epochs.py`). Which nodes can be
+reached is this node's own judgement, updated by `heartbeats.py`. All parts of the node find the
+replicas of a key here.
 """
 
 import hashlib
@@ -50,17 +51,16 @@ log = logging.getLogger(__name__)
 
 FACTS_MAX = 8192 + NAMES_MAX + 2 * FLUSHED_BUCKETS_MAX
 FACTS_BYTES_MAX = 64 * 2**20 + ALL_BYTES_MAX
-"""Limits for all facts (members, bucket types, changed buckets), so that peers cannot fill the
-memory.
+"""Limits for all gossiped facts, so that peers cannot fill this node's memory.
 
-For types and buckets this is four times what a node accepts from clients (`property_registry.py`).
-Nodes that were cut off from each other may each have accepted that much, and all nodes must be able
-to take the facts of all others. Otherwise they would never become equal.
+For bucket types and properties this is four times what a node accepts from clients
+(`property_registry.py`). Nodes that were cut off from each other may each have accepted that much,
+and all nodes must be able to take the facts of all others. Otherwise they would never converge.
 """
 
 MEMBERS_MIN = 1024 + NAMES_MAX + 2 * FLUSHED_BUCKETS_MAX
 MEMBERS_BYTES_MIN = 8 * 2**20 + ALL_BYTES_MAX
-"""The part of the limits on facts that is reserved for members, users and flushes."""
+"""The share of `FACTS_MAX` and `FACTS_BYTES_MAX` that is reserved for members, users, flushes."""
 
 
 class ClusterView:
@@ -107,7 +107,7 @@ class ClusterView:
         self._overrides: ReplicaCountOverrides | None = None
 
     def merge_fact(self, fact: Fact) -> bool:
-        """Merge a fact into the known ones. Returns whether it was new.
+        """Merge a gossiped fact into the known ones. Returns whether it was new.
 
         Raises:
             CodecError: the fact does not decode.
@@ -162,7 +162,7 @@ class ClusterView:
         return True
 
     def require_feature(self, feature: Feature, title: str = "") -> None:
-        """Raise `LevelTooLow` unless the cluster's level allows a feature.
+        """Raise `LevelTooLow` unless the cluster's feature level allows `feature`.
 
         `title` replaces the feature's name in the error.
         """
@@ -170,7 +170,7 @@ class ClusterView:
             self.require_level(feature.level, title or feature.title)
 
     def require_level(self, level: int, feature: str) -> None:
-        """Check that the cluster's level allows something, such as "this dump".
+        """Check that the cluster has the feature level that `feature`, such as "this dump", needs.
 
         Raises:
             LevelTooLow: it does not.
@@ -218,7 +218,7 @@ class ClusterView:
         )
 
     def _follow_tokens(self) -> None:
-        """Derive the placement from the tokens in old-format member records, until one is voted."""
+        """Derive the placement from old member records' ring tokens, until a vote decides one."""
         now = self.ring.placement
         if now is not None and not now.born_ms and not now.is_from_token_ring:
             return
@@ -267,7 +267,7 @@ class ClusterView:
 
     @property
     def n_vals(self) -> NVals:
-        """The numbers of replicas that the properties ask for."""
+        """The number of replicas (`n_val`) that the properties of each bucket ask for."""
         if self._n_vals is None:
             self._n_vals = self.properties.n_vals()
         return self._n_vals
@@ -287,7 +287,7 @@ class ClusterView:
         return self._overrides
 
     def mark_reachable(self, node: NodeId) -> None:
-        """A member can be reached; call `on_return` if it could not be before."""
+        """Mark a member as reachable, and call `on_return` if it was not before."""
         if node not in self.reachable:
             self.reachable.add(node)
             for returned in self.on_return:
@@ -356,11 +356,11 @@ class ClusterView:
         return self.preference_list(key, properties.n_val).primaries
 
     def reachable_storage_nodes(self) -> set[NodeId]:
-        """The reachable nodes that hold partitions, as gateways do not."""
+        """The reachable nodes that hold partitions. This excludes gateways."""
         return self.reachable.intersection(self.ring.nodes)
 
     def avoided_nodes(self) -> set[NodeId]:
-        """The nodes that lag, unless most storing nodes in reach do. Clients should use others."""
+        """The lagging nodes that clients should avoid; none if most reachable storage nodes lag."""
         if not self.lagging:
             return set()
         storing = self.reachable_storage_nodes()
@@ -371,7 +371,7 @@ class ClusterView:
         return sorted(nodes, key=self.lagging.__contains__)
 
     def is_route_current(self, route: Route) -> bool:
-        """Whether a route consists of all primaries, and is still current."""
+        """Whether a route has all primaries, all still reachable, and is of the current epoch."""
         preference = route.preference
         is_whole = route.slots is preference.slots and route.epoch == self.ring.epoch
         return is_whole and self.reachable.issuperset(preference.primaries)

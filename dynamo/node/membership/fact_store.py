@@ -1,4 +1,4 @@
-"""Stores the facts of a node on its disk, so that it knows its cluster after a restart."""
+"""Stores the gossiped facts on a node's disk, so that it knows its cluster after a restart."""
 
 import asyncio
 import logging
@@ -21,7 +21,7 @@ assert len(_PREFIX) + NAME_BYTES_MAX <= KEY_BYTES_MAX, "a fact name does not fit
 
 
 class FactStore(Part):
-    """Stores the newest version of each fact.
+    """Stores the newest version of each gossiped fact.
 
     Attributes:
         on_stored: called with each fact when it is on disk.

@@ -2,12 +2,12 @@
 
 `core/cluster/peer_admission.py` and `core/cluster/lineage.py` have the rules. Both ends of a
 handshake apply them. A node that finds its own disk rolled back, or itself removed, stops. For that
-it trusts only the *answer* to its own hello, which comes from a member's known address, and from a
-node that has found its own disk in order. Anybody may send a hello, such as a clone of the cluster
-with a history of its own.
+it trusts only a handshake that it began itself: the answer comes from a member's known address, and
+from a node that has found its own disk in order. An incoming handshake may come from anybody, such
+as a clone of the cluster with a history of its own.
 
-A node that is shut out notes that in its directory. So it does not serve after its next start
-either, when the nodes that refused it may be out of reach.
+A node that must stop for its disk or a split (is *shut out*) records that in its data directory. So
+it does not serve after its next start either, when the nodes that refused it may be out of reach.
 """
 
 import logging
@@ -42,9 +42,9 @@ from dynamo.storage.tables import Table
 log = logging.getLogger(__name__)
 
 YIELD_S: Final = 10.0
-"""When two sides have removed each other (*rivals*), the smaller one stops after this long.
+"""If both sides of a network split have removed each other, the smaller stops after this long.
 
-It waits because a side that restarts is small at first.
+It waits because a side whose nodes are restarting seems small at first.
 """
 
 STRANGER_SHOWN_S: Final = 10.0
@@ -67,8 +67,8 @@ class MembershipGate(Part):
     """Decides in each handshake whether to accept the peer, and whether this node must stop.
 
     Attributes:
-        answers: the statement of each peer when it last accepted a connection of this node.
-        on_change: called after a new placement, a removal, or when this node is shut out.
+        answers: what each peer stated in the last handshake in which it accepted this node.
+        on_change: called after a new placement, a removal, or when `why_shut_out` is set.
             `is_refused` says which connections must end then.
     """
 
@@ -226,7 +226,7 @@ class MembershipGate(Part):
     def why_refused(
         self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool
     ) -> str:
-        """Why this node does not talk to a peer; "" if it does. May shut this node out."""
+        """Why this node refuses a peer; "" if it accepts it. May also make this node stop."""
         if self.why_shut_out or theirs is None:
             return self.why_shut_out
         me, mine = self._view.me, self.membership_statement(peer)
@@ -258,7 +258,7 @@ class MembershipGate(Part):
         return ""
 
     def _is_behind(self, theirs: MembershipStatement) -> bool:
-        """Whether the peer knows a newer state of this node's directory.
+        """Whether the peer remembers a later state of this node's data directory than it has.
 
         Also true of a detached clone whose new cluster has already run with another clone.
         """
@@ -269,7 +269,7 @@ class MembershipGate(Part):
         return any(map(lineage.is_behind, theirs.your_marks))
 
     def _has_run_elsewhere(self, theirs: MembershipStatement) -> bool:
-        """Whether this node has run on another disk, which no placement has listed.
+        """Whether this node id has run on another disk, one that no placement has listed.
 
         That disk may have taken writes, but no tombstone was collected meanwhile.
         """

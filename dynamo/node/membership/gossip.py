@@ -45,11 +45,11 @@ EXCHANGE_S_MAX = 10.0
 """Time limit for a whole gossip exchange. If it is exceeded, the next one brings the rest."""
 
 PIECE_S_MAX = 5.0
-"""Time limit for one request with facts (a *piece*) and its reply, enough at 2 Mbit/s."""
+"""Time limit for one message of gossiped facts and its reply. It is enough at 2 Mbit/s."""
 
 
 class Gossip(Part):
-    """Exchanges facts with other nodes.
+    """Exchanges facts (records of cluster metadata) with other nodes.
 
     Attributes:
         heard: the nodes with which a full exchange has succeeded since this process started.
@@ -79,7 +79,7 @@ class Gossip(Part):
         return {"gossip": self.step}
 
     async def step(self) -> None:
-        """One round, and the pause after it."""
+        """Run one gossip round, then sleep for the interval or until a new fact is learnt."""
         had_news = self._has_new_facts.is_set()
         self._has_new_facts.clear()
         await self.run_round(FANOUT if had_news else 1)
@@ -152,10 +152,10 @@ class Gossip(Part):
         return GossipDigest(*facts.digest())
 
     def on_exchange(self, exchange: GossipExchange, peer: NodeId) -> GossipFacts:
-        """Learn the facts in a piece, and answer with those that the peer wants.
+        """Merge the facts that a peer has sent, and answer with those that it asks for.
 
         Raises:
-            BadRequest: the piece is too large.
+            BadRequest: the message has too many facts or bytes.
         """
         if not fits_one_batch(exchange.facts) or len(exchange.wanted) > PIECE_FACTS_MAX:
             raise BadRequest(
@@ -200,7 +200,7 @@ class Gossip(Part):
         )
 
     def _check_incarnation(self, fact: Fact, peer: NodeId) -> None:
-        """Refuse a record with so high an incarnation that its node could not correct it.
+        """Refuse a member record whose incarnation is too high for its node ever to supersede it.
 
         Only the node itself may publish such a record.
         """

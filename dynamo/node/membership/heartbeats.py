@@ -4,8 +4,9 @@ Every peer gets a heartbeat per interval, on the connection that requests use, s
 together. If a peer becomes silent, it is suspected. Its connection is closed, so that waiting
 requests fail at once, and dialled again until it answers.
 
-In a large cluster the peers take turns. One that has left a heartbeat or a request unanswered gets
-a heartbeat in every interval, and only its silence is judged.
+In a large cluster each interval's heartbeats go to only some peers, in rotation. A peer that has
+left a heartbeat or a request unanswered gets one in every interval, and only such a peer can be
+suspected.
 """
 
 import asyncio
@@ -40,8 +41,8 @@ class Heartbeats(Part):
     """Sends heartbeats, and judges from the answers which nodes can be reached.
 
     Attributes:
-        changes: number of times that the opinion of a node changed.
-        on_opinion: called with the node and the new opinion then.
+        changes: how often a peer's status (up, suspect or down) has changed.
+        on_opinion: called with the peer and its new status after each such change.
     """
 
     def __init__(
@@ -55,7 +56,7 @@ class Heartbeats(Part):
         self._clock_s = ctx.clock_s
         self._interval_s = ctx.config.heartbeat_interval_s
         self._opinions: dict[NodeId, PeerStatus] = {}
-        # Peers that have answered their last heartbeat, and get none until their next turn.
+        # Peers that have answered their last heartbeat, and get none until the rotation returns.
         self._idle_peers: set[NodeId] = set()
         self._intervals = 0
         self._sent_at_s = defaultdict[NodeId, deque[float]](deque)  # unanswered heartbeats only
@@ -155,7 +156,7 @@ class Heartbeats(Part):
         return self._detector.phi(node, self._clock_s()) if owes else 0.0
 
     def peer_status(self, node: NodeId) -> PeerStatus:
-        """Whether `node` is up, suspect or down. It counts as up while it is sent requests."""
+        """Whether `node` is up, suspect or down. It is up while it is in `view.reachable`."""
         return PeerStatus.UP if node in self._view.reachable else self._judge(node)
 
     def _judge(self, node: NodeId) -> PeerStatus:

@@ -1,9 +1,9 @@
-"""Finds out whether this node lags (`core/cluster/lag.py`), and learns which others do.
+"""Finds out whether this node is far slower than its peers (*lags*), and learns which others are.
 
 A slow node asks its peers for their network and disk delays, and tells them in the same message
 whether it considers itself lagging. As each node judges only itself, all nodes rank a key's
 primaries in the same order, and do not compete to coordinate the key. A cluster without a slow node
-sends nothing.
+sends nothing. `core/cluster/lag.py` decides what counts as lagging.
 
 A lagging node still gets writes and counts for quorums, so a wrong verdict endangers no data.
 """
@@ -32,7 +32,7 @@ LEASE_S: Final = 4.0
 """How long a peer counts as lagging after it has said so; also the timeout of `CompareDelay`."""
 
 BUSY_S: Final = 0.1
-"""If a check runs this late, it counts as a quick one: a busy event loop inflates all delays."""
+"""A lag check that runs this late counts as no delay, as a busy event loop inflates all delays."""
 
 _DISK_PROBE_BATCH: Final = (DeleteRow(Table.META, b"probe"),)
 """A write that changes nothing, committed only to measure the disk's flush latency."""

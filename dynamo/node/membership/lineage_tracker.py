@@ -1,8 +1,8 @@
 """Records the history (*lineage*) of this data directory, and exchanges its last point with peers.
 
-A point is a start of the node and a count of ticks. It lets peers detect a directory that was
-rolled back or cloned (`core/cluster/lineage.py`). No request waits for a point, and an idle node
-makes none.
+A point identifies a process start, and has a counter (*ticks*) that rises about once a second while
+the node writes. It lets peers detect a directory that was rolled back or cloned
+(`core/cluster/lineage.py`). No request waits for a new point, and an idle node makes none.
 """
 
 import asyncio
@@ -31,11 +31,11 @@ PEERS_PER_TICK: Final = 32
 
 
 class LineageTracker(Part):
-    """The lineage of this node's directory while the node runs.
+    """Keeps the history (*lineage*) of this node's data directory up to date while the node runs.
 
     Attributes:
         lineage: as it is on disk.
-        seen: the last point that each other node has sent; on disk after the next tick.
+        seen: the last history point that each peer has sent; on disk after the next `tick`.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class LineageTracker(Part):
         """Replace the lineage; it is on disk when this returns.
 
         Raises:
-            StorageError: it could not be written, and holds for this process only.
+            StorageError: it could not be written, so the change is lost at a restart.
         """
         self.lineage = lineage
         self._store.write(lineage)
@@ -105,7 +105,7 @@ class LineageAnnouncer(Part):
         return {"lineage": self.step}
 
     async def step(self) -> None:
-        """Wait for a tick, store the lineage, and send its last point to the peers that lack it."""
+        """Sleep, store the directory's history, and send its last point to peers that lack it."""
         await asyncio.sleep(TICK_S * (1 + len(self._view.peers()) // PEERS_PER_TICK))
         with contextlib.suppress(StorageError):  # a full disk: the last point stays
             await self._tracker.tick()

@@ -5,10 +5,10 @@ higher incarnation. This is how the cluster accepts a node whose disk was lost o
 process with the same node_id would do the same, so the pauses between corrections grow.
 
 The other nodes refuse a second process while they hear the first (`rpc/instances.py`). A new
-process that is refused for longer than a restart takes stops. Two processes that both joined, on
+process stops if it is refused for longer than a restart takes. Two processes that both joined, on
 different sides of a split network, log an error and continue, because only an operator knows which
-is right. The same applies where two nodes each find the other's data older, but one that has not
-joined stops at once.
+is right. So do two nodes that each believe the other's disk was rolled back, except that one which
+has not joined stops at once.
 """
 
 import asyncio
@@ -54,7 +54,7 @@ class OwnRecord(Part):
     """The member record of this node.
 
     Attributes:
-        has_joined: this node serves.
+        has_joined: this node has finished joining its cluster.
         removed: an operator removed this node from the cluster; it must not serve.
     """
 
@@ -249,7 +249,7 @@ class OwnRecord(Part):
         self._correct()
 
     def _correct(self) -> None:
-        """Publish the own record again if the cluster has another, unless it was just done."""
+        """Republish this node's record if gossip has a different one, unless it just did so."""
         now = self.current_record
         if now == self._published_record or self.removed:
             return

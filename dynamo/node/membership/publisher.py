@@ -1,4 +1,4 @@
-"""Publishes facts: in effect here at once, then stored on disk, then spread by gossip."""
+"""Publishes cluster metadata (facts): in effect here at once, then stored, then gossiped."""
 
 from dynamo.core.cluster.facts import Fact
 from dynamo.errors import OutcomeUnknown, Overloaded, StorageError
@@ -17,9 +17,9 @@ class FactPublisher:
         self._gossip = gossip
 
     async def publish(self, fact: Fact, *, peers_max: int = PUSH_PEERS_MAX) -> None:
-        """Learn a fact, store it, and send it to at most `peers_max` connected peers.
+        """Apply a fact here, store it, and send it to at most `peers_max` connected peers.
 
-        The fact is learnt before it is stored. Otherwise two simultaneous changes would both be
+        The fact is applied before it is stored. Otherwise two simultaneous changes would both be
         based on the same older fact, and one would be lost.
 
         Raises:

@@ -5,8 +5,8 @@ asks it and a third node could miss the write, although R + W > N. So its answer
 it has copied what it lacks from every node that it may share keys with (`streaming/refiller.py`).
 The disk remembers which nodes are left, because a restart does not bring data back.
 
-A node notices the loss when gossip brings a newer record of itself than its disk has, or when the
-placement says that it held something with another disk.
+A node notices the loss when gossip brings a newer member record of itself than its disk has, or
+when the placement lists it with another disk id.
 """
 
 import asyncio
@@ -27,14 +27,14 @@ log = logging.getLogger(__name__)
 _META_KEY: Final = b"refill"
 
 _ALL_OTHERS: Final = "?"
-"""Stands for all other nodes, until this node has joined and knows them."""
+"""A placeholder in the list of sources for all other nodes, until this node knows them."""
 
 _ANYWHERE: Final = "*"
-"""An entry in the stored list of nodes: the missing data may also be on former replicas."""
+"""A marker in the stored list of sources: copy from all nodes, as former replicas may have data."""
 
 
 class Refill:
-    """The nodes that this one must still be compared with since it lost its disk."""
+    """Tracks the nodes that this one must still copy from (*sources*) after it lost its disk."""
 
     def __init__(
         self,

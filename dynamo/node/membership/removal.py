@@ -8,8 +8,8 @@ needs a new name and an empty directory.
 
 A removal needs no majority, so it is also the way out when half of the members are gone for good:
 all that are left decide the next placement together (`core/rebalancing/paxos.py`). So two sides of
-a split network can remove each other. They would never meet again, if nodes did not now and then
-dial the last addresses of removed ones (`core/cluster/peer_admission.py` says what follows).
+a split network can remove each other. To notice that, nodes now and then dial the last addresses of
+removed nodes (`core/cluster/peer_admission.py` says what happens when the sides meet).
 """
 
 import asyncio
@@ -51,7 +51,7 @@ class NodeRemover(Part):
     async def _probe(self) -> None:
         """Dial the removed nodes in turn, to detect those that still run as a separate cluster.
 
-        Known rivals are dialled more often. `MembershipGate` evaluates the handshakes.
+        Nodes already known to do so are dialled more often. `MembershipGate` judges the handshakes.
         """
         await asyncio.sleep(PROBE_S)
         view = self._view

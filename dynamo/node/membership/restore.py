@@ -1,4 +1,4 @@
-"""Checks the backup that a node was started on against the others' (`core/cluster/backups.py`).
+"""Checks that the nodes were restored from backups of about one time (`core/cluster/backups.py`).
 
 The node stops if its backup is much older than those of the others. If it is only a little older, a
 move may have ended in between: the node then finds that it serves partitions which it has not
@@ -46,9 +46,9 @@ class BackupCheck:
         self._placement: Placement | None = None
 
     def announce(self) -> None:
-        """Publish this node's backup as a fact, and start the checks.
+        """Gossip which backup this node was restored from, and start the checks.
 
-        Needs the stored facts loaded.
+        Call it after the stored facts are loaded.
         """
         if self._backup is None:
             return
@@ -63,7 +63,7 @@ class BackupCheck:
     async def compare(self) -> None:
         """Announce this node's backup, so that nodes with older ones stop before data is exchanged.
 
-        Called once this node has heard all facts.
+        Called once this node has received all gossiped facts.
 
         Raises:
             StartupError: its own backup is too old.

@@ -1,4 +1,4 @@
-"""Makes a node that has started wait for witnesses, before it does what cannot be undone.
+"""Delays irreversible actions after a start, until peers confirm that this disk is current.
 
 A node cannot see by itself that its disk was rolled back, and neither can a peer that was away
 since then (`core/cluster/lineage.py`). A node with an empty disk cannot tell that any peer was
@@ -71,13 +71,13 @@ class RollbackCheck:
         self.are_enough = not awaited or 2 * (len(awaited) + 1) <= len(placement.voters)
 
     def must_delay_request(self, request: Request[Any], *, is_taken: bool) -> bool:
-        """Whether a request must wait for witnesses, as it may bring old data to an empty disk.
+        """Whether a request must wait for witnesses, as it may refill this node with stale data.
 
         Args:
             request: from this node or to it.
             is_taken: this node is the receiver.
         """
-        # Only repair writes to a replica without an epoch.
+        # A replica write without an epoch is always a repair, never a client's write.
         is_repair = (
             is_taken
             and request.is_write

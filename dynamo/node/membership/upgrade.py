@@ -1,17 +1,17 @@
-"""Raises the level of a cluster while it serves (`core/cluster/levels.py`).
+"""Raises the feature level of a cluster while it serves (`core/cluster/levels.py`).
 
-    check      every member is connected and knows the level; otherwise nothing changes
-    prepare    every member locks older programs out of its data, and refuses them as peers
-    switch     the fact of the level is published, and nodes begin to make what it allows
+    check      every member is connected and supports the level; otherwise nothing changes
+    prepare    every member locks older releases out of its data, and refuses them as peers
+    switch     the new level is gossiped, and nodes begin to use the features that it allows
 
-No older program ever gets a message or a value of the new level:
+No older release ever gets a message or a value of the new level:
 
 1. Such things are made only after the switch, and the switch follows the answers of all members.
-2. A prepared node has no connection to an older program, also after a restart.
-3. An older program that joined during the check is known to some member. That member names it in
+2. A prepared node has no connection to an older release, also after a restart.
+3. An older release that joined during the check is known to some member. That member names it in
    its answer, so it is asked too, and the switch does not happen.
 4. A node that is new, or has an empty disk, prepares when it meets a prepared node, before it uses
-   the connection. So it does not let an older program in.
+   the connection. So it does not let an older release in.
 5. A node that prepares ends its connections to other regions, and a handshake between regions
    needs equal levels (`rpc/regions/handshake.py`).
 
@@ -50,16 +50,16 @@ RETRY_S = 1.0
 
 
 def own_release_info(level_lock: LevelLock, level_max: int) -> ReleaseInfo:
-    """This node's version and levels, as it states them in handshakes."""
+    """This node's release version and feature levels, as it states them in handshakes."""
     return ReleaseInfo(VERSION, level_max, level_lock.level)
 
 
 class LevelUpgrader(Part):
-    """This node's part in raising the level.
+    """Raises the cluster's feature level, and prepares this node when another raises it.
 
     Attributes:
-        level_max: the highest level that this program knows.
-        on_prepared: called when this node has prepared for a higher level.
+        level_max: the highest feature level that this release supports.
+        on_prepared: called when this node has locked out the releases that lack a higher level.
     """
 
     def __init__(
@@ -112,14 +112,14 @@ class LevelUpgrader(Part):
         return own_release_info(self._lock, self.level_max)
 
     def member_releases(self) -> dict[NodeId, ReleaseInfo | None]:
-        """The program of each member, this one included; None if it is not connected."""
+        """The release that each member runs, this one included; None if it is not connected."""
         known = {node: self._instances.release_of(node) for node in self._view.peers()}
         return dict(sorted({**known, self._view.me: self.own_release()}.items()))
 
     # -- the node that is asked to upgrade -------------------------------------------------------
 
     async def upgrade_blockers(self) -> dict[NodeId, str]:
-        """The members that keep the cluster from the highest level, and why."""
+        """The members that prevent an upgrade to the highest feature level, with the reasons."""
         requests = dict.fromkeys(sorted(self._view.peers()), Heartbeat())
         replies = await call_all(self._send, requests, CHECK_S_MAX)
         found = {}
@@ -131,7 +131,7 @@ class LevelUpgrader(Part):
         return found
 
     async def run(self) -> None:
-        """Bring the cluster to the highest level, unless it has it.
+        """Raise the cluster to the highest feature level, unless it is there already.
 
         Raises:
             LevelTooLow: a member is down or too old; nothing has changed.
@@ -174,7 +174,7 @@ class LevelUpgrader(Part):
     # -- a new cluster ---------------------------------------------------------------------------
 
     def _is_level_due(self) -> bool:
-        """Whether this node has founded the cluster, and is about to raise its level.
+        """Whether this node has founded the cluster, and is about to raise its feature level.
 
         Its own level does not tell, because that rises before the other nodes hear of it.
         """
@@ -184,7 +184,7 @@ class LevelUpgrader(Part):
         return self._seeds <= placement.members.keys()
 
     async def raise_level_of_new_cluster(self, born_ms: int, is_needed: bool) -> None:
-        """Raise a cluster that this node founds to the highest level, once all seeds are in it.
+        """Raise a cluster founded here to the highest feature level, once all seeds are in it.
 
         Until then this may be a founder that lost its disk and is cut off from an older cluster.
         If the settings of a node need the level (`is_needed`), a second seed is enough.
@@ -235,7 +235,7 @@ class LevelUpgrader(Part):
             self._follow(self._view.level)
 
     def _follow(self, level: int) -> None:
-        """Lock out the versions that lack `level`, because other nodes have already done so."""
+        """Lock out the releases that lack feature level `level`, as other nodes already have."""
         try:
             self._prepare(min(level, self.level_max))
         except StorageError as error:

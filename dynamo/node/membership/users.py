@@ -24,10 +24,10 @@ class UserPublisher:
         self._send = send
 
     async def publish(self, fact: Fact) -> list[NodeId]:
-        """Store a fact and send it to all members. Returns those that did not answer.
+        """Store a user's record and send it to all members. Returns those that did not answer.
 
         Raises:
-            LevelTooLow: the cluster's level has no users.
+            LevelTooLow: the cluster's feature level does not support user accounts.
             DynamoError: as `FactPublisher.publish`.
         """
         self._view.require_feature(Feature.USERS)

@@ -43,13 +43,14 @@ def handle_when_fetched(
     *,
     is_own: bool = False,
 ) -> None:
-    """Call `handle` once it need not wait for the disk, perhaps at once, or answer with an error.
+    """Call `handle` once the data that it reads is cached, perhaps at once, or reply with an error.
 
-    If the request `is_step`, the handler may be called again until it has committed or answered.
+    If the request's type has `is_step`, the handler is restarted after each cache miss, until it
+    has committed or answered (`storage/steps.py`).
     """
     steps = fetcher.steps
     if not request.is_step and request.awaits not in _AWAITS_OBJECTS:
-        steps.may_restart = False  # that of a handler which has sent this request
+        steps.may_restart = False  # the handler that sent this request must not run again
         handle(request, asked)
         return
 

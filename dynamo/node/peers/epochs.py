@@ -1,4 +1,4 @@
-"""Lets replicas and coordinators use the same placement for a partition.
+"""Makes replicas and coordinators use the same version (*epoch*) of the placement.
 
 Every request whose answer counts towards a quorum names the epoch of its sender's placement.
 The asked node compares it with its own:
@@ -9,8 +9,8 @@ The asked node compares it with its own:
     the asked node is behind                            it refuses; the sender tells it the
                                                         placement and sends the same again
 
-A placement is used only when it is on disk, so that a restart forgets no refusal. The sender does
-both kinds of catching up on the connection that it dialled, because the other direction may be cut.
+A placement is used only when it is on disk, so that a restart forgets no refusal. In both cases the
+sender transfers the placement on its own connection, because the other direction may be cut.
 """
 
 import asyncio
@@ -79,10 +79,10 @@ again, or the node that refused it is gone.
 
 
 class EpochSynchroniser(Part):
-    """Sends requests that name an epoch, and checks those of others."""
+    """Checks the placement epoch of requests, and updates whichever node is behind."""
 
     def __init__(self, view: ClusterView, fact_store: FactStore, peers: Peers) -> None:
-        """`fact_store` is the store of facts, which calls back when a placement is on disk."""
+        """`fact_store` calls back when a new placement is on disk."""
         self._view = view
         self._peers = peers
         self._clock_s = asyncio.get_running_loop().time
@@ -103,8 +103,8 @@ class EpochSynchroniser(Part):
         """Check that this node may answer a request of a peer.
 
         Raises:
-            PlacementAhead: this node must learn a newer placement first.
-            PlacementPassed: the sender must learn a newer placement first.
+            UnknownEpoch: this node must learn a newer placement first.
+            StaleEpoch: the sender must learn a newer placement first.
         """
         fence = request.fence
         if fence is EpochCheck.NONE:
@@ -147,7 +147,7 @@ class EpochSynchroniser(Part):
     # -- what is on disk -------------------------------------------------------------------------
 
     def on_fact_stored(self, fact: Fact) -> None:
-        """Called when a fact is on disk. If it is a placement, this node begins to use it."""
+        """Called when a gossiped fact is on disk. If it is a placement, begin to use it."""
         if fact.name[:1] == PLACEMENT:
             self._view.placement_is_stored(decode_placement(fact))
 
@@ -247,7 +247,7 @@ class EpochSynchroniser(Part):
         """Like `send`, but return the reply. If the node is being dialled, wait for that first.
 
         Raises:
-            PlacementAhead: the node did not learn the placement in time.
+            UnknownEpoch: the node did not learn the placement in time.
             DynamoError: there was no answer, or it was an error.
         """
         until_s = self._clock_s() + timeout_s

@@ -19,7 +19,8 @@ from dynamo.storage.objects import ObjectStore
 _ALLOWED_FROM_REMOVED: Final = frozenset({Heartbeat, GossipOffer, GossipExchange})
 """The messages still accepted from a removed node.
 
-One of release 0.1.0 is not refused in the handshake, and learns of its removal only by gossip.
+A removed node that runs release 0.1.0 is not refused in the handshake, and learns of its removal
+only by gossip.
 """
 
 

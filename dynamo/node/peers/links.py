@@ -32,7 +32,7 @@ from dynamo.rpc.server import Respond, RpcServer, ServerLimits
 from dynamo.rpc.wire import Wire
 
 PAUSE_S = 1.0
-"""The silence of a peer that is tolerated, as a busy machine or the interpreter can cause it."""
+"""How long a peer may stay silent without suspicion, as a busy machine or interpreter can pause."""
 
 TLS_S_MAX = 3.0
 """The extra time that a dial with TLS may take."""
@@ -102,7 +102,7 @@ class PeerLinks(Part):
             ),
         )
         if len(self.seeds) <= REDIALS_AT_ONCE:
-            # An only seed that has lost its disk founds a new cluster unless it is dialled soon.
+            # If the only seed has lost its disk, it founds a new cluster unless it is dialled soon.
             self.peers.urgent = self.seeds.keys()
         self.server = RpcServer(
             wire,

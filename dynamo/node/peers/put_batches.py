@@ -1,4 +1,4 @@
-"""Sends the small writes to a primary that arise in one turn of the loop as one message.
+"""Sends the small writes to one primary from one event loop iteration as a single message.
 
 They would share a TCP segment and a commit anyway, so none waits longer. Batching saves framing,
 checking, timing and answering each write separately.

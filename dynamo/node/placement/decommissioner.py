@@ -45,7 +45,7 @@ class Decommissioner(Part):
 
     Attributes:
         is_dismissed: this node is leaving and is no longer a replica, so it must store nothing new.
-        should_close: it is dismissed and holds no data, so its clients should leave.
+        should_close: `is_dismissed` is true and it holds no data, so its clients should leave.
         is_closed: its clients have left, and it accepts no requests. `Node` sets this.
         is_empty: it is closed, and has finished the requests that were in flight.
         obstacle: why a hint could not be handed over; "" if no hint is stuck.
@@ -123,7 +123,7 @@ class Decommissioner(Part):
                 after = rows[-1].sequence
 
     async def _forward_hint(self, row: HintRow) -> None:
-        """Let other nodes keep a hint, and drop it."""
+        """Hand a hint to its target or to other nodes, and then drop it here."""
         target, key = row.target, row.key
         read = partial(self._hints.steps.run, self._hints.get, target, key)
         state, keepers = await read(), self._hint_recipients(target, key)
@@ -144,7 +144,7 @@ class Decommissioner(Part):
         self._is_hint_refused = True
 
     def _hint_recipients(self, target: NodeId, key: bytes) -> list[NodeId]:
-        """Who may take a hint: its target if that is a primary, stand-ins, the other primaries."""
+        """Who may take a hint, in order: its target if a primary, stand-ins, other primaries."""
         primaries = self._view.primaries(key)
         stand_ins = self._view.preference_list(key, len(primaries) or 1).stand_ins
         others = [node for node in (*stand_ins, *primaries) if node != target]

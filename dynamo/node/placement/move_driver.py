@@ -43,7 +43,7 @@ QUIET_S: Final = 1.0
 """Joining nodes are admitted together, once no further one has appeared for this long."""
 
 SWITCH_S: Final = 10.0
-"""The least time between two placements that complete only some of the running moves."""
+"""The least time between two placements that switch only some partitions to their new replicas."""
 
 JOINER_AWAY_S_MAX: Final = 600.0
 """Moves to a joining node that serves no partition yet are aborted if it is down for longer."""

@@ -77,7 +77,7 @@ class MembershipPlanner(Part):
 
         Raises:
             BadRequest: they cannot be done, or would cost data.
-            LevelTooLow: they make a gateway, and the cluster is at level 1.
+            LevelTooLow: they make a node a gateway, and the cluster is at feature level 1.
             Overloaded: too many plans are being made.
         """
         survey = await self._progress_poller.poll_cluster()

@@ -66,8 +66,9 @@ class MoveProgressPoller(Part):
     def lacks_seeds(self, told: Mapping[NodeId, MoveProgress]) -> bool:
         """Whether this node has other seeds, and none of them has answered.
 
-        A founder then stays alone. It may have lost its disk while its cluster is out of reach, and
-        alone it meets no quorum of two, so it acknowledges no such write in a second cluster.
+        A founder then admits no other node. It may have lost its disk while its real cluster is out
+        of reach. Alone it meets no quorum of two, so it acknowledges no such write in a second
+        cluster.
         """
         return bool(self._other_seeds) and self._other_seeds.isdisjoint(told)
 

@@ -28,7 +28,7 @@ PAUSE_S_MAX: Final = 0.2
 """The longest pause between two tries. It is random, so that one proposer gets through."""
 
 _STEP_MAX: Final = 2**20
-"""Ballots rise by a random step, so that a node which lost its disk does not use one twice."""
+"""Ballot numbers rise by a random amount up to this, so a node that lost its disk reuses none."""
 
 
 class Proposer:
@@ -52,7 +52,7 @@ class Proposer:
         """Run the vote on `wanted` as the placement after `now`, and tell all nodes.
 
         Raises:
-            PlacementPassed: another one was decided.
+            StaleEpoch: another placement was decided.
             OutcomeUnknown: too few voters answer. If one of them has accepted it, it may be decided
                 when they are back.
         """

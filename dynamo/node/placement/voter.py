@@ -5,7 +5,8 @@ They are on disk before they count.
 The disk has a random id, which the placement lists for each member. A node that lost its disk draws
 another one. So the others know that it has forgotten its votes, and it knows that it has lost data.
 A node that has started may have forgotten votes without knowing it, if its disk was rolled back. So
-it votes like one that lost its disk until it has enough witnesses (`membership/rollback_check.py`).
+it votes like one that lost its disk until enough peers have confirmed that its disk is current
+(`membership/rollback_check.py`).
 """
 
 import contextlib
@@ -33,7 +34,7 @@ from dynamo.storage.engine import Engine, OnCommit, PutRow
 from dynamo.storage.tables import Table
 
 _KEY: Final = b"votes"
-"""The row in `META` with the disk's id, the `born_ms` of the cluster, and the promises."""
+"""The key of the `META` row with the disk's id, the cluster's `born_ms`, and the Paxos promises."""
 
 _ID_BYTES: Final = 8
 _HEAD_BYTES: Final = _ID_BYTES + 8
@@ -135,7 +136,7 @@ class Voter(Part):
         """Vote on a proposed placement. The vote counts only once `store` has made it durable.
 
         Raises:
-            PlacementPassed: the request is not about the next placement of this cluster.
+            StaleEpoch: the request is not about the next placement of this cluster.
             CodecError: its ballot or its placement is not valid.
         """
         now = self._view.placement
@@ -155,7 +156,7 @@ class Voter(Part):
         return vote
 
     def store(self, on_commit: OnCommit) -> None:
-        """Store the newest promises, which include all that were made before.
+        """Store the newest Paxos promises, which include all that were made before.
 
         Raises:
             Overloaded: too much waits for the disk.

@@ -56,7 +56,7 @@ BATCH_BYTES = 2**20
 """Maximum size of the hints that are being sent to one target, unless a single one is larger."""
 
 UNIT_HINTS = 8
-"""This many small hints are one unit of the pacer, since they share a message and a commit."""
+"""This many small hints count as one unit of background work: they share a message and a commit."""
 
 COLLECTION_HINTS_AT_ONCE = 8
 """Maximum number of large collections that are being sent to one target."""
@@ -73,11 +73,11 @@ Arguments: the node to send to, the node that the hint was stored for, and the e
 
 
 class _Outcome(enum.IntEnum):
-    """The result of sending a hint. For several receivers, the highest one counts."""
+    """The result of sending a hint. With several receivers, the worst (highest) result counts."""
 
     DELIVERED = enum.auto()
     SKIPPED = enum.auto()
-    """The hint is gone, or refers to chunks, or its receivers cannot all be reached."""
+    """The hint is gone, is for a large collection, or its receivers cannot all be reached."""
 
     REFUSED = enum.auto()
 
@@ -188,7 +188,7 @@ class Handoff(Part):
     def _begin(self, target: NodeId) -> None:
         """Start delivering the hints for `target`, unless that is running or it is unreachable."""
         if self._can_deliver(target) and target not in self._active_targets:
-            with contextlib.suppress(Overloaded):  # the next step tries again
+            with contextlib.suppress(Overloaded):  # the next call of `step` tries again
                 self._tasks.spawn(self._deliver_all(target), f"hints for {target}")
                 self._active_targets.add(target)
 
@@ -225,7 +225,7 @@ class Handoff(Part):
                 log.info("hints delivered", extra={"target": target, "hints": delivered})
 
     async def _deliver_some(self, rows: Sequence[HintRow]) -> list[_Outcome]:
-        """Send hints from the start of `rows`, as many as may be on their way at once."""
+        """Send as many of `rows` as fit in `BATCH_BYTES`, at least one, and await the results."""
         sizes_bytes = [*accumulate(row.size_bytes for row in rows)]
         count = max(bisect_right(sizes_bytes, BATCH_BYTES), 1)
         await self._pacer.admit(
@@ -275,7 +275,7 @@ class Handoff(Part):
 
     def _begin_collection_hints(self, target: NodeId) -> None:
         if target not in self._collection_hint_targets:
-            with contextlib.suppress(Overloaded):  # the next step tries again
+            with contextlib.suppress(Overloaded):  # the next call of `step` tries again
                 self._tasks.spawn(
                     self._deliver_collection_hints(target), f"large collections for {target}"
                 )

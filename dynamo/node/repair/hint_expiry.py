@@ -7,9 +7,9 @@ all of them confirm that they have its write on disk; anti-entropy then brings i
 the hint was for. Primaries that lack the write are sent it first. The hint stays if one of them
 cannot be reached, or if there is no other primary.
 
-A write that was on two machines remains on two: there must be two other primaries, or this node
-must be one, whose own copy and hint are on the same disk anyway. If the others all share a machine,
-it must be that of this node.
+A write that was on two machines must remain on two. So there must be two other primaries, or this
+node must itself be a primary, since its own copy and its hint share a disk anyway. If the other
+primaries are all on one machine, it must be this node's machine.
 
 The age of a hint is measured with two clocks. The wall clock stamps hints, but it may be set at any
 time. The loop's clock only goes forward. If a slow wall clock is corrected, no hint expires early.
@@ -56,9 +56,9 @@ _TIME_SLICES: Final = 100
 class HintAge:
     """Finds out which hints are too old, even if the wall clock is changed.
 
-    It keeps the smallest difference between the wall clock and the loop's clock in the last
-    `age_s_max`. The start of this time plus the smallest difference is a lower limit for the stamps
-    of all hints stored since. So hints with lower stamps are too old.
+    It tracks the smallest offset of the wall clock from the loop's clock over the last `age_s_max`.
+    The start of that period plus this offset is a lower bound for the timestamp of every hint
+    stored since. So hints with lower timestamps are too old.
     """
 
     def __init__(self, age_s_max: float) -> None:
@@ -86,7 +86,7 @@ class HintAge:
         begin_s = now_s - self._age_s_max
         if parts[0][0] > begin_s:
             return None
-        while len(parts) > 1 and parts[1][0] <= begin_s:  # a part ends where the next begins
+        while len(parts) > 1 and parts[1][0] <= begin_s:  # a slice ends where the next begins
             parts.popleft()
         return int(begin_s * 1000 + min(least_ms for _, least_ms in parts))
 
@@ -121,7 +121,7 @@ class HintExpiry(Part):
         now_s = self._clock_s()
         before_ms = self._age.cutoff_ms(now_s, self._wall_ms()) or 0
         if self._hints.hint_count and not self._is_running and now_s >= self._paused_until_s:
-            with contextlib.suppress(Overloaded):  # the next step tries again
+            with contextlib.suppress(Overloaded):  # the next call of `step` tries again
                 self._tasks.spawn(self._run(before_ms), "hints that expire")
                 self._is_running = True
         await asyncio.sleep(self._interval_s)

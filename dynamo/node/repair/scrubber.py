@@ -3,12 +3,12 @@
 Records that nobody reads can be damaged for years. So a slow scan reads every object, which checks
 its checksum, compares it with its entry in the index of the trees, and looks for entries without an
 object. Wrong entries are corrected, and the trees of the partition are loaded again. Lost objects
-then show as differences to other replicas, and anti-entropy brings them back. Trees that
-are stored are then built anew from the index, and compared.
+then show as differences to other replicas, and anti-entropy brings them back. Hash trees that have
+a snapshot on disk are then rebuilt from the index, and compared with the loaded ones.
 
 Keys and partitions that are in doubt, after a failed commit or a damaged record, are checked
-without waiting for the scan. So is everything on a disk from before the trees existed. Both checks
-happen before the trees are loaded.
+without waiting for the scan. So is every key on a disk that was written before hash trees had an
+index. Both checks happen before the trees are loaded.
 """
 
 import asyncio
@@ -38,7 +38,8 @@ PARTITIONS_AT_ONCE = 16
 
 LOAD_RATE_MIN = 10_000.0
 """Index entries per second that are loaded however busy the node is, with a few per cent of a core.
-Nothing is repaired without trees, and at the pacer's minimum a million keys take 17 minutes."""
+Anti-entropy needs the hash trees, and at the pacer's minimum rate a million keys would take 17
+minutes to load."""
 
 ROUND_S_MIN = 86_400.0
 """Minimum duration of a full scan: a day."""
@@ -57,7 +58,7 @@ RETRY_S = 1.0
 
 
 class Scrubber(Part):
-    """Keeps the trees of this node correct and loaded, and reads its whole disk regularly.
+    """Keeps this node's hash trees correct and loaded, and reads its whole disk regularly.
 
     Attributes:
         rows: number of objects and index entries checked by scans.
@@ -103,7 +104,7 @@ class Scrubber(Part):
             ),
         ]
 
-    # -- doubts and loading ----------------------------------------------------------------------
+    # -- rechecking keys, and loading hash trees -------------------------------------------------
 
     async def keep_trees_loaded(self) -> None:
         """Wait until keys need a recheck or hash trees are unloaded; then check and load them."""
@@ -121,7 +122,7 @@ class Scrubber(Part):
             await asyncio.sleep(RETRY_S)
 
     async def _complete(self) -> None:
-        """Create the index entries of all objects on a disk from before the trees existed."""
+        """Index all objects of a disk that was written before hash trees had an index."""
         for partition in range(self._partitions):
             await self.scrub_partition(partition)
         await await_commit(self._trees.mark_complete)
@@ -156,7 +157,7 @@ class Scrubber(Part):
         await asyncio.sleep(0)  # an idle node's pacer admits faster than pages are read
 
     async def check_trees(self, partition: int) -> None:
-        """Build a partition's stored trees anew, replace them if they differ, and store them again.
+        """Rebuild a partition's hash trees from the index; replace and store them if they differ.
 
         Raises:
             StorageError: the disk failed.
@@ -166,7 +167,7 @@ class Scrubber(Part):
         if held is None or not trees.index.journal.is_on:
             return
 
-        def load_page() -> bool:  # after an unload, the partition's load is that of `_load`
+        def load_page() -> bool:  # if the trees were unloaded meanwhile, `_load` takes over
             return trees.trees_of(partition) is held and trees.load_page(partition, ROWS_AT_ONCE)
 
         trees.begin_load([partition])

@@ -1,17 +1,18 @@
 """Checkpoints of the hash trees: keeps their journal short, so that a start reads little.
 
-The partitions take turns, one round for each `JOURNAL_BYTES` of rows. So the journal holds about
-that much, and memory half of its entries. `storage/tree_journal.py` has the argument.
+The partitions are checkpointed in rotation, all of them once per `JOURNAL_BYTES` of journal rows.
+So the journal holds about that much, and half of its entries are in memory.
+`storage/tree_journal.py` explains why this is safe.
 
 A checkpoint of some partitions has these steps, and a crash may come between any two:
 
-1. Take snapshots of their trees, and wait until the writes in them are durable.
-2. Store their entries in the index.
-3. Store the snapshots, without the trees if a gap has voided them meanwhile.
-4. Remove the rows that no snapshot lacks.
+1. Take snapshots of their hash trees, and wait until the writes in them are durable.
+2. Store their journal entries in the index.
+3. Store the snapshots, without the trees if a gap in the journal has invalidated them meanwhile.
+4. Remove the journal rows that all snapshots include.
 
-Where space is short, the journal is emptied from its beginning instead, in small batches that may
-use the reserve. That gives its space back, and voids the snapshots.
+If disk space is short, the journal is emptied from its beginning instead, in small batches that may
+use the disk's reserve. That frees the journal's space, and invalidates the snapshots.
 """
 
 import asyncio
@@ -52,7 +53,7 @@ JOURNAL_BYTES = 24 * 2**20
 four million keys twice as often, which costs each write 700 bytes more."""
 
 ROWS_AT_ONCE = 256
-"""The rows of one commit, for each turn that is due. So checkpoints keep up with any writer."""
+"""Index rows per commit, times the number of partition groups due, to keep up with any writer."""
 
 _TURNS_MAX: Final = 256
 _TURNS_AT_ONCE_MAX: Final = 32
@@ -61,7 +62,7 @@ _SHORT_ROWS_AT_ONCE: Final = 16
 _SHORT_PAGE_BYTES: Final = 2**16
 
 PAUSE_S: Final = 0.05
-"""The pause between checkpoints that only replace void snapshots."""
+"""The pause between checkpoints that only replace missing or invalid snapshots."""
 
 RETRY_S: Final = 1.0
 CLOSE_S_MAX: Final = 5.0
@@ -70,7 +71,7 @@ _Row = tuple[bytes, bytes]
 
 
 class TreeCheckpointer(Part):
-    """Begins the journal of a node that is large enough, and makes its checkpoints."""
+    """Starts the hash trees' journal once the node has enough keys, and makes its checkpoints."""
 
     def __init__(
         self,
@@ -79,7 +80,7 @@ class TreeCheckpointer(Part):
         objects: ObjectStore,
         may_store: Callable[[], bool],
     ) -> None:
-        """`may_store` says whether the releases that know no journal are locked out."""
+        """`may_store` says whether older releases, which cannot read a journal, are locked out."""
         self._engine = engine
         self._trees = trees
         self._journal = trees.index.journal
@@ -88,7 +89,7 @@ class TreeCheckpointer(Part):
         self._partitions = len(trees.stored.numbers)
         self._turns = min(self._partitions, _TURNS_MAX)
         self._header_row: Operation | None = None
-        self._trimmed = tree_journal.PREFIX  # no row is before this storage key
+        self._trimmed = tree_journal.PREFIX  # no journal row is left before this storage key
         self._is_due = asyncio.Event()
         self.wake = trees.on_checkpoint_due = self._is_due.set
         self._turn_bytes = JOURNAL_BYTES // self._turns
@@ -140,7 +141,7 @@ class TreeCheckpointer(Part):
         self.wake()
 
     async def checkpoint(self, partitions: Sequence[int], turns: int = 1) -> None:
-        """Store the entries and the trees of some partitions.
+        """Store these partitions' journal entries in the index, then snapshots of their hash trees.
 
         Raises:
             StorageError: the disk failed, or is full.
@@ -188,12 +189,15 @@ class TreeCheckpointer(Part):
         return len(rows) == ROWS_AT_ONCE or sum(len(row[1]) for row in rows) > _SHORT_PAGE_BYTES
 
     def _without_snapshot(self) -> list[int]:
-        """The loaded partitions that a start would not restore."""
+        """The loaded partitions without a valid snapshot, whose trees a restart would rebuild."""
         invalid = filterfalse(self._trees.stored.is_valid, range(self._partitions))
         return [partition for partition in invalid if self._trees.trees_of(partition) is not None]
 
     def _incompleteness(self) -> list[Operation]:
-        """What tells the next start to check the index, when a damaged row no longer can."""
+        """If the index is incomplete, an operation that makes the next start check it.
+
+        The damaged journal row that showed this may be removed by then.
+        """
         return [] if self._trees.complete else [DeleteRow(Table.META, COMPLETE_MARK)]
 
     async def _first_rows(self, stop: bytes, limit: int, bytes_max: int) -> list[_Row]:

@@ -17,7 +17,7 @@ from dynamo.rpc.server import Respond
 from dynamo.storage.objects import ObjectStore
 
 _BACKLOG_KEYS_MIN = 16
-"""A batch of this many hints suggests a backlog. Batches of hints are those without an epoch."""
+"""A batch of this many hints suggests a backlog. A batch holds hints if it has no epoch."""
 
 
 class BatchAnswers(Part):

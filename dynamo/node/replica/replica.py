@@ -111,9 +111,9 @@ class Replica(Part):
             BadRequest: the hint is for an invalid node id.
             CodecError: the state does not decode.
             HintsFull: there is no free space for the hint.
-            NoRoom: there is no free space for the copy.
+            NoDiskSpace: there is no free space for the copy.
             NotReady: this node is leaving.
-            Outranked: the write's stamp is below what this replica has promised.
+            BallotTooLow: the write's Paxos stamp is below what this replica has promised.
             Overloaded: too many writes wait for the disk.
             StorageError: the disk cannot be read.
         """
@@ -141,7 +141,7 @@ class Replica(Part):
             self._conditions.check_write(key, condition)
 
     def admits_read(self, key: bytes, condition: bytes) -> bool:
-        """Whether a read with this condition may be answered; True without one."""
+        """Whether a read with this Paxos ballot may be answered; True if it has none."""
         return not condition or self._conditions.admits_read(key, condition)
 
     def check_free_space(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
@@ -185,7 +185,7 @@ class Replica(Part):
         Raises:
             BadRequest: the request is for hints of an invalid node id.
             Corrupted: the record is damaged.
-            Outranked: the read's ballot is below what this replica has promised.
+            BallotTooLow: the read's Paxos ballot is below what this replica has promised.
             StorageError: the disk cannot be read.
         """
         if not self.admits_read(request.key, request.ballot):

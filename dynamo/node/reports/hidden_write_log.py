@@ -1,4 +1,4 @@
-"""Counts the writes that buckets without siblings hide (`core/objects/hidden_writes.py`)."""
+"""Counts the concurrent writes that last-write-wins hides (`core/objects/hidden_writes.py`)."""
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -26,7 +26,7 @@ class _BucketCount(NamedTuple):
 
 
 class HiddenWriteLog(Part):
-    """This node's count of hidden writes, in all and for the buckets that had the latest ones."""
+    """Counts the writes lost to last-write-wins: in total, and for the latest buckets affected."""
 
     def __init__(
         self, view: ClusterView, clock_s: Callable[[], float], cluster_ms: Callable[[], int]
@@ -42,7 +42,7 @@ class HiddenWriteLog(Part):
         return [CounterMetric("hidden_writes", meaning, lambda: self._total)]
 
     def on_merge(self, encoded: bytes, held: Siblings, merged: Siblings) -> None:
-        """Count what a merge into this node's copy has hidden, if it is the key's first primary."""
+        """Count the writes that a merge has hidden, if this node is the key's first primary."""
         with suppress(CodecError):  # reads report a malformed value
             if (
                 self._properties_if_hiding(decode_key(encoded)) is not None
@@ -57,7 +57,7 @@ class HiddenWriteLog(Part):
             return
         evicts = (
             properties.eviction is not EvictionPolicy.NONE
-        )  # then a tombstone may be no client's
+        )  # with eviction, a tombstone may not come from a client
         if not (writes := sum(not (evicts and value.deleted) for value in hidden)):
             return
         self._total += writes
@@ -69,7 +69,7 @@ class HiddenWriteLog(Part):
             del self._buckets[next(iter(self._buckets))]
 
     def report(self) -> list[NodeHiddenWrites]:
-        """The buckets that hid a write lately, unless their properties have changed since."""
+        """The buckets that hid a write lately, except those whose conflict policy has changed."""
         now_s = self._clock_s()
         return [
             NodeHiddenWrites(name=name_of(key), writes=writes, age_ms=round(1000 * (now_s - at_s)))
@@ -78,7 +78,7 @@ class HiddenWriteLog(Part):
         ]
 
     def _properties_if_hiding(self, key: Key) -> Properties | None:
-        """The properties of a key's bucket, unless it has chosen how to treat concurrent writes."""
+        """The properties of a key's bucket if it has the default conflict policy; else None."""
         properties = self._view.properties.properties_of(key[:2])
         if properties is None or properties.consistent:
             return None

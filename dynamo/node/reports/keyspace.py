@@ -1,8 +1,8 @@
 """Counts the keys of the Redis databases on this node's disk, with a fixed amount of work.
 
 Each partition is counted by the first of its primaries that is up, so the samples of all nodes add
-up. A node counts whole partitions until it has seen `KEYS_MAX` keys. If not even one fits, it takes
-the beginning of that partition in the index of the hash trees, whose order is random.
+up. A node counts whole partitions until it has seen `KEYS_MAX` keys. If the first one has more,
+it samples that partition's first keys in the index of the hash trees, whose order is random.
 
 No value is read, and writes do no extra work.
 """
@@ -50,7 +50,7 @@ class KeySampler:
         self._cached_samples: tuple[float, object, list[KeySample]] = -math.inf, None, []
 
     def samples(self) -> list[KeySample]:
-        """One sample for each of `DATABASES`.
+        """A sample of this node's keys for each Redis database, in the order of `DATABASES`.
 
         Raises:
             StorageError: the disk cannot be read.

@@ -1,4 +1,4 @@
-"""Counts of the last minute, from counts since the start. Pure.
+"""Derives the counts of the last minute from counters that only grow. Does no I/O.
 
 The counts are sampled once a second, so the code that counts does no extra work.
 """
@@ -19,7 +19,7 @@ class LastMinute:
 
         Args:
             metrics: all metrics.
-            names: of the counts among them that are sampled.
+            names: the names of the counters to sample.
         """
         self._counts = [
             metric

@@ -17,7 +17,7 @@ _STEP_S_MIN: Final = 1.0
 """The shortest interval over which a rate is computed."""
 
 _MARK_S: Final = 2
-"""How often the counts are noted, so that those of the last seconds are known."""
+"""How often the counters are read between samples, for the counts of the last few seconds."""
 
 _LATENCIES_FRESH_S: Final = 5.0
 """How long latency percentiles are cached: they take 1 ms on a busy node, and all peers may ask."""
@@ -34,7 +34,7 @@ class _Sample(NamedTuple):
 
 
 class MetricsRecorder(Part):
-    """The recent past of one node's metrics."""
+    """Keeps the last half hour of one node's metrics."""
 
     def __init__(
         self, stats: Stats, clock_s: Callable[[], float], wall_ms: Callable[[], int]

@@ -33,7 +33,7 @@ _TIMES_S: Final = 10.0
 
 
 class ReportRequests(Part):
-    """Asks for reports and gives them.
+    """Requests reports from all members, and answers their requests for this node's reports.
 
     Attributes:
         offers: by name, the functions that make this node's reports. They get the encoded key that
@@ -66,7 +66,7 @@ class ReportRequests(Part):
         """The report of each member; None if it gave none in time, or one of another shape.
 
         Raises:
-            Overloaded: too many inquiries are under way.
+            Overloaded: too many reports are being collected already.
         """
         if self._under_way >= INQUIRIES_MAX:
             raise Overloaded(f"{INQUIRIES_MAX} reports are being collected, which is the limit")

@@ -31,13 +31,13 @@ from dynamo.rpc.messages.reports import REQUEST_ID_CHARS_MAX, LogRequest
 log = logging.getLogger(__name__)
 
 IDS_PER_S_MAX: Final = 20
-"""The most requests with an id logged a second.
+"""How many requests with an id are logged per second.
 
-Slow and failed requests are logged beyond that, as `RequestObservers` allows.
+Slow and failed requests are logged beyond that, as far as `RequestObservers` allows.
 """
 
 ANONYMOUS_PER_S_MAX: Final = 1
-"""The most slow requests without an id logged a second, and likewise failed ones."""
+"""How many slow requests without an id are logged per second, and how many failed ones."""
 
 _TELL_S_MAX: Final = 2.0
 

@@ -24,7 +24,7 @@ _LAST_MINUTE_COUNTS: Final = frozenset(
     {"vnode_gets", "vnode_puts", "read_repairs", "node_get_fsm_rejected", "node_put_fsm_rejected"}
 )
 """Counts that `/stats` also shows for the last minute. The node itself counts the last minute of
-the requests that it coordinates."""
+the requests that it coordinates (`Stats.recent_counts`)."""
 
 _UNUSED_RIAK_METRICS: Final = dict.fromkeys(
     (

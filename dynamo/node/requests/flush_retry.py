@@ -1,6 +1,6 @@
 """Retries a request if its bucket was flushed meanwhile (`core/objects/generations.py`).
 
-What the first attempt has written is flushed, so a write does not count twice. The second attempt
+The flush has removed what the first attempt wrote, so no write applies twice. The second attempt
 is a key request of its own, because late replies to the first still use the first request's key and
 state.
 """
@@ -20,9 +20,9 @@ _OnDone = Callable[[AnyKeyRequest], None]
 
 
 def retry_flushed(generations: GenerationRegistry, ending: Iterable[AnyKeyRequest]) -> None:
-    """Retry in the current generation each key request whose bucket was flushed meanwhile.
+    """Retry each key request whose bucket was flushed while it ran, in the emptied bucket.
 
-    A forwarded key request is retried by its sender.
+    A forwarded key request is retried by the node that forwarded it.
     """
     for request in ending:
         if (

@@ -40,9 +40,9 @@ class SlowOrFailedRequest(NamedTuple):
     """A request that failed, or took at least `SLOW_S`.
 
     Attributes:
-        kind: the read before a delete or a conditional write is a request of its own.
-        receipt: as far as known at the answer. A forwarded write is reported by both nodes, and
-            only its coordinator knows the replicas.
+        kind: get, put or delete. The read before a delete or a conditional write is a separate get.
+        receipt: as far as it was known when the client was answered. A forwarded write is reported
+            by both nodes, and only its coordinator knows the replicas.
         owner: the task that awaits it, if any.
     """
 

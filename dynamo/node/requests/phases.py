@@ -76,7 +76,7 @@ class WriteAttempt(Struct, eq=False):
             put.
         write_condition: the ordering stamp sent with the new state, which replicas may refuse.
         written: the encoded state with its dot; empty if the key did not exist and was not created.
-        is_forgotten: this node keeps nothing of that state, so no later write can include it.
+        is_forgotten: this node keeps no copy of `written`, so no later write can resend it.
     """
 
     route: Route | None = None

@@ -3,7 +3,7 @@
 Only requests that ask for a receipt are traced, and a traced read asks all replicas. After the
 answer is known, `wait_for_all_answers` waits for the remaining replicas, so that the receipt
 includes slow ones. Other requests keep only their replies, from which `trace_of_replies` makes a
-less detailed account.
+less detailed receipt.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 
 
 class Trace:
-    """The record of one request: of its read and its write."""
+    """Records the read and the write of one request, for its receipt."""
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self._clock_s = clock_s
@@ -154,7 +154,7 @@ class _TracedCall:
 
 
 class TraceRecorder:
-    """The record of one read or write, made by its coordinator."""
+    """Records what each replica answered in one read or write, on its coordinator."""
 
     def __init__(self, trace: Trace, me: NodeId, clock_s: Callable[[], float]) -> None:
         self._trace = trace
@@ -205,27 +205,27 @@ class TraceRecorder:
         self._replicas[node] = self._ask(node, stands_in_for)
 
     def record_read_answer(self, node: NodeId, clock: bytes) -> None:
-        """A node answered a read with this clock."""
+        """Record that a node answered a read with this clock."""
         note = self._replicas[node]
         note.version = version_tag(clock)
         self._end(note, Outcome.FOUND if clock else Outcome.MISSING)
 
     def record_write_answer(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        """A node stored the write or refused it."""
+        """Record that a node stored the write or refused it."""
         self._conclude(self._replicas[node], reply)
 
     def record_read_failure(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        """A node failed to answer a read."""
+        """Record that a node failed to answer a read."""
         self._fail(self._replicas[node], reply)
 
     def record_fetch_request(self) -> None:
-        """A node that answered with its clock is asked for the whole object too."""
+        """Record that a node which answered with its clock is asked for the whole object too."""
         self._trace.record_request()
 
     def record_fetch_answer(
         self, node: NodeId, clock: bytes | None, reply: Reply | DynamoError
     ) -> None:
-        """A node sent the whole object with this clock, or failed if the clock is None."""
+        """Record that a node sent the whole object with this clock, or failed if that is None."""
         note = self._replicas[node]
         self._trace.record_answer()
         if clock is not None:
@@ -236,16 +236,16 @@ class TraceRecorder:
     # -- read repairs and hints ------------------------------------------------------------------
 
     def record_repair_request(self, node: NodeId, clock: bytes) -> None:
-        """A primary that was behind is sent the state with this clock."""
+        """Record that read repair sends the state with this clock to a primary."""
         note = self._repairs[node] = self._ask(node, None)
         note.version = version_tag(clock)
 
     def record_repair_answer(self, node: NodeId, reply: Reply | DynamoError) -> None:
-        """A primary stored the repair or failed to."""
+        """Record that a primary stored a read repair, or failed to."""
         self._conclude(self._repairs[node], reply)
 
     def record_hint(self, primary: NodeId) -> Callable[[NodeId, Reply | DynamoError], None]:
-        """The coordinator keeps a hint for a primary. Returns the callback for the result."""
+        """Record a hint that the coordinator keeps. Returns the callback for its commit."""
         note = self._ask(self._me, primary)
         self._hints.append(note)
 

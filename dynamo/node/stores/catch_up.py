@@ -1,7 +1,7 @@
 """Knows whether this node is getting missing data in bulk: by a refill, or as a backlog of hints.
 
 Anti-entropy skips this node meanwhile, since it would send the same keys again, at several times
-the cost. Only pages that arrive count, so a refill or a delivery that is stuck holds up no repair.
+the cost. This lasts only while data arrives, so a stuck refill or delivery holds up no repair.
 """
 
 import math

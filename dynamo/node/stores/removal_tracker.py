@@ -2,9 +2,9 @@
 
 A node that holds a tombstone now, or nothing, may have held a value a minute ago. So it records the
 time whenever a value is removed: a value that is deleted, replaced by one that expires, moved to
-another node, or lost, a hint that was delivered, a detached write. The keys share 2^21 slots of
-memory by their hashes. If two keys share a slot, the older time looks newer than it is, and its key
-waits a little longer.
+another node, or lost, a hint that was delivered, a write made without a local copy. The keys share
+2^21 slots of memory by their hashes. If two keys share a slot, the older time looks newer than it
+is, and that key's tombstone is collected a little later.
 """
 
 from collections import Counter
@@ -30,7 +30,7 @@ class ProcessTimestamp(NamedTuple):
     """A moment on the clock of one process.
 
     Attributes:
-        process: the unique number of the process.
+        process: a random number that identifies the process.
         clock_ms: the time on its clock.
     """
 
@@ -87,7 +87,7 @@ class RemovalTracker:
         self.record_removal(self._storage_key(key))
 
     def record_hint_change(self, key: bytes, change: int) -> None:
-        """A hint of an encoded key was stored (1), is about to be removed (0) or was removed (-1).
+        """Record that a key's hint was stored (1), is about to be removed (0) or was removed (-1).
 
         The key is b"" if it is unknown. A removal is recorded before it begins, because the hint
         may be gone from the disk before this node hears of it.

@@ -45,7 +45,7 @@ class Stores(Part):
         trees: the hash trees over its copies.
         terms: the secondary indexes of its copies.
         deleted: the list of its copies that are tombstones.
-        promises: what it has promised to the coordinators of ordered updates.
+        promises: its Paxos promises to the coordinators of ordered (linearizable) updates.
         watch: records when values were removed.
         refill: whether the data is complete again after the disk was lost.
         catch_up_tracker: whether missing data is arriving in bulk.

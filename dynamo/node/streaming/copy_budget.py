@@ -1,8 +1,8 @@
 """Sets the rate and page size of partition copies, on both the source and the receiver.
 
 A copy that restores a lost replica has a minimum rate, because a further failure would cost more
-than slow requests do. Both sides can tell such a copy by the placement: its partition does not
-move, so a node is being refilled, or it has too few live replicas.
+than slow requests do. Both sides recognise such a copy from the placement: either its partition is
+not moving, so a node is rebuilding a lost disk, or the partition has too few live replicas.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ PAGE_BYTES_MIN: Final = 64 * 1024
 """The page size at the pacer's lowest rates, and on a link that is too slow for large pages."""
 
 _HEADROOM: Final = 1.5
-"""The factor by which pages are enlarged, since a copy also spends round trips on comparing."""
+"""Enlarges the pages for the minimum rate, since a copy also spends round trips on comparing."""
 
 
 class CopyBudget:
@@ -66,7 +66,7 @@ class CopyBudget:
             await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
 
     def transfer_kind_of(self, partition: int) -> TransferKind:
-        """The pace for copying this partition: refilling a lost replica, or a planned move."""
+        """The rate limit for copying this partition: for a lost replica, or for a planned move."""
         return TransferKind.REFILL if self.lacks_replica(partition) else TransferKind.MOVE
 
     def _rate_min(self, partition: int) -> float:

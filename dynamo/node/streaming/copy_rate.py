@@ -1,4 +1,4 @@
-"""Measures how fast this node copies, for the time left of a move or a refill, and for previews."""
+"""Measures this node's copy rate, to estimate how long a move, a refill or a plan will take."""
 
 import math
 from collections import deque
@@ -21,7 +21,7 @@ _META_KEY: Final = b"move_pace"
 
 
 class MoveMeter:
-    """Measures the speed of the current or last partition move, including pauses between waves.
+    """Measures the speed of the current or last partition move, including its planned pauses.
 
     Attributes:
         bytes_per_s: how fast the store grew in the last move that was large enough; 0 if there was

@@ -4,12 +4,12 @@ This is rule 3 of `core/cluster/placement.py`: each new replica, even if it is i
 compares with each old one and fetches what it lacks. One pass is enough although writes go on,
 since these need a quorum of the new set by then.
 
-A node that keeps its replica slot may skip the comparison, and does so if its disk is full. Each
-old replica that goes is replaced by one that has everything, so no write ends on fewer replicas
-than it had. Without this, full nodes that missed some writes would hold up the move that frees
-space on them.
+A node that stays a replica of the same keys may skip the comparison, and does so if its disk is
+full. Each old replica that leaves is replaced by one that has everything, so no write ends on fewer
+replicas than it had. Without this, full nodes that missed some writes would hold up the move that
+frees space on them.
 
-Nothing but the data is kept on disk. After a restart the node compares again, and fetches what is
+The progress of a copy is not stored. After a restart the node compares again, and fetches what is
 still missing.
 """
 
@@ -45,7 +45,7 @@ class _IncomingPartition:
         is_new: whether this node is not among its old replicas.
         keeps_place: whether this node was already a replica of all keys that it is to hold.
         all_sources: the nodes to compare with.
-        sources: those that are left, and how far the copy from each is.
+        sources: the nodes still to compare with, and the progress of the copy from each.
     """
 
     stage: int
@@ -140,8 +140,9 @@ class IncomingMoves(Part):
     def _sources(self, placement: Placement, partition: int) -> list[NodeId]:
         """The nodes to compare with, in order of preference.
 
-        The first is the node that drops its copy afterwards, while it is still in the page cache. A
-        node that leaves is not preferred, since it drops all partitions of the move.
+        The first is a node that drops its copy after the move, so that it drops it while it is
+        still in the page cache. A node that leaves the cluster is not preferred, since it drops all
+        partitions of the move.
         """
         dropping = placement.staying_members.difference(placement.targets[partition])
         others = [node for node in copy_sources_of(placement, partition) if node != self._view.me]

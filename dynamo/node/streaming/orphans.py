@@ -7,12 +7,12 @@ on, and be the only copy of a write.
 Both sides read only the index of their hash trees, in which a page is one range. An entry is stored
 in the batch of its object, so a value is read only if it has to be sent.
 
-Usually a whole partition has moved. A primary with the same root of the hash trees then confirms
-all its keys at once, and it is dropped as a range of the disk (`storage/ranges.py`) for as long as
-nothing else changes its root. What is left is confirmed and dropped by key.
+Usually a whole partition has moved. A primary with the same root hash then confirms all its keys at
+once. The partition is dropped as one range of storage keys (`storage/ranges.py`), for as long as no
+other write changes its root hash. What is left is confirmed and dropped key by key.
 
-Keys that have just moved are kept for a while, because the backups of their new replicas may have
-been made a moment before these had them (`core/cluster/backups.py`).
+Keys that have just moved are kept for a while, because their new replicas may have been backed up
+just before they received these keys (`core/cluster/backups.py`).
 """
 
 import asyncio
@@ -45,7 +45,7 @@ PAGE_KEYS_MAX = 1024
 """The most keys in one page. Reading their digests takes the event loop 2 ms."""
 
 UNIT_KEYS = 64
-"""Dropping this many keys costs one unit of the pacer."""
+"""Dropping this many keys counts as one unit of background work for the pacer."""
 
 
 class OrphanCleaner(Part):
@@ -88,7 +88,7 @@ class OrphanCleaner(Part):
         return {ReadDigests: immediate_handler(self._digests), ReadRoot: self._on_root}
 
     def _on_root(self, request: ReadRoot, asked: IncomingCall) -> None:
-        """Answer with a partition's root once it is durable.
+        """Answer with a partition's root hash, once all writes in it are durable.
 
         A root includes uncommitted changes. If their commit fails, the trees are unloaded.
         """
@@ -289,7 +289,7 @@ class OrphanCleaner(Part):
     async def _page(
         self, partition: int, after: bytes, primaries: tuple[NodeId, ...]
     ) -> tuple[dict[bytes, int], bytes]:
-        """The digests of the next keys with these primaries, and the cursor; b"" at the end."""
+        """A page of digests of keys with these primaries, and the next cursor (b"" at the end)."""
         entries, more = await self._objects.steps.run(
             self._trees.index.page, partition, after, PAGE_KEYS_MAX, self._bytes_max
         )

@@ -5,8 +5,8 @@ keys with their digests (`partition_inventory.py`), and those that differ are fe
 keys of all buckets, so the result does not depend on which `n_val` it has heard of.
 
 The list is in the order of hashes, so its first page is a random sample. If this node lacks most of
-the sample's keys in some range of the disk, it streams that range (`range_streamer.py`) and then
-starts the list again. Level 1 has no streams.
+the sample's keys in some range of storage keys, it streams that range (`range_streamer.py`) and
+then starts the list again. Streaming is not available at feature level 1.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -41,10 +41,10 @@ class CopyCursor:
     """How far the copy of one partition from one source is.
 
     Attributes:
-        is_sampled: it has been decided what to stream.
-        to_stream: the range that is still to be streamed.
+        is_sampled: the first page of keys has been used to decide which range to stream.
+        to_stream: the range of storage keys that is still to be streamed.
         after: the storage key after which the comparison goes on; b"" before the first.
-        is_compared: the list has ended.
+        is_compared: the source's list of keys has been compared to its end.
     """
 
     is_sampled: bool = False
@@ -101,8 +101,8 @@ class PartitionCopier:
             if not is_wanted():
                 return False
             on_keys(await self._copy_page(partition, source, cursor))
-        # Adopt the source's Paxos promises too. Their floor stands in for the stamps of the keys
-        # that it has collected.
+        # Adopt the source's Paxos promises too. They include the lowest stamp that it accepts (its
+        # *floor*), which takes the place of the stamps of keys that it has garbage-collected.
         await self._fetch_promises(source, [partition])
         return True
 

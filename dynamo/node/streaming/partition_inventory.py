@@ -15,7 +15,7 @@ from dynamo.storage.objects import ObjectStore
 from dynamo.storage.trees import MerkleTrees
 
 PAGE_KEYS_MAX: Final = 256
-"""Listing or comparing this many keys takes the event loop about 1 ms, one unit of the pacer."""
+"""Keys per page. Listing or comparing them takes about 1 ms, and is one unit for the pacer."""
 
 
 class PartitionInventory(Part):

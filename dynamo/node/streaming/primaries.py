@@ -23,7 +23,7 @@ def primaries_of(view: ClusterView, keys: Iterable[bytes]) -> Iterator[tuple[Nod
 
 
 def is_primary_of_all(view: ClusterView, keys: Sequence[bytes]) -> list[bool]:
-    """For each key, whether this node is a primary, or may be one because its type is unknown."""
+    """For each key, whether this node is a primary, or may be as the bucket type is unknown."""
     if len(keys) > 1 and (first := min(keys)) and max(keys).startswith(prefixes_of(first)[0]):
         return is_primary_of_all(view, [first]) * len(keys)  # all are of one bucket
     return [view.me in primaries or not primaries for primaries in primaries_of(view, keys)]

@@ -1,11 +1,11 @@
-"""Copies a range of a partition in the order of the disk, in large pages of keys with their states.
+"""Copies a range of a partition in storage order, in large pages of keys with their states.
 
-That takes a fraction of the work of listing keys and fetching them by name. A stream proves
-nothing: it may leave out any key, because a comparison follows (`partition_copier.py`).
+That takes a fraction of the work of listing keys and fetching them by name. A stream need not be
+complete: it may leave out any key, because a comparison follows (`partition_copier.py`).
 
 Unless the node is idle and its data in memory, a thread reads each page from the disk first. The
-event loop then reads it from the system's cache and sends it in the same turn, as `state_puller.py`
-requires. A record that fails its checksum is left out.
+event loop then reads it from the page cache and sends it in the same iteration, as
+`state_puller.py` requires. A record that fails its checksum is left out.
 """
 
 import asyncio
@@ -44,16 +44,16 @@ _KEY_BYTES: Final = 2048
 """Merging a small key costs about as much as this many bytes, so a page has 128 to 512 keys."""
 
 _GAIN_MIN: Final = 1 / 16
-"""A range is streamed if its missing keys outnumber the others by this fraction of the sample.
+"""A range is streamed if its missing keys outnumber its present ones by this share of the sample.
 
-A smaller lead is probably chance.
+A smaller difference is probably chance.
 """
 
 
 def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Range | None:
-    """The range where missing keys outnumber the others the most; None if their lead is small.
+    """The range in which missing keys most outnumber present ones; None if only by a few.
 
-    It is all of a new partition, and the rest of one whose stream was interrupted.
+    That is the whole of a new partition, or the remainder of one whose stream was interrupted.
 
     Args:
         partition: the partition to copy.

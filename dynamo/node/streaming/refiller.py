@@ -28,7 +28,8 @@ class _PartitionRefill:
     """The progress of one partition's refill.
 
     Attributes:
-        stage: identifies its replica set. The refill starts over only if that set changes.
+        stage: the cluster's id, and the epoch of the partition's last change of replicas. The
+            refill starts over only if this changes.
         cursors: the progress with each source that was begun.
         copied: the sources that were copied completely.
         keys: how many were fetched.
@@ -41,7 +42,7 @@ class _PartitionRefill:
 
 
 class Refiller(Part):
-    """Copies from the remaining sources of a `Refill`, and reports each finished one to it."""
+    """Copies lost data back from the nodes that `Refill` lists, and tells it when each is done."""
 
     def __init__(
         self,
@@ -132,7 +133,7 @@ class Refiller(Part):
             return source in self._view.reachable
 
         def count(keys: int) -> None:
-            # Also without keys: comparing a large partition takes seconds.
+            # Note pages that fetched no keys too, as comparing a large partition takes seconds.
             self._catch_up_tracker.note_bulk_page()
             if keys:
                 progress.keys += keys

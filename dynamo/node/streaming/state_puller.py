@@ -1,10 +1,10 @@
 """Fetches the states of keys from a peer, many in one message, and merges them into own copies.
 
-A state is sent in the turn of the event loop in which it is read, and merged in the turn in which
-it arrives. Collecting deleted keys relies on this: no old state may be kept in memory.
+A state is sent in the event loop iteration in which it is read, and merged in the iteration in
+which it arrives. Tombstone collection relies on this: no old state may be kept in memory.
 
-Every page passes the pacers of both nodes. The peer does not hold its answer back, but says in it
-how long to wait before the next request.
+Both nodes charge every page to their rate limiter, the pacer. The peer does not hold its answer
+back, but says in it how long to wait before the next request.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ PAGE_BYTES_MAX: Final = 64 * 1024
 """The size limit of a page of states. Merging such a page takes the event loop about 1 ms."""
 
 UNIT_BYTES: Final = 16 * 1024
-"""The bytes in one unit of the pacer.
+"""How many bytes count as one unit of background work for the pacer.
 
 It is small enough that the pacer's lowest rate does not slow requests down, because the pacer
 measures its baseline latency at that rate.
@@ -115,7 +115,10 @@ class StatePuller(Part):
         return pulled
 
     async def pull_large(self, peer: NodeId, key: bytes, pace: TransferKind) -> bytes:
-        """Fetch and merge one state of any size; return it or `MISSING`. Only chunks are paced."""
+        """Fetch and merge one state of any size, and return it or `MISSING`.
+
+        Only the chunks of a large collection are rate-limited here.
+        """
 
         def states_in(held: CopyReply) -> _States:
             return [] if held.data == MISSING else [(key, held.data)]
@@ -173,7 +176,7 @@ class StatePuller(Part):
 
         def merge(reply: Any, states: _States, arrived_s: float) -> None:  # noqa: ANN401  an `R`
             try:
-                # It is in flight until it is merged, and its key may be collected meanwhile.
+                # Refuse a state that waited too long: its key may have been collected meanwhile.
                 if arrived_s < until_s <= clock_s():
                     raise DeadlineExceeded(definite=True)
                 self._objects.fetcher.require_cached([key for key, _ in states])

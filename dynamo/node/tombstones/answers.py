@@ -42,7 +42,7 @@ class TombstoneState(enum.IntEnum):
     """The state of a deleted key on one node. The numbers are sent between nodes."""
 
     SETTLED = 0
-    """The node holds just the tombstone, or rightly nothing, and removed no value recently."""
+    """The node removed no value recently, and holds just the tombstone or, if it may, nothing."""
 
     SETTLING = 1
     """Like `SETTLED`, but the node may have held a value recently, which may be in flight."""
@@ -136,7 +136,7 @@ class TombstoneAnswers(Part):
         self._trees.call_when_durable(on_commit)
 
     def _held_partitions(self, request: TombstonePartitions) -> list[int]:
-        """The partitions in which this node may have held something since the given round."""
+        """The partitions in which this node may have held data since the request's `since_ms`."""
         if self._has_detached():
             return request.partitions
         since = ProcessTimestamp(request.process, request.since_ms)
@@ -197,7 +197,7 @@ class TombstoneAnswers(Part):
         """The answer for a key whose local state is not the dead state with the digest `wanted`."""
         check_encoded_key(key)
         if not state:
-            # Freeing space must not need space, so a nearly full node confirms without a tombstone.
+            # A nearly full node may be unable to store the tombstone, so it confirms without one.
             is_missing = wanted and not self._objects.space.is_short
             return TombstoneState.MISSING if is_missing else TombstoneState.SETTLED
         if not wanted:

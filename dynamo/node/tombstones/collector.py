@@ -139,7 +139,7 @@ class TombstoneInquiry(Protocol):
 
 
 class SharedBucketCheck(Protocol):
-    """Establishes that the dead keys of a bucket shared with other regions can be collected."""
+    """Decides when the deleted or expired keys of a bucket that regions share can be collected."""
 
     settled: ClockPoll | None
     obstacle: str
@@ -148,9 +148,9 @@ class SharedBucketCheck(Protocol):
 
 
 class _CollectionBatch(NamedTuple):
-    """Dead keys that are ready to be confirmed by the other nodes through `questions`.
+    """Deleted or expired keys that are ready to be confirmed by the other nodes via `questions`.
 
-    This node has removed no value of them since the round `settled`.
+    This node has removed no value of them since `settled`, the poll that began the grace period.
     """
 
     questions: TombstoneInquiry
@@ -187,8 +187,8 @@ class TombstoneCollector(Part):
             stores: this node's data.
             store: the list of deleted keys.
             rounds: polls all nodes' clocks, to find when old messages can no longer arrive.
-            questions: makes the questions about keys of some partitions.
-            allowance: the minimum rate, whatever the pacer allows.
+            questions: makes the object that asks other nodes about the keys of some partitions.
+            allowance: the minimum rate of collection, which holds even if the pacer allows less.
         """
         self.cross_region_proofs: list[Callable[[bytes], SharedBucketCheck | None]] = []
         self.waiting_for = Counter[SharedBucketCheck | None]()
@@ -286,9 +286,9 @@ class TombstoneCollector(Part):
         async for partition, page in self._paced(partitions):
             if not (listed := self._store.keys_in(page)):
                 continue
-            # A pass over millions of keys must switch to each newly settled clock round. Compared
-            # with an old round, writes of other keys or a restart make every key look recently
-            # changed (`stores/removal_tracker.py`).
+            # A pass over millions of keys must switch to each newer clock poll whose grace period
+            # has passed. Compared with an old poll, writes of other keys or a restart make every
+            # key look recently changed (`stores/removal_tracker.py`).
             for proof, check in [*checks.items()]:
                 if check is None or check.settled is not (proof or self._rounds).settled:
                     await finish(proof)
@@ -296,8 +296,8 @@ class TombstoneCollector(Part):
             by_proof = defaultdict[SharedBucketCheck | None, dict[bytes, bytes]](dict)
             for storage_key, key in listed.items():
                 by_proof[self._proof_of(key)][storage_key] = key
-            # Fix each proof's clock round before any await, so that the round is not newer than the
-            # region config by which `_proof_of` chose the proof.
+            # Fix the clock poll of each cross-region check before any await, so that the poll is
+            # not newer than the region config by which `_proof_of` chose the check.
             checks |= {one: self._begin(one, partitions) for one in by_proof if one not in checks}
             for proof, keys in by_proof.items():
                 left[proof] += len(keys)
@@ -326,7 +326,7 @@ class TombstoneCollector(Part):
     ) -> _CollectionBatch | None:
         """Start a batch of keys to collect; None while the grace period has not passed.
 
-        `proof` is that of a shared bucket, or None for keys of this region only.
+        `proof` is the cross-region check of a shared bucket, or None for keys of this region only.
         """
         if (settled := (proof or self._rounds).settled) is None:
             return None
@@ -334,7 +334,7 @@ class TombstoneCollector(Part):
         return _CollectionBatch(questions, settled, [])
 
     async def _paced(self, partitions: Iterable[int]) -> AsyncIterator[tuple[int, DuePage]]:
-        """The dead keys of some partitions, read page by page with pauses."""
+        """The deleted or expired keys of some partitions, read page by page with pauses."""
         checked = 0
         for partition in partitions:
             after, more = b"", True
@@ -354,7 +354,7 @@ class TombstoneCollector(Part):
         return NEVER_MS
 
     def _require(self, keys: Mapping[bytes, bytes], check: _CollectionBatch) -> None:
-        """`StepRunner.require_cached` for the objects that `_collectable` reads."""
+        """Raise `PageMiss` unless the objects that `_collectable` will read are cached."""
         if self._steps.may_restart:
             settling = self._watch.recently_removed_keys(keys, check.settled.clocks[self._view.me])
             self._steps.require_cached(Table.OBJECTS, [one for one in keys if one not in settling])

@@ -12,15 +12,15 @@ from dynamo.node.tombstones.collector import SWITCHED_OFF, TombstoneCollector
 PAUSE_S_MIN: Final = 5.0
 PAUSE_S_MAX: Final = 60.0
 ENTRIES_PER_PAUSE_S: Final = 20_000
-"""The pause between passes grows by a second per this many keys with a TTL, as all are read."""
+"""The pause between scans grows by a second per this many keys with a TTL, as a scan reads all."""
 
 COUNTED_ENTRIES: Final = 20_000
 """With more keys that have a TTL, the expired ones are estimated from a sample of this size."""
 
 SKIPS_MAX: Final = 12
-"""How many passes in a row may be skipped while no key is due.
+"""How many scans in a row may be skipped while no key has expired.
 
-The limit exists because a pass misses entries that are still being committed.
+The limit exists because a scan misses entries that are still being committed.
 """
 
 
@@ -28,7 +28,7 @@ class ExpiredKeyCollector(TombstoneCollector):
     """Collects the expired keys of the partitions that this node owns.
 
     Attributes:
-        waiting: the expired copies on this node at its last pass, whoever has to collect them.
+        waiting: the expired copies that the last scan found here, whichever node must collect them.
     """
 
     waiting = ExpiredKeys()

@@ -1,9 +1,9 @@
-"""Drops the values that a delete hides although their writes have recorded no conflict policy.
+"""Drops the values that a delete hides, in keys that were written without their conflict policy.
 
-Such a key, written by a release up to 0.5.0, reads as deleted only while its bucket shows one value
-(`core/objects/conflicts.py`). The daily scan finds it, and marks the hidden values as replaced.
-Repair spreads that, and the key is then dead under every policy, and collected. No new dot is made,
-so no write that this node has not seen is affected.
+Such a key, written by a release up to 0.5.0, reads as deleted only while its bucket has no siblings
+(`core/objects/conflicts.py`). The scrubber's daily scan finds it, and marks the hidden values as
+replaced. Repair spreads that, and the key then counts as deleted under every policy, and is
+collected. No new dot is made, so no write that this node has not seen is affected.
 """
 
 from contextlib import suppress
@@ -22,7 +22,7 @@ from dynamo.storage.objects import ObjectStore
 async def drop_hidden_values(
     view: ClusterView, time: ClusterTime, objects: ObjectStore, key: bytes, encoded: bytes | None
 ) -> None:
-    """Check the durable state of an encoded key, for the scrubber. Raises what a merge raises."""
+    """Mark a key's values as replaced if a delete hides them. Raises what a merge raises."""
     if not encoded or has_one_sibling(encoded):
         return
     with suppress(CodecError):  # reads report a malformed value

@@ -35,7 +35,7 @@ _REASONS: Final = {
 
 
 class CollectableKey(NamedTuple):
-    """A deleted key that its owner is ready to collect.
+    """A deleted key that the first primary of its partition is ready to collect.
 
     Attributes:
         key: encoded.
@@ -79,7 +79,7 @@ class TombstoneQuestions:
             view: the cluster.
             send: sends a request to a node, also to this one.
             partitions: partitions that this node owns.
-            settled: the round since which no value may have been removed.
+            settled: the clock poll that began the grace period, in which no value may be removed.
             call_timeout_s: time limit for an answer.
         """
         self._view = view
@@ -120,7 +120,7 @@ class TombstoneQuestions:
                 keys, digests = keys[end:], digests[end:]
 
     async def _find_holders(self) -> dict[int, list[NodeId]]:
-        """The nodes that may hold anything in each partition, including those without an answer."""
+        """By partition, the nodes that may hold data in it, including those that did not answer."""
         requests = {
             node: TombstonePartitions(self._partitions, *since)
             for node, since in self._settled_round.clocks.items()
@@ -177,7 +177,7 @@ class TombstoneQuestions:
         """Tell nodes to remove dead keys. Returns the keys that some node may still hold.
 
         Nodes that do not answer in time are asked again. Otherwise anti-entropy would return the
-        tombstone to the nodes that have collected it, and all waits would start again.
+        tombstone to the nodes that have collected it, and the grace period would start again.
         """
         kept: set[bytes] = set()
         for _ in range(COLLECT_TRIES):

@@ -1,9 +1,7 @@
-"""Asks all nodes for their clocks, to find the time before which nothing can have an effect any
-more.
+"""Polls the clocks of all nodes, to find when no old message can have an effect any more.
 
-The questions name no keys, as the result holds for all keys at once. RCU calls this a grace period:
-at its end, everything that was begun before it is finished everywhere. `collector.py` has the
-proof.
+The polls name no keys, as the result holds for all keys at once. RCU calls this a grace period: at
+its end, everything that was begun before it is finished everywhere. `collector.py` has the proof.
 """
 
 import asyncio
@@ -51,9 +49,9 @@ class ClockPoller(Part):
     """Polls the clocks of all nodes, to tell when the grace period for tombstones has passed.
 
     Attributes:
-        settled: the newest round with the property that everything begun before its end is finished
-            on all nodes; None if there is none.
-        obstacle: the reason why the last round was not answered by all nodes; "" if it was.
+        settled: the newest poll whose grace period has passed, so that everything begun before its
+            end is finished on all nodes; None if there is none.
+        obstacle: why the last poll was not answered by all nodes; "" if it was.
     """
 
     def __init__(

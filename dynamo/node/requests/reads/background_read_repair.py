@@ -5,8 +5,8 @@ other reads. If it differs from what the read returned, all primaries are read a
 every read compares every primary that can be reached. Only the checks of the last `DELAY_S` are
 lost when the coordinator's process exits.
 
-The checks also measure the peers that reads avoid, so that one which has recovered is asked again.
-Without read repair they are sent for that alone, without keys.
+The checks also measure the latency of peers that reads avoid, so that a peer which has recovered is
+asked again. If read repair is off, they are sent without keys, for this measurement alone.
 """
 
 import asyncio

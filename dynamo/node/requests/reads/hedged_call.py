@@ -1,6 +1,6 @@
-"""One message of reads to one peer, which tells its batch when the answer is later than usual.
+"""A batch of reads to one peer, with a timer that reports a late answer, for hedged requests.
 
-The reads of the message share the timer, and give one sample of the peer's latency.
+The reads of the batch share the timer, and give one sample of the peer's latency.
 """
 
 from collections.abc import Callable
@@ -37,7 +37,7 @@ class HedgedCall:
 
         Args:
             ctx: the node that coordinates.
-            latencies: give the time to wait, and get the sample.
+            latencies: say how long to wait for the peer, and record how long it took.
             node: the peer.
             on_answer: gets a valid answer and its arrival time, also after the deadline.
             on_failure: gets the error instead.

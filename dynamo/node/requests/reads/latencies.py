@@ -1,4 +1,4 @@
-"""How quickly each peer has answered reads lately, and so which ones a read asks. Pure.
+"""Tracks each peer's recent read latency, to choose the replicas that a read asks. Does no I/O.
 
 Peers are ranked by the 95th percentile, which is also how long a read waits before it asks others.
 A peer that is quick on average but often stalls is therefore avoided.
@@ -30,7 +30,7 @@ class ReplicaChoice(NamedTuple):
 
     Attributes:
         source: is asked for the object; this node if it is a primary.
-        witnesses: are asked for their clocks.
+        witnesses: are asked only for their vector clocks of the key.
         spares: are not needed for the quorum.
     """
 
@@ -86,7 +86,7 @@ class PeerLatencies:
             self._choices.clear()
 
     def choose(self, slots: tuple[Slot, ...], needed: int) -> ReplicaChoice | None:
-        """Whom to ask for `needed` answers; None if there are stand-ins, or too few nodes."""
+        """Choose the replicas to ask for `needed` answers; None with stand-ins or too few nodes."""
         try:
             return self._choices[slots, needed]
         except KeyError:
@@ -101,7 +101,7 @@ class PeerLatencies:
     def choose_among(
         self, slots: tuple[Slot, ...], needed: int, counting: Set[NodeId]
     ) -> ReplicaChoice | None:
-        """As `choose`, when only the nodes in `counting` count. None if a slow peer is needed."""
+        """As `choose`, with a quorum of the nodes in `counting`; None if that needs a slow peer."""
         if (free := self.choose(slots, needed)) is None:
             return None
         ranked = [free.source, *free.witnesses, *free.spares]

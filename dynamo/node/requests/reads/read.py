@@ -149,7 +149,7 @@ class Read:
         Args:
             began_s: its start, by the stopwatch.
             object_from: the nodes that were or are to be asked for the object.
-            answers: the states and clocks that it has got, and when.
+            answers: by node, the state or clock that the batch has received, and its arrival time.
             unasked: the peers to ask now.
         """
         self._asked_s = dict.fromkeys(unasked, self._began_s)
@@ -239,7 +239,10 @@ class Read:
             self._repair_primaries()
 
     def _count_refilling_nodes(self) -> QuorumVerdict:
-        """The verdict if they stand in. They come last, so it waits for all other nodes."""
+        """The quorum verdict if nodes that are rebuilding a lost disk count as stand-ins.
+
+        They are the last resort, so the verdict is pending until all nodes have answered.
+        """
         if not self._tally.all_replied:
             return QuorumVerdict.PENDING
         for node in self._refilling_nodes & self._copies.clocks.keys():

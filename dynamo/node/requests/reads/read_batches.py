@@ -110,7 +110,7 @@ class ReadBatches:
         self._read_repair = BackgroundReadRepair(ctx, view, time, senders, self._latencies)
 
     def begin(self, requests: list[AnyKeyRequest]) -> None:
-        """Take steps 1 and 2 for a batch. Steps 3 and 4 follow as the peers answer."""
+        """Choose and ask the replicas (steps 1, 2). Steps 3 and 4 follow as the peers answer."""
         self._ask_replicas(self._choose_replicas(requests))
 
     # -- 1. choose R primaries from the key's preference list (4.3) --------------------------------
@@ -233,7 +233,7 @@ class ReadBatches:
     ) -> FallbackReason | None:
         """Record a replica's object or clock. Returns why the read needs the slow path, if it does.
 
-        `data` is None if the replica could not show its copy in a batch.
+        `data` is None if the replica skipped this key in its batched reply.
         """
         if data is None:
             is_large = node != read.me or self._replica.fetcher.is_large(read.request.encoded)
@@ -309,7 +309,7 @@ class ReadBatches:
         self._ask_peers(spare_questions)
 
     def hedge(self, read: _BatchedRead, late: NodeId, questions: list[_Question]) -> None:
-        """Add a question for a spare primary, because the node `late` takes longer than usual.
+        """Append a request to a spare primary to `questions`, as the node `late` is overdue.
 
         While the partition moves, a spare's answer may not count, so the slow path takes over.
         """
@@ -326,7 +326,7 @@ class ReadBatches:
         questions.append(_Question(spares[0], read, wants_object=is_source))
 
     def _on_deadline(self, questions: list[_Question]) -> None:
-        """The earliest deadline has passed. Fall back: the slow path has a deadline per key."""
+        """At the earliest deadline, move all reads to the slow path, which times each key."""
         for question in questions:
             if question.read.is_open:
                 self.hand_over_to_slow_path(question.read, FallbackReason.LATE, needs_object=False)

@@ -3,10 +3,10 @@
 The primaries are asked first, then all nodes, for the clocks of their copies and hints. Copies with
 unseen writes are fetched. The search ends when the merge has seen the session's dots.
 
-A key that was collected never shows its dots again. So the search also ends when they cannot be
-anywhere: if k of N primaries have stored them, any N - k + 1 primaries include one of those.
-Otherwise all nodes must have answered, and twice, since a hint may have gone from one that was
-asked late to one that was asked early.
+A key whose tombstone was collected never shows its dots again. So the search also ends when they
+cannot be anywhere: if k of N primaries have stored them, any N - k + 1 primaries include one of
+those. Otherwise all nodes must have answered twice, since a hint may have moved from a node that
+was asked late to one that was asked early.
 
 The other regions of a shared key are searched at the same time, and all must answer likewise. They
 are not asked if this region has stored the dots: a shared key is collected in all regions at once.
@@ -46,7 +46,7 @@ Abroad = Mapping[str, Callable[[], Awaitable[Siblings]]]
 def home_region_id(view: ClusterView, key: bytes) -> bytes:
     """The id by which a session token records that this region has stored a key.
 
-    Empty if the key's bucket is not shared with other regions, or the level is too low.
+    Empty if the key's bucket is not shared with other regions, or the feature level is too low.
     """
     region_config = view.regions.region_config
     if view.level < Feature.REGIONAL_TOKENS.level or not key.startswith(region_config.prefixes):

@@ -1,4 +1,4 @@
-"""Completes the context of a write that names only the heads of the key's history.
+"""Expands a client's shortened causal context to all the writes (dots) that it stands for.
 
 A key's clock has an entry for each actor that wrote it, and each start of a node is a new actor.
 After thousands of restarts the complete clock does not fit into a header. So clients get only the
@@ -12,9 +12,9 @@ Its write is stored with the context {a: 1, b: 1}, so it also replaces x on a re
 
 The write then replaces everything that its client was shown as live or gone, and no other value:
 
-1. A node that has seen a write also knows that the values replaced by it are gone. Both facts were
-   stored in one state, and states are sent and stored complete. Contexts are complete when they are
-   written with, so clients do not separate the two facts either.
+1. A node that has seen a write also knows that the values replaced by it are gone. Both were stored
+   in one state, and states are sent and stored complete. A context is expanded before it is used,
+   so a client's write does not separate the two either.
 2. Each value that was gone in the state shown had been replaced by a write seen there. If that
    write's value was gone too, it had been replaced by a further write, and so on up to a live
    value. The heads cover the live value.
@@ -66,7 +66,7 @@ class ContextExpander:
     async def expand(
         self, key: bytes, heads: ShortContext, slots: Iterable[Slot], timeout_s: float
     ) -> Context:
-        """All dots, live or gone, that the client with these heads was shown.
+        """Expand a client's shortened context to all dots, live or replaced, that it has seen.
 
         Args:
             key: encoded.
@@ -88,7 +88,7 @@ class ContextExpander:
         slots: list[Slot],
         timeout_s: float,
     ) -> DottedVersionVector:
-        """Merge the clocks of other nodes into `clock`, until it has seen the heads."""
+        """Merge the clocks of other nodes into `clock`, until it covers the client's context."""
 
         def merge(_: NodeId, reply: CopyReply | DynamoError) -> bool:
             nonlocal clock

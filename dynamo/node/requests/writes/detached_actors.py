@@ -1,7 +1,8 @@
 """Versions of detached writes: writes coordinated by a node that holds no copy of the key.
 
-They happen while no primary can be reached. A dot declares the earlier dots of its actor gone,
-unless its state has their values (`core/versioning/siblings.py`). So there are two kinds of actors:
+They happen while no primary can be reached. A dot is an actor (a writer's id in the vector clock)
+and a counter. It marks the actor's earlier dots as replaced, unless its state still has their
+values (`core/versioning/siblings.py`). So there are two kinds of actors:
 
 * A write that replaces all values of its key may as well replace this node's earlier ones. All such
   writes of a process share one actor, and need no memory. Deletes and values that expire are left
@@ -34,7 +35,7 @@ class _DetachedWrites(NamedTuple):
     Attributes:
         actor: the actor of their dots.
         state: encoded.
-        is_sent_again: a write that changed nothing has sent this state too.
+        is_sent_again: a later write changed nothing, and so has sent this same state again.
     """
 
     actor: Actor
@@ -69,7 +70,7 @@ class DetachedActors:
         return after
 
     def write(self, key: bytes, make_state: MakeState) -> Siblings:
-        """The same for a write that keeps concurrent values."""
+        """Make a write that keeps concurrent values, and remember it. Returns the state to send."""
         before = self._writes.get(key) or _DetachedWrites(self._draw_actor(), b"")
         state, actor = decode_siblings(before.state), before.actor
         after = make_state(state, actor, 0)

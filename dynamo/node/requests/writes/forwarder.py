@@ -138,7 +138,7 @@ class WriteForwarder:
         If a primary reaches too few replicas, the next one is asked, because it may reach more.
 
         Raises:
-            PlacementPassed: the key has other primaries by now; nothing was stored.
+            StaleEpoch: the key has other primaries by now; nothing was stored.
             Overloaded: the primaries have too much to do. A strict write is offered to only two,
                 since its quorum needs one of them anyway. Definite: the write was not tried.
             QuorumError: every primary that can be reached reaches too few replicas.

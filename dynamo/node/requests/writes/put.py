@@ -1,4 +1,4 @@
-"""What makes a write a put: its value replaces what its context covers (Dynamo 4.4).
+"""The steps that are specific to a put, whose value replaces what its context covers (Dynamo 4.4).
 
 An ordinary PUT takes the paper's four steps in `write_batches.py`, which calls the small methods of
 `PutSteps`. `PutSteps.run` is the slow path: the same steps for one key, if anything is unusual. A
@@ -79,7 +79,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         #    can be reached, this node coordinates, so that the key is always writeable.
         if request.forwarded is None and await self._forward(request):
             return
-        if request.error is not None:  # set by a batch that had only this key request
+        if request.error is not None:  # a batch with only this request has failed; raise its error
             request.result()
         if not isinstance(request.phase, WritingPhase):  # otherwise a batch has done steps 2 and 3
             put = request.change
@@ -164,7 +164,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
     async def expand_context(
         self, key: bytes, context: Context, quorum: WriteQuorum, deadline_s: float
     ) -> Context:
-        """A client's context with the dots that it leaves out, if it names only `ShortContext`."""
+        """Add the dots that a client's `ShortContext` leaves out. Other contexts stay the same."""
         if not isinstance(context, ShortContext):
             return context
         ctx = self._ctx

@@ -1,11 +1,10 @@
 """Makes the new state of a key for each write that this node coordinates.
 
 Usually the new state continues from the node's own copy of the key, and is stored there. A detached
-write (`detached_actors.py`) continues from all that the node knows of the key, and is only sent. It
-is for nodes that hold no copy, or whose disk hangs, and for a while after the own copy failed to
-store something: a dot that follows a state that may be lost needs a new actor
-(`core/versioning/actors.py`), and while a disk is full, each write would add a clock entry that
-stays forever.
+write (`detached_actors.py`) continues from all that the node knows of the key, and is only sent to
+others. It is used if the node holds no copy, if its disk hangs, and for a while after a local
+commit has failed. The reason for that pause: a write that follows a possibly lost state needs a new
+actor (`core/versioning/actors.py`), so on a full disk each write would add a permanent clock entry.
 
 `state_after` makes the state in both cases. What the write replaces follows from the bucket's
 policy and everything that this node holds of the key: its own copy and its hints.
@@ -69,8 +68,9 @@ class PutChange(Struct):
     Key and value are encoded.
 
     Attributes:
-        is_blind: `context` is the node's own, so it does not show what the client has seen.
-        hidden: what it has replaced, unknown to its client (`core/objects/hidden_writes.py`).
+        is_blind: the client sent no context, so `context` does not show what it has seen.
+        hidden: the values that it replaced and its client never saw
+            (`core/objects/hidden_writes.py`).
     """
 
     key: bytes
@@ -82,7 +82,7 @@ class PutChange(Struct):
 
     @property
     def replaces_all_values(self) -> bool:
-        """Whether it replaces all that its coordinator holds, by a value that never expires."""
+        """Whether it replaces all values that its coordinator holds by one that never expires."""
         may_die = is_tombstone(self.value) or needs_level_2(self.value)
         return self.conflicts is not Conflicts.SIBLINGS and not may_die
 
@@ -136,7 +136,7 @@ class VersionGenerator:
 
         Raises:
             BadRequest: the key would have too many siblings, or too large ones.
-            NotReady: it is a touch, and the own copy is behind.
+            NotReady: it only changes the TTL (a touch), and this node's copy is behind.
         """
         value, context, held = put.value, put.context, state
         if is_touch(value):
@@ -212,7 +212,7 @@ class VersionGenerator:
 
         Raises:
             BadRequest: the key would have too many siblings, or too large ones.
-            NotReady: it is a touch.
+            NotReady: it only changes the TTL (a touch), which needs a local copy.
             DynamoError: raised by `check`.
         """
         if is_touch(put.value):
@@ -234,7 +234,7 @@ class VersionGenerator:
     ) -> bytes:
         """As `state_without_local_copy`, for any change of the `known` state of an encoded key.
 
-        Unless it `replaces_for_good`, its result stays in memory for the next change to start from.
+        Unless `replaces_for_good` is set, the result stays in memory as the next change's base.
         """
         for listener in self.on_detached:
             listener(key)

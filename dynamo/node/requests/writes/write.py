@@ -14,11 +14,11 @@ answer. Then C times out. The stand-in D is sent the write, and keeps it as a hi
 An overloaded node is replaced only if the quorum would be lost otherwise. A stand-in has to store
 the write and later hand it over, which is additional work while there is too much already. A
 primary that refuses because its placement epoch differs is never replaced: reads still reach that
-primary, so they would not ask its stand-in. This node's own disk gets a stand-in when it has taken
-as long as a peer may, and still counts if it answers later.
+primary, so they would not ask its stand-in. If this node's own commit takes longer than the replica
+timeout, a stand-in is asked too, and the commit still counts if it ends later.
 
-A node that refuses for a temporary reason is asked again: a stand-in after a burst of writes, and
-others as `WriteHooks` say.
+A node that refuses for a temporary reason is asked again: a stand-in that a burst of writes has
+overloaded, and other nodes if `WriteHooks` say so.
 
 If this node is a stand-in itself and has no free space for the hint, the next stand-in takes its
 place before anything is sent. If there is none and the other nodes are too few, the write is
@@ -149,8 +149,8 @@ class Write:
         self._replies: Replies = {}
         self._trace_recorder = trace_recorder
         self._state = self._condition = b""
-        # Whether the write is certainly stored nowhere: no failure so far has left that open, and
-        # no hint was stored.
+        # Whether the write is certainly stored nowhere: every failure so far was definite, and no
+        # hint was stored.
         self._is_definite = True
         self._hints_awaited = 0
         self._counts_own_copy = False
@@ -173,7 +173,7 @@ class Write:
 
     @property
     def is_at_stand_ins_only(self) -> bool:
-        """Whether no primary has made the write, and none has stored it so far."""
+        """Whether the coordinator is not a primary, and no primary has stored the write so far."""
         took_part = {self._ctx.me, *self._tally.good}
         return took_part.isdisjoint(self._preference.primaries)
 
@@ -184,7 +184,7 @@ class Write:
 
     @property
     def is_stored_nowhere(self) -> bool:
-        """Whether all nodes have surely refused it, and the copy that it was made from has too."""
+        """Whether every node has definitely refused the write, the coordinator included."""
         return self._counts_own_copy and self._is_refused_by_all
 
     @property
@@ -237,9 +237,7 @@ class Write:
     def continue_from_batch(
         self, state: bytes, began_s: float, stored: Replies, condition: bytes = b""
     ) -> None:
-        """Instead of `start`: continue a write that a batch has sent, and some nodes have
-        stored.
-        """
+        """Instead of `start`: continue a write that a batch has sent, with its acks so far."""
         self._state, self._condition, self._began_s = state, condition, began_s
         self._counts_own_copy = True
         for node in self._waiting.keys() & stored.keys():
@@ -410,7 +408,7 @@ class Write:
             self._keep_hint(primary)
 
     def on_own_disk_late(self) -> None:
-        """Ask a stand-in beside this node, if its own answer is still missing."""
+        """Ask a stand-in too, if this node's own commit has not finished yet."""
         me = self._ctx.me
         is_awaited = me in self._waiting and me not in self._replies and not self.done.done()
         if is_awaited and self._ctx.loop.time() <= self._replaces_until_s:
