@@ -7,7 +7,7 @@ local format, sub = string.format, string.sub
 
 local RANGE = 2 ^ 32
 
--- An argument from 0 to 2^32 - 1. The sum rounds it, and has its bits at the end of the mantissa.
+-- An argument as an unsigned 32-bit number. Adding 2^52 + 2^51 rounds it into the low bits.
 local function unsigned_at(name, at, ...)
   local number = box.number_at(name, at, ...)
   if number - number ~= 0 then return 0 end
@@ -19,7 +19,7 @@ local function signed(number)
   return number < RANGE / 2 and number or number - RANGE
 end
 
-local COMMON = { [0] = 0 } -- of two hexadecimal digits, at 16 times the one plus the other
+local COMMON = { [0] = 0 } -- the bitwise AND of hexadecimal digits a and b, at index 16 * a + b
 for at = 1, 255 do
   local one, other = floor(at / 16), at % 16
   COMMON[at] = one % 2 * (other % 2) + 2 * COMMON[floor(one / 2) * 16 + floor(other / 2)]

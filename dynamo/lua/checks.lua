@@ -1,6 +1,6 @@
--- Reads the arguments of a library function as Lua's functions in C do, with their errors.
+-- Checks and converts a library function's arguments as Lua's C functions do, with the same errors.
 --
--- Each takes the name of the function, a position, and all its arguments.
+-- Each check takes the function's name, the argument's position, and all the arguments.
 
 local box = ...
 

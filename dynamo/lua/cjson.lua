@@ -1,4 +1,4 @@
--- The library `cjson` with its default settings. It is written in Lua, so that the hook runs.
+-- The library `cjson` with its default settings. It is in Lua, so that the CPU limit's hook runs.
 -- No pattern here backtracks.
 
 local box = ...
@@ -62,8 +62,8 @@ end
 
 -- Decoding ------------------------------------------------------------------------------------
 
--- A reader takes a text and a position. It returns the kind of the token there, by the name that
--- errors give it, and its value and the position behind it. An error is a kind without those.
+-- A reader takes a text and a position. It returns the token's kind, as error messages name it, its
+-- value and the position after it. On an error it returns only the error's text and position.
 local READERS = {}
 
 for mark, kind in pairs({
@@ -82,7 +82,7 @@ local function utf8(code)
   return char(0xfe - 2 * lead_max + code) .. tail
 end
 
--- The character of a `\u` escape, and the position behind it.
+-- The character of a `\u` escape, and the position after it.
 local function unicode(text, at)
   local code = tonumber(match(text, "^\\u(%x%x%x%x)", at) or "", 16)
   if not code then return nil end
@@ -107,7 +107,7 @@ READERS[byte('"')] = function(text, at)
   return "T_STRING", concat(parts), behind + 1
 end
 
--- As C's strtod, this takes the longest beginning that is a number: also 0x1f, inf and nan.
+-- Like C's strtod, this reads the longest prefix that is a number, including 0x1f, inf and nan.
 local function read_number(text, at)
   local word = match(text, "^[%w.+-]*", at)
   for length = #word, 1, -1 do

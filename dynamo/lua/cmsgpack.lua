@@ -100,7 +100,7 @@ end
 
 -- Unpacking -----------------------------------------------------------------------------------
 
--- An input is a table with a text, and the number of its bytes that are read.
+-- `input` is a table of `text`, and `read`: the number of bytes consumed so far.
 local function take(input, size)
   input.read = input.read + size
   if input.read > #input.text then fail("Missing bytes in input.") end

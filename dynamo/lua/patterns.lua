@@ -1,7 +1,7 @@
 -- `string.find`, `match`, `gmatch` and `gsub` (Lua 5.1 Reference Manual, 5.4.1).
 --
--- A pattern can take exponential time, and no hook runs inside C. So this matcher is written in
--- Lua. It leaves to C only what takes linear time: to look at the characters of one class.
+-- A pattern can take exponential time, and the CPU limit's hook does not run inside C. So this
+-- matcher is in Lua. It leaves to C only what takes linear time: scanning for one character class.
 
 local box = ...
 
@@ -10,8 +10,8 @@ local byte, char, find, match, sub = string.byte, string.char, string.find, stri
 local concat, max, min = table.concat, math.max, math.min
 
 local CAPTURES_MAX = 32
-local SOUGHT_BYTES_MAX = 16 -- of a string or a class; C may compare all at each place of a text
-local OPEN, POSITION = -1, -2 -- in place of the length of a capture
+local SOUGHT_BYTES_MAX = 16 -- longest string or class left to C, which may compare all at each byte
+local OPEN, POSITION = -1, -2 -- special capture lengths: not closed yet, or a position capture `()`
 
 -- Parsing -------------------------------------------------------------------------------------
 
@@ -26,7 +26,7 @@ local function members(class)
   })
 end
 
--- Where the class ends that begins at `at`.
+-- The last position of the character class that begins at `at`.
 local function end_of_class(pattern, at)
   local first = sub(pattern, at, at)
   if first == "%" and at == #pattern then fail("malformed pattern (ends with '%')") end
@@ -39,7 +39,7 @@ local function end_of_class(pattern, at)
   return at
 end
 
--- The item that begins at `at`: its kind, what that needs, and where the next one begins.
+-- Parses the pattern item at `at`: its kind, its parameters, and where the next one begins.
 local function parsed(pattern, at)
   local first, second = sub(pattern, at, at), sub(pattern, at + 1, at + 1)
   if first == "" then return { kind = "done" } end
@@ -69,7 +69,7 @@ end
 
 -- A search is a table: text, pattern, the items that are parsed so far, and `count` captures with
 -- their starts and lengths. Each of these functions takes it, an item and a position in the text.
--- It returns the position behind a match of this item and all later ones, or nil.
+-- It returns the position after a match of this item and all later ones, or nil.
 local by_kind = {}
 
 local function from(search, item_at, at)
@@ -169,7 +169,7 @@ local function new_search(text, pattern, may_anchor)
   return { text = text, pattern = pattern, is_anchored = is_anchored, items = {}, starts = {}, lengths = {} }
 end
 
--- Finds the first match from `at` on. Returns where it begins, and the position behind it.
+-- Finds the first match from `at` on. Returns where it begins, and the position after it.
 local function next_match(search, at)
   while at and at <= #search.text + 1 do
     search.count = 0

@@ -22,7 +22,7 @@ local function command(...)
     size = size + #word
   end
   box.require_size(size)
-  return box.python("call", words) -- as arguments, 8,000 would leave lupa no stack
+  return box.python("call", words) -- one table, since 8,000 arguments would overflow lupa's stack
 end
 
 local function tagged(tag, ...)

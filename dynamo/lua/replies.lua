@@ -82,7 +82,7 @@ local function encoded(returned, protocol)
   return concat(pieces)
 end
 
--- The text of an error. It runs without the hook, so it calls no metamethod of the script.
+-- The text of an error. The CPU limit is off here, so it calls no metamethod of the script.
 local function described(failure)
   if type(failure) ~= "table" then return one_line("ERR " .. tostring(failure)) end
   return one_line(field(failure, "err", "string") or "ERR unknown error")

@@ -1,10 +1,10 @@
--- What a script sees, and what bounds it. Returns the functions that compile and run one.
+-- The globals that a script sees, and its limits. Returns the functions that compile and run one.
 --
 -- 1. A script reaches only the names in `globals`, and can change none of them (`standard.lua`). So
 --    it has no files, no Python and no `load`, and leaves nothing behind for the next one.
 -- 2. A hook reads the CPU clock every few instructions, as one of them can copy megabytes.
--- 3. No hook runs inside C. So each function of C here takes time in proportion to the memory in
---    use at most; the others are written in Lua, have their arguments checked, or are left out.
+-- 3. No hook runs inside C. So each C function offered here takes at most time linear in the memory
+--    in use; the others are rewritten in Lua, have their arguments checked, or are left out.
 -- 4. The allocator bounds the memory. It must not fail while Python is on the stack, since Lua's
 --    error would jump over Python's frames. So Python is called only while much memory is free.
 -- 5. `abort` ends a script for good: its `pcall` and `xpcall` raise that error again.
@@ -48,14 +48,14 @@ function box.require_size(size_bytes)
   if size_bytes > BYTES_MAX then abort(TOO_LARGE) end
 end
 
--- Raises an error again that a script must not catch.
+-- Re-raises an error that a script must not catch: an abort, or lack of memory.
 function box.require_catchable(failure)
   if aborted or failure == "not enough memory" then abort(TOO_LARGE) end
 end
 
 function box.refuse(why) abort("UNSUPPORTED " .. why) end
 
--- Stands in for a function that only Redis has.
+-- A stub for a function that Redis has and this store lacks. Calling it aborts the script.
 function box.missing(name)
   return function() box.refuse("scripts have no " .. name) end
 end
@@ -77,7 +77,7 @@ local function line_of_script(skips_c)
   return find(running, "\n", 1, true) and "?" or 1
 end
 
--- Raises an error of a library as if that were written in C.
+-- Raises a library's error with the script's line number, as a C function would.
 function box.fail(text)
   local line = line_of_script(false)
   error(line and "user_script:" .. line .. ": " .. text or text, 0)
@@ -119,7 +119,7 @@ local encoded, described = chunks.replies(box)
 
 local compiled = {} -- by source; sandbox.py discards a runtime that has grown large
 
--- Returns an error or nil.
+-- Compiles a script and caches it. Returns an error or nil.
 local function compile(source)
   local body, failure = loadstring(source, "@user_script")
   compiled[source] = body and setfenv(body, environment)

@@ -68,13 +68,13 @@ _MANY_PARAMETERS: Final = re.compile(rb"\bfunction\b[\w\s.:]*+\((?:\s*+\w++\s*+,
 
 
 class Sandbox:
-    """An `Interpreter`. One CPU clock covers all work for a script, in Lua and in Python.
+    """Runs Lua scripts, as an `Interpreter`. One CPU limit covers their work in Lua and in Python.
 
-    CPU time is converted to work steps in whole units of 10 ms, so that usual scripts take the same
-    steps on every machine, and simulations repeat.
+    CPU time is charged to a `WorkCounter` in whole units of 10 ms, so that usual scripts cost the
+    same on every machine, and simulations repeat.
 
     Attributes:
-        uncounted_s: CPU time of earlier scripts that no steps cover yet; less than 10 ms.
+        uncounted_s: CPU time of earlier scripts that is not charged yet; less than 10 ms.
     """
 
     def __init__(self) -> None:
@@ -89,7 +89,7 @@ class Sandbox:
         self._internal_error: BaseException | None = None
 
     def compile(self, source: bytes, work: WorkCounter) -> None:
-        """Raise a `Failure` unless this is a script that can be run."""
+        """Compile a script. Raises a `Failure` if it is invalid or unsupported."""
         with self._charge_cpu_time(work):
             self._require_compiled(source)
 
@@ -178,7 +178,7 @@ class Sandbox:
         """Handle a call from Lua. Returns a value, and an error if the script must be aborted.
 
         `given` is the table of a command's words, or the text to hash.
-        It raises nothing, since the script would get the exception as an object of Python.
+        It raises nothing, since the script would receive the exception as a Python object.
         """
         self._given_bytes = 0
         try:
@@ -203,7 +203,7 @@ class Sandbox:
         return table
 
     def _reply_to_lua(self, reply: Reply) -> object:
-        """A reply as Redis gives it to a script."""
+        """Convert a reply to the Lua value that Redis would give a script."""
         self._given_bytes += _ELEMENT_BYTES + (len(reply) if type(reply) is bytes else 0)
         if self._given_bytes > BYTES_MAX:
             raise Failure(_TOO_LARGE)

@@ -1,7 +1,7 @@
 -- Lua's standard library, as far as Redis has it. Returns the globals.
 --
 -- Lua has no read-only tables. So scripts get an empty proxy for each table that they share, and
--- the functions that ignore metatables look behind it.
+-- the functions that ignore metatables are replaced by ones that read the real table.
 
 local box = ...
 
@@ -36,7 +36,7 @@ box.null = newproxy(true)
 getmetatable(box.null).__tostring = function() return "userdata: (nil)" end
 getmetatable(box.null).__metatable = false
 
--- For the other libraries: the fields of any table.
+-- For the other libraries: the real table behind a read-only proxy, or else `t` itself.
 function box.fields(t) return behind[t] or t end
 
 local globals = with(_G, "_VERSION assert error gcinfo ipairs rawequal select tonumber tostring type", {})
@@ -95,7 +95,7 @@ local function caught(ok, ...)
 end
 
 local function protected(...)
-  tick() -- at the end of the stack the hook itself fails, and that error can be caught
+  tick() -- check the CPU limit here: near a stack overflow the hook fails, with a catchable error
   return caught(pcall(...))
 end
 
@@ -155,7 +155,7 @@ local tables = with(table, "concat getn maxn setn", {})
 
 local function is_less(one, other) return one < other end
 
--- The comparison is a function of Lua in any case, so that the hook runs.
+-- The comparison is always wrapped in a Lua function, so that the CPU limit's hook runs.
 function tables.sort(...)
   local t, before = table_at("sort", 1, ...), select(2, ...)
   before = before == nil and is_less or function_at("sort", 2, ...)

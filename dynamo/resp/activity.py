@@ -33,12 +33,12 @@ class CommandUsage:
 
 
 class SlowCommand(NamedTuple):
-    """An entry of the slow log. It has no value and no password.
+    """An entry of the slow log. It stores no values and no passwords.
 
     Attributes:
         name: one word, or two for a subcommand.
         keys: the first keys or patterns, cut if they are long.
-        arguments: how many the command had.
+        arguments: how many arguments the command had.
     """
 
     number: int

@@ -1,7 +1,7 @@
 """One Redis client's socket: flow control, limits on buffered input, and closing.
 
 Many clients send a whole pipeline before they read a reply. So while a client does not read, no
-command is run, but its input is still taken, up to a bound; otherwise both sides would wait.
+command is run, but its input is still read, up to a limit; otherwise both sides would deadlock.
 """
 
 import asyncio
@@ -70,7 +70,7 @@ class ConnectionRegistry(Protocol):
 
 
 class RedisConnection(asyncio.Protocol):
-    """Feeds a `RedisSession`, and sends its replies."""
+    """One client's socket: passes its input to a `RedisSession`, and sends the replies."""
 
     client: RedisClient
     _transport: asyncio.Transport
@@ -244,7 +244,7 @@ class RedisConnection(asyncio.Protocol):
         return session.is_between_commands and (self._clients.is_stopped or not is_new)
 
     async def _answer_batch(self, session: RedisSession) -> None:
-        """Run one batch, and wait until the client takes its replies."""
+        """Run one batch of commands, and wait until the socket has accepted the replies."""
         before = session.commands
         replies = await session.answer_next_batch()
         self._totals.commands += session.commands - before

@@ -1,4 +1,4 @@
-"""Moves the clients of a Redis port to other nodes, as the cluster changes.
+"""Makes Redis clients switch to other nodes as the cluster changes, as a Sentinel does.
 
 Clients differ in what makes them move. Jedis and go-redis listen for `+switch-master`, and
 node-redis for `+sdown` and `-sdown`. redis-py, ioredis and Lettuce ask again only after a lost

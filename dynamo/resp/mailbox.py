@@ -1,7 +1,7 @@
 """The bounded output buffer of a subscriber.
 
-The messages of one event loop turn go out in one write. Messages that the socket cannot take yet
-are queued here rather than in the transport, so that all subscribers share one copy of each.
+The messages of one event loop iteration go out in one write. Messages that the socket cannot take
+yet are queued here rather than in the transport, so that all subscribers share one copy of each.
 """
 
 import asyncio
@@ -74,7 +74,7 @@ class MailboxMemory:
 
 
 class Mailbox:
-    """Writes messages to a connection, between its replies.
+    """Buffers a subscriber's pub/sub messages, and writes them between the connection's replies.
 
     Attributes:
         size_bytes: the bytes that are queued because they could not be written at once.
@@ -85,7 +85,7 @@ class Mailbox:
         self._outlet = outlet
         self._memory = memory
         self._loop = asyncio.get_running_loop()
-        self._new_pieces: list[bytes] = []  # received in this turn of the event loop
+        self._new_pieces: list[bytes] = []  # received in this iteration of the event loop
         self._waiting_pieces = deque[bytes]()
         self._written_bytes = 0  # how much of `_waiting_pieces[0]` is already written
         self._due_bytes = (
@@ -94,7 +94,7 @@ class Mailbox:
         self._is_held = self._is_closed = False
 
     def receive(self, delivery: Delivery) -> None:
-        """Queue a message, to be written in the next turn of the event loop."""
+        """Queue a message, to be written in the next iteration of the event loop."""
         protocol = self._outlet.protocol
         if (pieces := delivery.encoded.get(protocol)) is None:
             pieces = delivery.encoded[protocol] = _encode_delivery(delivery, protocol)

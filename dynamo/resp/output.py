@@ -15,7 +15,7 @@ from dynamo.resp import plans
 from dynamo.resp.commands.command import RedisClient
 
 REPLY_STEPS_MAX: Final = 2**22
-"""The most work steps for one reply, including a whole EXEC's; see `WorkBudget`."""
+"""The CPU limit for one reply, even a whole EXEC's, in `WorkBudget` steps of about 1 us."""
 
 _SMALL_BYTES: Final = 256  # replies up to this size are exempt from the memory limit
 _COPIED_BYTES_PER_STEP: Final = 1024

@@ -30,12 +30,12 @@ _ESCAPED: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\
 
 
 class CommandLimits(NamedTuple):
-    """The bounds of one command.
+    """The size limits of one command.
 
     Attributes:
-        words_max: its name and its arguments.
-        bytes_max: of all its words, each with `WORD_BYTES`.
-        line_bytes_max: of an inline command.
+        words_max: the most words, counting the name and the arguments.
+        bytes_max: the most bytes in all words, counting `WORD_BYTES` extra for each.
+        line_bytes_max: the most bytes in an inline command.
     """
 
     words_max: int
@@ -48,7 +48,7 @@ class MalformedCommand(Exception):
 
 
 class Parser:
-    """Takes bytes as they arrive, and gives out one command at a time.
+    """Parses RESP input as it arrives, and returns one command at a time.
 
     Attributes:
         command_bytes: size of the current or last command, counted as for `CommandLimits`.

@@ -1,4 +1,4 @@
-"""Runs the plans of several commands as one batch of the store."""
+"""Runs the key operations (`CommandPlan`) of several commands as one batch, and renders replies."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
@@ -15,7 +15,7 @@ from dynamo.resp.failures import reply_to
 
 
 async def run(client: RedisClient, plans: Sequence[CommandPlan]) -> Iterable[Reply]:
-    """Run the plans, and render each reply lazily. A plan's steps on one key form one update."""
+    """Run the plans, and render replies lazily. A plan's operations on a key form one update."""
     of_plans = [_key_requests(plan) for plan in plans]
     key_requests = [key_request for some in of_plans for key_request in some]
     order = None
@@ -46,7 +46,7 @@ def _render_replies(
 
 
 def join_plans(plans: Sequence[CommandPlan]) -> CommandPlan:
-    """Join plans for EXEC, which replies with all their replies, or one error if a key fails."""
+    """Combine a MULTI's plans into one, which gives all replies, or one error if a key fails."""
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
         rest = iter(outcomes)
@@ -76,7 +76,7 @@ def failure_reply(client: RedisClient, error: Failure | DynamoError) -> Failure:
 
 
 def _key_requests(plan: CommandPlan) -> list[Step]:
-    """Group a plan's steps by key.
+    """Group a plan's operations by key.
 
     Keys with a list push or a script come last, because a push waits for the writes before it. They
     are ordered by the position of their last push; without a push, of their last script.
@@ -95,7 +95,7 @@ def _key_requests(plan: CommandPlan) -> list[Step]:
 def reply_of(
     client: RedisClient, plan: CommandPlan, key_requests: Sequence[Step], done: Sequence[Done]
 ) -> Reply:
-    """The reply to a plan, given the results of its key requests."""
+    """Render a plan's reply from the results of its operations, which are grouped by key."""
     if len(done) == 1 and not isinstance(done[0], DynamoError):
         return plan.render(done[0])
     if (error := combined_error_of(key_requests, done)) is not None:

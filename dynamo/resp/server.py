@@ -25,7 +25,7 @@ class RespServer:
 
         Args:
             api: what is served.
-            clients: the connections of all front ends; whoever owns them ends them.
+            clients: the connections of all front ends. Their owner closes them, not this server.
             backlog: the most connections that wait to be accepted.
             listener: creates the listening socket; the simulation replaces it.
         """
@@ -64,7 +64,7 @@ class RespServer:
         return port
 
     async def start(self) -> None:
-        """Listen.
+        """Listen on the Redis port, and start the periodic failover check.
 
         Raises:
             StartupError: the address cannot be listened on.

@@ -55,10 +55,10 @@ _ALL_DATABASES: Final = (DATABASES[0].bucket_type, b"")
 
 
 class RedisSession:
-    """Answers what a client sends.
+    """Parses one Redis client's input, runs its commands in batches, and encodes the replies.
 
     Attributes:
-        commands: how many were answered.
+        commands: how many commands were answered.
     """
 
     def __init__(self, client: RedisClient) -> None:
@@ -89,7 +89,7 @@ class RedisSession:
 
     @property
     def has_running_operation(self) -> bool:
-        """Whether commands were taken from the input, and are not answered."""
+        """Whether commands were taken from the input, and are not answered yet."""
         return bool(self._batch or self._waiting_command)
 
     @property
@@ -105,7 +105,7 @@ class RedisSession:
 
     @property
     def is_in_multi(self) -> bool:
-        """Whether commands are being queued."""
+        """Whether the client is inside a MULTI, so that its commands are queued."""
         return self._transaction is not None
 
     @property

@@ -52,10 +52,10 @@ class BucketLimits(Struct, frozen=True):
     """A bucket's limits at a node, so that an import can check a file before it writes.
 
     Attributes:
-        level: the cluster's level. Values expire from level 2 on.
+        level: the cluster's feature level. Values can expire from level 2 on.
         is_redis_database: Redis clients use the bucket.
         members_max: the most members of one collection.
-        time_ms: the cluster's time; 0 from nodes before level 4.
+        time_ms: the cluster's time; 0 from nodes before feature level 4.
     """
 
     object_bytes_max: int

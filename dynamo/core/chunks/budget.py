@@ -22,7 +22,7 @@ TOO_MUCH_WORK: Final = f"this is too much work on a large key at once; {_REMEDY}
 
 
 class LoadBudget:
-    """The limits on work steps and loaded bytes for one attempt of an update.
+    """The limits on CPU work and loaded bytes for one attempt of an update.
 
     Attributes:
         steps_max: the value of the work counter `ChunkWorkspace.steps` above which no more chunks
@@ -30,7 +30,7 @@ class LoadBudget:
     """
 
     def __init__(self, steps: int, member_bytes_max: int) -> None:
-        """`steps` is the current `ChunkWorkspace.steps`.
+        """Start the budget at `steps`, the current value of the counter `ChunkWorkspace.steps`.
 
         A high `member_bytes_max` raises both limits.
         """

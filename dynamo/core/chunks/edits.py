@@ -15,9 +15,10 @@ from dynamo.core.chunks.workspace import ChunkWorkspace
 _ITEM_BYTES: Final = 4  # encoding overhead per item
 
 REMOVAL_BYTES: Final = 2**22
-"""Keys are removed in groups of about this size, since their paths take twice as much memory.
+"""An edit that only removes keys does so in batches of about this size, to limit memory.
 
-Other changes form one group: a later group would load the new leaves of an earlier one.
+A key's trie path takes twice the key's size. Any other edit is one batch, since a later batch would
+load the new leaves of an earlier one.
 """
 
 _Edit: TypeAlias = tuple[str, bytes, bytes | None]  # path, key, value

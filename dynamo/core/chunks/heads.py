@@ -1,8 +1,8 @@
-"""The head of a large collection: a value that has the roots of tries in place of its members.
+"""The *head* of a large collection: its stored value, which has trie roots instead of members.
 
-Such a value has the content type `CHUNKED` and the state of a data type. Its body is an array of
-two: the `TrieRoots` or nil for each incarnation, and the usual body without the members of the
-chunked ones.
+Such a value has the content type `CHUNKED` and the state of a data type. Its body is a pair: the
+`TrieRoots` or nil for each incarnation (lifetime) of the key, and the usual body without the
+members that are in chunks.
 """
 
 import struct
@@ -36,8 +36,8 @@ _length_at = struct.Struct(">I").unpack_from
 class TrieRoots(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The trie roots of one collection: its members, and an index derived from the members.
 
-    `origin` is the dot of the collection's first entry when it was chunked
-    (`datatypes/merging/deletes.py`).
+    `origin` is the dot of the collection's first entry when it was chunked. It identifies the
+    creation of the key, for deletes that cancel it (`datatypes/merging/deletes.py`).
     """
 
     members: ChunkRef | None = None
@@ -68,7 +68,7 @@ def split_head(body: bytes) -> tuple[list[TrieRoots | None], bytes]:
 
 
 def is_head(value: Value) -> bool:
-    """Whether a value refers to chunks.
+    """Whether a value is a large collection's head: it refers to chunks that hold the members.
 
     Clients cannot forge this, since they cannot write `datatype_state`.
     """

@@ -17,12 +17,12 @@ _Pair: TypeAlias = tuple[bytes, bytes]
 
 
 def count_items(trie: Trie) -> int:
-    """The number of items."""
+    """The number of items in a trie."""
     return 0 if trie is None else trie.count
 
 
 def value_at(workspace: ChunkWorkspace, trie: Trie, key: bytes) -> bytes | None:
-    """The value of a key; None if it is missing."""
+    """Look up a key in a trie. Returns its value, or None if it is missing."""
     return _leaf_for(workspace, trie, key).get(key)
 
 
@@ -42,7 +42,7 @@ class TrieCursor:
 
 
 def count_below(workspace: ChunkWorkspace, trie: Trie, key: bytes) -> int:
-    """How many keys are lower than this one."""
+    """How many keys of the trie sort before `key`."""
     path, count = path_of(key), 0
     while trie is not None:
         if isinstance(chunk := workspace.load(trie), LeafChunk):

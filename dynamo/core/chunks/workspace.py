@@ -1,8 +1,9 @@
 """The chunks of one key as a request sees them: the stored ones, and the request's new ones.
 
 Most requests read a few chunks. One that has to visit many members, as a join after a long split
-does, raises `WorkSliceExceeded` before it has had any effect. Its caller runs the rest in slices,
-and repeats the request with the same `progress`, which has the result.
+does, raises `WorkSliceExceeded` before it has had any effect. Its caller runs the rest in *slices*,
+between which other tasks run, and repeats the request with the same `progress`, which has the
+result.
 """
 
 import math
@@ -32,7 +33,7 @@ A collection above twice this size is stored in chunks.
 """
 
 SLICE_STEPS: Final = 4000
-"""The steps of work (`core/support/work_units.py`) in one slice, after which long work pauses."""
+"""The work between two yields to the event loop, in steps of about a microsecond."""
 
 _T = TypeVar("_T")
 _UNUSED_PROGRESS_MAX: Final = 4
@@ -60,11 +61,12 @@ class ChunksInMemory(dict[ChunkId, bytes]):
 
 
 class WorkSliceExceeded(NotReady):
-    """Raised if a request needs more than one slice of work. The request has had no effect.
+    """Raised if a request needs too much work to run without a pause. It has had no effect.
 
     Attributes:
         workspace: holds the saved progress, for the retry.
-        slices: each `next` does a slice, and may raise `ChunksMissing` or `CodecError`.
+        slices: each `next` continues the work up to the next pause, and may raise `ChunksMissing`
+            or `CodecError`.
     """
 
     REASON: Final = "this large collection is busy with a merge or a long command; try again"
@@ -106,7 +108,7 @@ class ChunkWorkspace:
             remove the chunks that `source` can load.
         steps: the units of work done since the last yield to the event loop.
         on_lookups: called with a trie's root and the keys that will be looked up in it next, so
-            that the source can read their chunks side by side.
+            that the source can prefetch their chunks concurrently.
         budget: limits `load` while an update applies its operations.
         progress: the saved state of long computations, from which the request's retry resumes.
         searched: for each text searched for, whether each visited subtree contains it; for a leaf
@@ -219,13 +221,13 @@ class ChunkWorkspace:
 
     @property
     def is_slice_over(self) -> bool:
-        """Whether the current slice has used up its steps, so that the work should pause."""
+        """Whether `SLICE_STEPS` of work are done since the last pause, so that another is due."""
         return self.steps > SLICE_STEPS
 
     def run(
         self, work: Iterator[None], progress: RewriteProgress, *, may_pause: bool = True
     ) -> None:
-        """Run `work` to its end, or raise `WorkSliceExceeded` once it has used up one slice.
+        """Run `work` to its end, or raise `WorkSliceExceeded` when it is time to pause.
 
         `work` yields wherever it can pause, and holds only a few chunks at a time. So the budget's
         limit on bytes does not apply. Its limit on steps is checked once, before `work` begins.
@@ -233,7 +235,8 @@ class ChunkWorkspace:
         if (budget := self.budget) is not None and self.steps > budget.steps_max:
             raise BadRequest(TOO_MUCH_WORK)
         self.budget = None
-        # The slice doubles every second pause, so the work ends even if its inputs keep changing.
+        # The work allowed at a time doubles after every second pause, so the work ends even if
+        # its inputs keep changing.
         start = self.steps - self._pausable_steps
         steps_max = start + (SLICE_STEPS << progress.pauses // 2) if may_pause else math.inf
         for _ in work:

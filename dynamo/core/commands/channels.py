@@ -20,7 +20,7 @@ SCRIPT_BYTES_MAX: Final = 2**20
 """The size limit for all messages of one script, which travel with its reply."""
 
 _BYTES_PER_STEP: Final = 64
-"""Published bytes per step of work. Counting them limits all scripts of a MULTI together."""
+"""Publishing this many bytes counts as one step of CPU work, which limits a MULTI's scripts."""
 
 SENTINEL_EVENTS: Final = (
     *(b"switch-master", b"sdown", b"odown", b"sentinel", b"slave", b"slave-reconf-done"),
@@ -113,7 +113,7 @@ class ScriptChannels:
     def __init__(
         self, script: Script, subscriptions: Callable[[], ClusterSubscriptions], work: WorkCounter
     ) -> None:
-        """`subscriptions` raises `LevelTooLow` if the cluster has no channels yet."""
+        """`subscriptions` raises `LevelTooLow` if the cluster's feature level has no pub/sub."""
         self.messages: list[tuple[bytes, bytes]] = []
         self._script = script
         self._cluster_subscriptions = subscriptions
@@ -131,7 +131,7 @@ class ScriptChannels:
             raise unsupported_error(str(error)) from None
         match [words[0].lower(), *words[1:]]:
             case [b"pubsub", _, *_]:
-                # These steps are not counted, since scripts have a time limit.
+                # This CPU work is not counted, since scripts have a time limit.
                 return answer_pubsub_command(subscriptions, grants, words, WorkCounter())
             case [b"publish", channel, message]:
                 if not grants.allows_channel(Permission.PUBLISH, channel):

@@ -17,7 +17,7 @@ from dynamo.core.users.permissions import Permission
 SYNTAX: Final = "ERR syntax error"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 
-_MEMBER_STEPS: Final = 2  # the steps of work to rank or render one member
+_MEMBER_STEPS: Final = 2  # the `WorkCounter` cost of ranking or rendering one member
 _WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _REFUSALS: Final = {
     Refusal.WRONG_KIND: _WRONG_TYPE,
@@ -32,7 +32,7 @@ class Caller(Protocol):
 
     @property
     def work_counter(self) -> WorkCounter:
-        """The counter to which a command adds its steps of work."""
+        """The counter to which a command adds its CPU work."""
 
     def key(self, name: bytes) -> Key:
         """The key with this name. Raises if the caller cannot use it."""
@@ -75,7 +75,7 @@ class CommandSpec(Struct, Generic[_Caller], frozen=True):
         arity: the number of words, with the name; -n for n or more.
         needs: the permissions required on the selected database. () requires only a login, and None
             not even that.
-        plan: turns it into operations on keys.
+        plan: turns the command's words into operations on keys.
         reads_with: options that also require `riak_kv.get`, and the index where options begin.
         keys: which words are keys: the first, the last (-1 for the end), and the step. None for a
             command whose first argument is its only key, or that reads and writes no named key.
@@ -96,7 +96,7 @@ class CommandSpec(Struct, Generic[_Caller], frozen=True):
             raise wrong_arity_error(self.name)
 
     def required_permissions(self, words: Words) -> Sequence[Permission]:
-        """The permissions for these arguments."""
+        """The permissions that the command needs with these arguments."""
         needs = self.needs or ()
         if self.reads_with is None:
             return needs
@@ -184,7 +184,7 @@ def too_many_members_error() -> Failure:
 
 
 def fail_if_key_exists(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:
-    """Fails with `failure` only if the key exists, as Redis does for some bad arguments."""
+    """A command that replies `failure` only if its key exists, as Redis does for some arguments."""
     return whole_key_read_command(kind, lambda node, _: failure if node.exists else otherwise)
 
 

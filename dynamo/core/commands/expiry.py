@@ -32,7 +32,7 @@ class Expiry(NamedTuple):
 
 
 class TimeScale(NamedTuple):
-    """How a command counts time: in which unit, and from now or from 1970."""
+    """How a command gives a time: in which unit, and whether relative to now or as Unix time."""
 
     unit_ms: int
     is_from_now: bool

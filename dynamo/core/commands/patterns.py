@@ -20,7 +20,7 @@ AT_ONCE_STEPS_MAX: Final = 2**19
 """The work limit for matching the names of one hash or set, which is done without a pause."""
 
 _COMPARISONS_PER_STEP: Final = 128
-_COMPILE_STEPS: Final = 32  # steps of work to compile one byte of a pattern
+_COMPILE_STEPS: Final = 32  # the `WorkCounter` cost of compiling one byte of a pattern
 
 _TOKEN: Final = re.compile(rb"\[(\^?)((?:\\.|[^\]]-.|[^\]])*+)\]?|\\?(.)", re.DOTALL)
 _IN_CLASS: Final = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
@@ -44,7 +44,7 @@ class _Part:
 
 
 class GlobPattern:
-    """A glob pattern, which filters names and counts the steps of work that matching takes."""
+    """A glob pattern, which filters names and charges the matching to a `WorkCounter`."""
 
     def __init__(self, text: bytes, work_counter: WorkCounter) -> None:
         """Raises `Failure` if the text is too long. It is not parsed before it is needed."""
@@ -99,7 +99,7 @@ class GlobPattern:
         return max((part.comparisons for part in self._parts[1:-1]), default=0)
 
     def match_steps_max(self, name: bytes) -> int:
-        """An upper bound on the steps of work needed to match this name."""
+        """An upper bound on the `WorkCounter` cost of matching this name."""
         if len(name) < self._length_min:
             return 1
         comparisons = self._length_min + len(name) * self._comparisons

@@ -10,9 +10,9 @@ operations that it performs:
 3. Any other change may depend on what it has read, so the script has *decided*. Among concurrent
    updates of that kind only one wins, as with SET NX: the strings that they assign are stored as
    *claims* (conditional writes). So a loser's strings never replace the winner's.
-4. If rival claims are all pending, any of them may still win, whichever is visible. A script that
-   replaced them would remove the winner. So it is refused until one claim is confirmed or all have
-   lost. Claims of other regions are not rivals.
+4. If competing claims are all unconfirmed, any of them may still win, whichever is visible. A
+   script that replaced them would remove the winner. So it is refused until one claim is confirmed
+   or all have lost. Claims of other regions do not compete.
 
 A loser's other changes take effect. They remove or extend only the entries that it has read,
 because a delete spares unseen dots, and an expiry applies only to the incarnation (lifetime) of the
@@ -91,7 +91,7 @@ def sha_of(source: bytes) -> bytes:
 
 
 def require_script_count_within_limit(operations: Iterable[Operation]) -> None:
-    """Raise `BadRequest` if an update's scripts are too large. EVALSHA counts the whole source."""
+    """Raise `BadRequest` if an update's scripts are too large, counting EVALSHA's full source."""
     if sum(len(one.source) for one in operations if type(one) is Script) > _SOURCES_BYTES_MAX:
         raise BadRequest(f"a MULTI's scripts for one key have at most {_SOURCES_BYTES_MAX} bytes")
 
@@ -111,7 +111,7 @@ def run_script(
     channels = ScriptChannels(script, subscriptions, work) if subscriptions else None
     seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))
     caller = _Caller(script, draft, seed, offset_us, channels)
-    # Restored below: a script has a time limit instead of the limit on sorted members.
+    # Restored afterwards: a script has a time limit, so `RANKED_MAX` does not apply to its sorting.
     ranked = draft.ranked
     try:
         reply = interpreter.run(script, caller.call, seed, work)

@@ -27,7 +27,7 @@ def joined_values(
     """A key's siblings with all data type siblings joined into one, and the joined content.
 
     The joined value is the newest of those siblings, with the expiry of the join; its body means
-    nothing until it is `render_value`. If nothing is left of the data type, it is expired or a
+    nothing until `render_value` sets it. If nothing is left of the data type, it is expired or a
     tombstone. For a large collection, `seen` supplies the content, already joined.
 
     Raises:

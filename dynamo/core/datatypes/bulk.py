@@ -72,7 +72,7 @@ def may_be_bulk(draft: Draft, update: op.Update) -> bool:
 
 
 def extra_time_s(operations: Sequence[Operation]) -> float:
-    """The extra timeout for an update that lists many members, or pops many from a set.
+    """The extra timeout for an update that names many members, or pops many from a set.
 
     List pushes get no extra time: they are quick, and a client that gives up would repeat them.
     """
@@ -178,7 +178,7 @@ def _applied(
 
 
 def _restored(draft: Draft, operation: Operation, update: op.Update) -> Result | None:
-    """Apply a `Restore` of many members: first the empty key, then these. None for all else."""
+    """Apply a large `Restore`: create the key empty, then add its members. Otherwise None."""
     if type(operation) is not op.Restore or _count(operation) <= PLAIN_AT_ONCE_MAX:
         return None
     content, workspace = operation.content, draft.update_context.workspace
@@ -216,11 +216,11 @@ def _rewrite(
 
 
 class _MemberParts(Struct):
-    """Operations that are split by member, and what their parts have done so far.
+    """Operations that are split into one *part* per member, and the results of those parts so far.
 
     Attributes:
         by_name: each member's parts, with the indexes of their operations.
-        results: by the operation's index, the member's name and the part's index.
+        results: each part's result, by (operation's index, member's name, part's index).
         changed: the names of the members that have changed.
         grown: the largest member that has grown, encoded, for the size check.
     """
@@ -254,7 +254,7 @@ class _MemberParts(Struct):
     def apply(
         self, draft: Draft, base: ChunkedMembers, name: bytes, nodes: list[ContentNode | None]
     ) -> ContentNode | None:
-        """A `MemberRule`. It applies a member's parts to a draft that has only this member."""
+        """Apply one member's operations to a draft that has only this member. A `MemberRule`."""
         (node,), parts = nodes, self.by_name.get(name, ())
         old_bytes = len(pack(node))
         draft.content = Content(base.kind, ContentNode((), {name: node})) if node else None

@@ -2,7 +2,7 @@
 
     kind                 its node has
     string, register     a `Text`; a string also has the `ActorTotal`s of its increments
-    counter              a `ActorTotal` for each actor that incremented it
+    counter              an `ActorTotal` for each actor that incremented it
     set, gset            a child for each member, with a `Presence` for each add
     flag                 one such member while it is enabled
     hash                 a child for each field, which is a string
@@ -53,9 +53,9 @@ class Kind(enum.StrEnum):
     STRING = "string"
     HASH = "hash"
     ZSET = "zset"
-    """A sorted set. It needs level 3."""
+    """A sorted set. It needs feature level 3."""
     LIST = "list"
-    """A Redis list. Only ordered (linearizable) updates change it, so it needs cluster level 4."""
+    """A Redis list. Only ordered (linearizable) updates change it, so it needs feature level 4."""
     OBJECT = "object"
     """A plain object, which was written without operations."""
 
@@ -84,9 +84,9 @@ class Text(_Entry, frozen=True, tag=1):
 
 
 class Claim(Text, frozen=True, tag=4):
-    """A conditional assignment, such as SET NX, that found no value. It needs level 3.
+    """A conditional assignment, such as SET NX, that found no value. It needs feature level 3.
 
-    Several coordinators can make one at the same time, and at most one of them confirms it.
+    Several coordinators can make one at the same time, and at most one is confirmed as the winner.
     """
 
     is_confirmed: bool = False
@@ -265,7 +265,7 @@ class Content(Struct, array_like=True, gc=False):
         created_at_ms: if two kinds were created concurrently, the later one wins.
         expires_at_ms: by the cluster's time; None if never.
         named_by: the update that set this expiry, which may be "never". None if no update has, and
-            below level 3. Release 0.2.0 ignores this field.
+            below feature level 3. Release 0.2.0 ignores this field.
     """
 
     kind: Kind

@@ -87,7 +87,7 @@ class Draft(ListEditor):
         def undo() -> None:
             self.content, self.expired = before
             self.is_changed, self.has_deleted, self.has_claims = flags
-            # Restore in place, since incarnations are compared by identity.
+            # Restore in place, since `Content` objects are compared by identity.
             for incarnation, saved in incarnations:
                 old = unpack_content(saved) if isinstance(saved, bytes) else saved
                 for name, value in asdict(old).items():
@@ -299,8 +299,8 @@ class Draft(ListEditor):
     def _confirm(self, won: Confirm) -> None:
         """Mark a conditional write (`Claim`) as the winner, and drop the competing claims.
 
-        Also drop the incarnations that expired before it. They were kept until now because a
-        delayed TTL extension could revive them.
+        Also drop the key's content from before an earlier expiry. It was kept until now because a
+        delayed TTL extension could revive it.
         """
         incarnations, dot = [*filter(None, (*self.expired, self.content))], (won.actor, won.counter)
         for incarnation in incarnations:
@@ -334,7 +334,7 @@ class Draft(ListEditor):
     def _drop_rivals(self, incarnation: Content, name: bytes | None, winner: Content) -> None:
         """Remove this region's unconfirmed conditional writes from a key or field.
 
-        If the incarnation expired before the winner began, remove all of that key or field.
+        If `incarnation` expired before `winner` was created, remove all of that key or field.
         """
         node = (
             incarnation.root if name is None else incarnation.root.children.get(name, ContentNode())

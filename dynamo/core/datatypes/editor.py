@@ -76,7 +76,8 @@ class ContentEditor:
     ) -> None:
         """Start editing `content` and the `expired` incarnations, which are changed in place.
 
-        `context` comes from the `Update`, and `ending` from the `ContentOverlay`.
+        `context` is the client's causal context. `ending` gives the entries that expire before the
+        key does (`ContentOverlay.dots_expiring_before`).
         """
         self.content = content
         self.expired = expired
@@ -89,7 +90,7 @@ class ContentEditor:
 
     @property
     def has_one_incarnation(self) -> bool:
-        """Whether `content` is all that the key holds, and expires as a whole."""
+        """Whether no expired content is stored, and no entry expires before the key does."""
         return not self.expired and self._ending is _no_early_expiry
 
     def replace_members(self, kind: Kind, members: ChunkedMembers) -> None:
@@ -121,7 +122,7 @@ class ContentEditor:
             raise OperationRefused(
                 Refusal.OVERFLOW, f"{number} + {by} does not fit a counter of 64 bits"
             )
-        if run is None:  # this update's own run is full, and no concurrent one has to be merged
+        if run is None:  # the total would overflow, and an ordered update has nothing to merge
             self._make(kind, path).entries = (self._text(b"%d" % (number + by), node),)
             return number + by
         others = [entry for entry in node.entries if entry is not run]
@@ -144,7 +145,7 @@ class ContentEditor:
         return self._put(assign.kind, assign.path, fields)
 
     def _text(self, text: bytes, old: ContentNode, *, is_claim: bool = False) -> Text:
-        """A new `Text` entry, dated after the texts in `old` so that it wins wherever they won."""
+        """A new `Text` entry, timestamped after the texts in `old`, so it beats all they beat."""
         times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
         is_claim = (is_claim or self.claims_texts) and not self.update_context.is_ordered
         made = Claim if is_claim and self.update_context.encoding >= 3 else Text
@@ -172,7 +173,7 @@ class ContentEditor:
         node.entries = (replace(first, registers=registers), *others)
 
     def _lasting(self, node: ContentNode, path: Path = ()) -> list[Entry]:
-        """The node's entries that last as long as the key. An update may add only to these."""
+        """The node's entries that do not expire before the key. Only these may be added to."""
         ending = self._ending(path)
         return [one for one in node.entries if (one.actor, one.counter) not in ending]
 
@@ -191,7 +192,7 @@ class ContentEditor:
         return sum(name not in children for name in present)
 
     def _remove_expired(self, kind: Kind, path: Path, names: Collection[bytes]) -> None:
-        """Remove children from expired incarnations, so that no late TTL change revives them."""
+        """Remove children from expired content too, so that no late TTL extension revives them."""
         for incarnation in self.expired:
             if incarnation.kind is kind:
                 self._remove_from(incarnation.root, path, names)
@@ -315,7 +316,7 @@ class ContentEditor:
         return node
 
     def _begin(self, kind: Kind, root: ContentNode) -> Content:
-        """Create the key anew, dated after its last creation and after all earlier expiries."""
+        """Create the key anew, with a time after its last creation and all earlier expiries."""
         after_ms = [incarnation.expires_at_ms or 0 for incarnation in self.expired]
         if self.content is not None:
             after_ms.append(self.content.created_at_ms + 1)

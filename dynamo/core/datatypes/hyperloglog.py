@@ -38,7 +38,7 @@ def union(sketches: Sequence[bytes]) -> bytes:
 
 
 def estimate_cardinality(registers: bytes) -> int:
-    """The number of distinct members."""
+    """Estimate how many distinct members were added to a sketch."""
     size, empty = len(registers), registers.count(0)
     if empty == size:
         return 0

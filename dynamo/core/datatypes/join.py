@@ -15,8 +15,8 @@ b has seen a:1 and lacks x, so it has removed x. It has not seen a:2, so y survi
 Replicas merge `Siblings` as for any key, and the join is a function of the merged state. So it is
 commutative, associative and idempotent because that merge is. Its steps are in `merging/`:
 
-    deletes.py        turns the versions that a winning delete has cancelled into tombstones
-    resets.py         subtracts from each counter what a reset has seen of it
+    deletes.py        turns the versions that a delete has cancelled (delete-wins) into tombstones
+    resets.py         subtracts from each counter the increments that a delete or SET has seen
     incarnations.py   finds the incarnations of the key, and when each expires
     trees.py          joins the entries of each incarnation
     overlay.py        combines the unexpired incarnations into the visible value
@@ -27,8 +27,8 @@ expired begins a new incarnation, and keeps the old one (`updates.py`), whose TT
 may have extended.
 
 The join of a large collection reads chunks from a `ChunkWorkspace`, and may raise
-`WorkSliceExceeded` or `ChunksMissing`. Without a workspace, the result is an outline with no
-readable members (`merging/large.py`).
+`WorkSliceExceeded` or `ChunksMissing`. Without a workspace, the result is an *outline*: it has a
+member count, but no readable members (`merging/large.py`).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -92,7 +92,7 @@ def content_of(
 def content_now(
     values: Sequence[Value], cluster_ms: Callable[[], int], workspace: ChunkWorkspace | None = None
 ) -> Content | None:
-    """`content_of` at the current time, with a fast path for one value with one incarnation."""
+    """`content_of` at the current time, with a fast path for a key that needs no join."""
     if len(values) == 1 and values[0].datatype_state:
         incarnations, at_ms = to_version(values[0], workspace).incarnations, values[0].expires_at_ms
         if len(incarnations) == 1 and (at_ms is None or cluster_ms() < at_ms):
@@ -121,7 +121,10 @@ def join(versions: Sequence[Version], now_ms: int) -> Content | None:
 
 
 def incarnations_of(versions: Sequence[Version], now_ms: int) -> list[Content]:
-    """The joined incarnations, expired or not, sorted by expiry. Only level 2 uses `now_ms`."""
+    """Join the versions into the key's incarnations (lifetimes), expired or not, sorted by expiry.
+
+    `now_ms` matters only if all versions were written at feature level 2.
+    """
     if not versions or (len(versions) == 1 and len(versions[0].incarnations) < 2):
         return [*versions[0].incarnations] if versions else []
     if all(version.level < 3 for version in versions):

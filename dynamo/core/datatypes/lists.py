@@ -46,7 +46,7 @@ _NO_POSITION_LEFT: Final = (
 
 
 class ListEditor(ContentEditor):
-    """An `ContentEditor` with the list operations."""
+    """A `ContentEditor` with the list operations."""
 
     def _change_list(self, operation: ListOperation | Pop) -> Result:
         root = self._find(Kind.LIST)

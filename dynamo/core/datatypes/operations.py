@@ -46,7 +46,7 @@ class ReadKey(_Operation, frozen=True, tag="Look"):
     """Reads the key. Result: its content after the earlier operations, and the cluster time.
 
     For a large collection, `Result.found` has no readable members, and the result carries the
-    answer to `query`. Nodes below level 4 have no large collections, and ignore `query`.
+    answer to `query`. Nodes below feature level 4 have no large collections, and ignore `query`.
     """
 
     query: MemberQuery | None = None
@@ -63,7 +63,7 @@ class SetText(_Operation, frozen=True):
         expires_at_ms: by the cluster's time; None if never.
         keeps_expiry: keep the key's current expiry (KEEPTTL).
         returns_old: the key must be a string or missing, and the result has it in `found`.
-        ttl_ms: see `Touch`.
+        ttl_ms: if given, the key expires so long after the update takes effect (see `Touch`).
     """
 
     text: bytes
@@ -126,14 +126,14 @@ class Delete(_Operation, frozen=True):
 
 
 class Touch(_Operation, frozen=True):
-    """Changes when the key expires; an instant in the past deletes it. Result: 1 if it did.
+    """Changes when the key expires; a time in the past deletes it. Result: 1 if it did.
 
     Attributes:
         expires_at_ms: by the cluster's time; None if never.
         only_if: conditions that must all hold; in order, they are EXPIRE's NX, XX, GT and LT.
         returns_old: the key must be a string or missing, and the result has it in `found`.
         ttl_ms: if given, the key expires so long after the update takes effect. Nodes of release
-            0.2.0 ignore it, so `expires_at_ms` has the instant by the sender's time.
+            0.2.0 ignore it, so `expires_at_ms` has the same expiry by the sender's clock.
     """
 
     expires_at_ms: int | None
@@ -302,7 +302,7 @@ class HllAdd(_Operation, frozen=True, tag="Observe"):
 
 
 class Confirm(_Operation, frozen=True):
-    """Marks the conditional writes of the update with this dot as won, and drops competing ones.
+    """Marks the conditional writes with this dot as the winners, and drops competing ones.
 
     Attributes:
         expires_at_ms: the expiry that the winning update set, which replaces a rival's.
@@ -314,14 +314,14 @@ class Confirm(_Operation, frozen=True):
 
 
 class Script(_Operation, frozen=True):
-    """Runs a Lua script, whose Redis commands are applied as operations. It needs level 3.
+    """Runs a Lua script, whose Redis commands are applied as operations. Needs feature level 3.
 
     Result: 1 if the script counts as a conditional write that only one client may win, and in
     `packed` the bytes of its reply.
 
     Attributes:
-        keys: the name of the key, any number of times.
-        granted: the user's permissions that commands need, and the user's `ChannelGrants`.
+        keys: the script's KEYS, which all name the same key.
+        granted: the user's permissions on the database, and the entries of its `ChannelGrants`.
         protocol: the version of RESP for its reply.
         is_early: earlier commands of its client are under way or have failed. If it pushes to a
             list or publishes, its whole update is refused with `TOO_EARLY`.
@@ -337,7 +337,7 @@ class Script(_Operation, frozen=True):
 
 
 class ObjectOperation(_Operation, frozen=True):
-    """The base of operations on plain objects, which need level 6. Result: an `ObjectResult`.
+    """The base of operations on plain objects (feature level 6). Result: an `ObjectResult`.
 
     Each is the only operation of its update. All are for consistent buckets
     (`core/consistent_buckets.py`), except a `ReplaceObject` without `is_ordered`.
@@ -352,12 +352,12 @@ class ReplaceObject(ObjectOperation, frozen=True):
     """Replaces the object by an encoded value or tombstone, if a condition holds.
 
     Attributes:
-        is_ordered: the bucket is consistent, so that the last four fields mean nothing.
+        is_ordered: the bucket is consistent (linearizable); the last four fields are then ignored.
         returns_state: the result has the key's new state.
         conflicts: the bucket's policy.
         context: the dots that the client has seen; None if it has sent no context.
-        notfound_ok: of the read before the write, as in `ReadQuorum`.
-        basic_quorum: the same.
+        notfound_ok: the option of `ReadQuorum`, for the read before the write.
+        basic_quorum: the option of `ReadQuorum`, for the same read.
     """
 
     value: bytes
@@ -426,8 +426,8 @@ class Update(Struct, frozen=True, array_like=True):
     """Operations on one key, which are applied in their order and stored as one write.
 
     Attributes:
-        context: the dots that the client has seen; `Remove` and `Delete` spare all others.
-            None: they spare nothing.
+        context: the dots that the client has seen; `Remove` and `Delete` remove only those entries.
+            If None, they remove all.
         is_atomic: if one operation is refused, none has an effect.
         confirms: a successful conditional write verifies that no concurrent one succeeded.
             Otherwise several clients may be told that they have won, and their claims stay pending,
@@ -509,7 +509,7 @@ class ObjectResult(Struct, array_like=True):
     state: bytes = b""
 
     def to_result(self) -> Result:
-        """This as the result of an update. `unpack_object_result` decodes its field `packed`."""
+        """Wrap this in a `Result`. `unpack_object_result` decodes it from `Result.packed`."""
         return Result(packed=pack(self))
 
 
@@ -537,7 +537,7 @@ Outcome: TypeAlias = Result | ReadResult
 
 
 def pack_selected_members(outline: Content, selected: MemberQueryResult) -> bytes:
-    """Encode a large collection's outline and the members a query selected, for `Result.packed`."""
+    """Encode a large collection without members, and a query's answer, for `Result.packed`."""
     return pack([(pack_content(outline), selected)])
 
 
@@ -553,7 +553,7 @@ def touch_from_now(expires_at_ms: int | None, now_ms: int) -> Touch:
 
 
 def has_absolute_expiry(operation: Operation) -> bool:
-    """Whether the operation needs a correct clock, whatever the key holds."""
+    """Whether the operation may set an expiry time, and so needs a correct clock for any key."""
     if type(operation) is SetIfEqual:
         operation = operation.setting
     if isinstance(operation, SetText | Touch):
@@ -630,9 +630,9 @@ def is_list_push(operation: Operation) -> bool:
 
 
 def is_claim(operation: Operation, level: int) -> bool:
-    """Whether this is a conditional write, which only the region that decides those may run.
+    """Whether this is a conditional write, which only a region that decides them may run.
 
-    From level 4 this is False for a script: its coordinator decides from the commands that it ran.
+    From feature level 4 it is False for a script, which is judged by the commands that it ran.
     """
     if type(operation) is Script:
         return level < 4 and not operation.is_read_only
@@ -642,7 +642,7 @@ def is_claim(operation: Operation, level: int) -> bool:
 def feature_needing_order(operation: Operation) -> str | None:
     """The feature's name for error messages, if the operation needs an ordered update; else None.
 
-    Ordered updates need level 4.
+    Ordered (linearizable) updates need feature level 4.
     """
     match operation:
         case ListOperation() | Pop(kind=Kind.LIST) | Restore(Content(kind=Kind.LIST)):
@@ -657,7 +657,7 @@ def feature_needing_order(operation: Operation) -> str | None:
 
 
 def feature_of_level_3(operation: Operation) -> str | None:
-    """The feature's name for error messages, if the operation needs cluster level 3; else None."""
+    """The feature's name for error messages, if the operation needs feature level 3; else None."""
     match operation:
         case Pop(kind=Kind.SET):
             return "SPOP"

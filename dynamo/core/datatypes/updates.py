@@ -95,7 +95,7 @@ This is `LATE_MS` plus the tolerated clock skew between two nodes.
 CLAIMED_MS: Final = 3000
 """The deadline for acknowledging a conditional write (claim), counted from the start of its read.
 
-A claim that a read still finds pending `SETTLED_MS` after the deadline has lost.
+If a read finds it still unconfirmed `SETTLED_MS` after that deadline, it has lost.
 """
 
 # A smaller value cannot exceed `MEMBERS_MAX`, since each member takes at least 4 bytes.
@@ -113,9 +113,9 @@ class UpdateOutcome(NamedTuple):
         results: one for each operation.
         has_won: a conditional operation, such as SET NX, succeeded, as far as this state can tell.
         confirm: the operation to apply once the win is verified; None if there is no `Claim`.
-        due_ms: the deadline for acknowledging an update that extends a TTL or makes a claim.
+        due_ms: the deadline for acknowledging a TTL extension or a conditional write.
         is_changed: whether the content changed; a new stamp alone does not count.
-        is_stamped: the state has the stamp of this update.
+        is_stamped: the state has this update's ordering stamp (`core/versioning/stamps.py`).
     """
 
     state: Siblings
@@ -229,12 +229,12 @@ class _StateBefore:
     """The joined state of a key before an update, which also builds the value that replaces it.
 
     Attributes:
-        update_context: the update's `UpdateContext`, raised to the level whose rules the key
-            follows.
+        update_context: the update's `UpdateContext`. Its `encoding` is raised if a sibling or an
+            operation needs a higher feature level.
         content: the visible content; the update changes it in place.
         ending: finds the entries that expire before the key
             (`ContentOverlay.dots_expiring_before`).
-        expired: all other incarnations.
+        expired: the stored incarnations (lifetimes of the key) that are not visible.
         named: the client's context, if the update is a delete under delete-wins.
     """
 
@@ -249,7 +249,7 @@ class _StateBefore:
     ) -> None:
         self._values = values
         self._versions = versions = versions_of(values, update_context.workspace)
-        # Another writer may have learned of a higher cluster level before this node.
+        # Another writer may have learned of a higher feature level before this node.
         level = max([update_context.encoding, *[one.level for one in versions]])
         if level < 3 and any(map(feature_of_level_3, update.operations)):
             level = 3  # the node that accepted the request has seen level 3
@@ -289,7 +289,7 @@ class _StateBefore:
     def seen(self) -> Context:
         """The version vector at the last change of the content.
 
-        A write that only renews the stamp does not advance it.
+        A write that only renews the ordering stamp does not advance it.
         """
         return reduce(join_contexts, [one.seen for one in self._versions], dict[Actor, int]())
 
@@ -305,7 +305,7 @@ class _StateBefore:
         return hashed ^ self.update_context.generation
 
     def is_written_anyway(self, draft: Draft, update: Update) -> bool:
-        """Whether an update that has changed nothing writes a value."""
+        """Whether a value must be written although the update has changed nothing."""
         if (stamping := self.update_context.stamping) is None:
             # A delete always leaves a tombstone, even if the stored values are no longer visible.
             return Delete() in update.operations and not all(one.deleted for one in self._values)
@@ -336,7 +336,7 @@ class _StateBefore:
             and (kept := _unsettled(draft.expired, update_context.settled_ms))
         ):
             surplus = max(len(kept) + len(shown) - INCARNATIONS_MAX, 0)
-            # Keep the oldest incarnation, which nodes across a network split also hold.
+            # Keep the oldest incarnation: the other side of a network split holds it too.
             del kept[1 : 1 + surplus]
             whole = least._replace(incarnations=sorted(kept + shown, key=attrgetter("expiry_ms")))
         if self._reset_finder is not None:
@@ -422,7 +422,7 @@ def _ends(update: Update, refused: Result) -> bool:
 
 
 def has_expiry_by(state: Siblings, at_ms: float) -> bool:
-    """Whether anything in a state expires by this instant, or has expired. Joins nothing.
+    """Whether anything in a state expires at or before `at_ms`. It does not join the siblings.
 
     Raises:
         CodecError: a stored value is malformed.
@@ -453,7 +453,7 @@ def _unsettled(expired: list[Content], settled_ms: int) -> list[Content]:
 
 
 def _size_bytes(value: Value) -> int:
-    """The size of the body and the resets. Messages have a separate allowance for the clock."""
+    """The size of a value's body and counter resets. The clock has a separate size allowance."""
     return len(value.body) + (len(pack(kept)) if (kept := resets_of(value)) else 0)
 
 

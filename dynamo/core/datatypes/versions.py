@@ -2,10 +2,10 @@
 
     level   datatype_state                                         body
     2       the dots that its writer had seen, by actor            the `Content`
-    3       an array: the same, and the earliest instant at        an array: a `Content` for each
-            which one of its incarnations expires                  incarnation
-    4       that array with the origins, the ended origins and     the same
-            the resets
+    3       an array: the same, and the earliest time at           an array: a `Content` for each
+            which one of its incarnations expires                  incarnation (lifetime)
+    4       that array, then `origins`, `ended` and `resets`       the same
+            of `Version`
 
 Both are MessagePack. The value expires with the last of its incarnations. A tombstone has no body,
 and below feature level 4 its `datatype_state` is as at level 2. In an ordered (linearizable)
@@ -32,7 +32,7 @@ from dynamo.core.versioning.siblings import Context
 from dynamo.errors import CodecError
 
 INCARNATIONS_MAX: Final = 9
-"""The most incarnations in one version, including expired ones whose TTL may yet be extended."""
+"""The most lifetimes of a key in one version, including expired ones that may yet be extended."""
 
 DEPTH_MAX: Final = 32
 """The deepest nesting of maps."""
@@ -101,12 +101,12 @@ class Version(NamedTuple):
         seen: the key's clock at the write. An entry that the clock covers and the version lacks has
             been removed.
         incarnations: sorted by expiry; none in a tombstone, and one at level 2.
-        level: the level whose rules the writer followed.
+        level: the feature level whose rules the writer followed.
         written_at_ms: the time of the write; `to_value` takes it as an argument.
         origins: the updates that created the key; None below level 4, and in a tombstone.
         ended: the origins that deletes have cancelled.
-        resets: the resets of runs that another replica may have continued (`merging/resets.py`).
-        stamp: its position in the key's order; for an unordered write, the inherited stamps.
+        resets: the removed counter totals that their actors may still add to (`merging/resets.py`).
+        stamp: its ordering stamp; for an unordered write, the stamps of the values it replaced.
     """
 
     seen: Context
@@ -179,7 +179,7 @@ def _parts_of(value: Value) -> tuple[bytes, int, bytes]:
 
 
 def required_level_of(value: Value) -> int:
-    """The lowest cluster level that can store this value of a data type."""
+    """The lowest feature level at which a cluster can store this value of a data type."""
     stamp, level, _ = _parts_of(value)
     return 4 if stamp else level
 

@@ -60,7 +60,7 @@ class KeySelection(Struct, frozen=True):
         return type_prefix(self.bucket_type) if self.bucket_type else b""
 
     def includes(self, bucket: Bucket) -> bool:
-        """Whether the properties of a bucket, or of a type, apply to wanted keys."""
+        """Whether a bucket or bucket type may hold selected keys, so its properties are needed."""
         is_of_type = self.bucket_type in (b"", bucket.bucket_type)
         return is_of_type and (not bucket.bucket or self.bucket in (b"", bucket.bucket))
 
@@ -95,7 +95,7 @@ class DumpHeader(Struct, frozen=True, kw_only=True):
     """The first record of a dump, which describes the source cluster and its buckets.
 
     Attributes:
-        level: the cluster's level.
+        level: the cluster's feature level.
         n_val: the cluster's default `n_val` for new types.
     """
 
@@ -109,7 +109,7 @@ class DumpHeader(Struct, frozen=True, kw_only=True):
 
     @property
     def format(self) -> int:
-        """The dump format. Below level 4 it has no chunks, and earlier releases can read it."""
+        """The dump format. Below feature level 4 it has no chunks, and older releases read it."""
         return 2 if self.level >= 4 else 1
 
 
@@ -134,7 +134,10 @@ _Pieces = Annotated[list[TriePiece], Meta(max_length=PAGE_KEYS_MAX)]
 
 
 class PartlyDumpedKey(Struct, frozen=True):
-    """A partly dumped large collection: its encoded key, its head, and the chunks still to come."""
+    """A partly dumped large collection: its key, its state with the trie roots, and chunks to come.
+
+    The key and the state are encoded.
+    """
 
     key: bytes
     state: bytes
@@ -149,7 +152,7 @@ class DumpCursor(Struct, frozen=True):
 
     Attributes:
         open: the next key, if it is a large collection of which a part is dumped.
-        restarts: how often the next key was begun again.
+        restarts: how often the dump of the next key has started over.
     """
 
     partition: Annotated[int, Meta(ge=0, le=PARTITIONS_MAX)] = 0
@@ -170,8 +173,8 @@ class DumpPage(Struct, frozen=True):
     """Encoded keys with their encoded states.
 
     Attributes:
-        cursor: where the next page begins; behind the last partition if this is the last.
-        may_lack: too few nodes answered to be sure that it has every acknowledged write.
+        cursor: where the next page begins; past the last partition if this is the last page.
+        may_lack: too few nodes answered to be sure that the page has every acknowledged write.
         pieces: the chunks of its large collections, including one that continues on the next page.
     """
 
@@ -209,7 +212,7 @@ class DumpPageRequest(Struct, frozen=True, kw_only=True):
 
     Attributes:
         bucket_types: the types in the header. Keys of other types could not be restored.
-        behind: from `DumpStart`.
+        behind: the nodes that may lack writes, from `DumpStart`.
         best_effort: dump what can be reached, even if acknowledged writes may be missing.
         format: the dump format.
     """
@@ -249,9 +252,9 @@ class RestorePageRequest(Struct, frozen=True):
 
     Attributes:
         undelete: also restore keys that the cluster knows as deleted.
-        pieces: as in `DumpPage`.
-        replace: whether the dump wins a conflict. Commands before release 0.5.0 know no conflicts,
-            and leave it out.
+        pieces: the chunks of the keys' large collections, as in `DumpPage`.
+        replace: whether the dump wins a conflict. `dynamo restore` before release 0.5.0 knows no
+            conflicts, and leaves it out.
     """
 
     origin: DumpOrigin

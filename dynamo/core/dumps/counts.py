@@ -1,7 +1,7 @@
 """Limits on the number of items in a dumped state. Each check raises `CodecError`.
 
-A frame of some hundred kB expands to 256 MiB, and those bytes could be decoded to fifty times as
-much. So items are counted first. The limits are far above any state that a cluster produces.
+A compressed frame of a few hundred kB can expand to 256 MiB, and decoding can take fifty times
+that. So items are counted first. The limits are far above any state that a cluster produces.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,7 @@
 """The file of a dump: a first line, a frame with the header, and a frame for each page.
 
     frame      u32 length of the body | body (MessagePack, compressed by zlib) | checksum
-    checksum   SHA-256 of the checksum before (at first: the first line), the length and the body
+    checksum   SHA-256 of the previous checksum (or the first line), the length and the body
 
 As each checksum covers the one before, no frame can be left out, repeated or moved. The last page
 says that it is the last, so a file that is cut off between two frames is noticed too.

@@ -81,7 +81,7 @@ def restore_key(
         workspace: the chunks of both states. Without them, members that cannot be compared are a
             conflict.
         is_own: the dump was made of this cluster.
-        undelete: bring its values back if it is deleted.
+        undelete: bring the key's values back if it is deleted.
         replace: resolve a conflict in favour of the dump.
     """
     old, live = (_DecodedState.of(state, conflicts, now_ms, workspace) for state in (dumped, held))
@@ -193,7 +193,7 @@ def _covers(one: Context, other: Context) -> bool:
 
 
 def _is_later_state(old: _DecodedState, live: _DecodedState) -> bool:
-    """Whether the live value changed or overwrote the dumped one, whose clock it covers."""
+    """Whether the live value is an update or overwrite of the dumped one, whose clock it covers."""
     if live.content is None or any(isinstance(one, Text) for one in live.content.root.entries):
         return True
     return old.content is not None and have_common_creation(old.content, live.content)
@@ -228,7 +228,7 @@ def _can_merge(
         )
     if any(value.datatype_state for value in old.shown + live.shown):
         return False
-    # A value that a newer one has beaten would end with it.
+    # A value that has lost to a newer one would be deleted or expire with it.
     if conflicts is Conflicts.SIBLINGS and any(
         value.policy is Conflicts.LATEST
         and expiry_times.dead_from_ms(value) < expiry_times.NEVER_MS
@@ -239,7 +239,7 @@ def _can_merge(
     if is_own and old.written_ms <= live.written_ms:
         return False
     # Without siblings, merge only if each live write that the dump has not seen has counter 1. That
-    # marks a value reissued from an earlier dump, which is the only write of its actor.
+    # marks a value that an earlier restore gave a new dot, as the only write of a new actor.
     unseen = [at for one, at in live.seen.items() if at > old.seen.get(one, 0)]
     return conflicts is Conflicts.SIBLINGS or (is_own and bool(common) and {*unseen} == {1})
 
@@ -255,7 +255,7 @@ def _replace_with_dumped(dumped: Siblings, held: Siblings) -> Siblings:
 
 
 def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
-    """`replaced` plus the dumped values under new dots, with their touches applied."""
+    """`replaced` plus the dumped values under new dots, with their TTL changes applied."""
     # Keep the order of the dots: among values with equal times, reads return the highest dot.
     by_dot = sorted(
         expiry_times.values_with_expiry(dumped), key=lambda entry: entry[0], reverse=True
@@ -270,7 +270,7 @@ def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
 
 
 def reissue_plain_value(encoded: bytes) -> bytes:
-    """`_with_new_dots` for one plain value whose key the cluster does not hold."""
+    """Give a new dot to the one plain value of a dumped state, whose key the cluster lacks."""
     seen, value = split_single_value(encoded)
     return with_first_value(seen, _new_actor(encoded, seen), without_stamp(value))
 

@@ -98,7 +98,7 @@ def validate_states(
 def iter_validated_states(
     keys: Sequence[bytes], states: Sequence[bytes], level: int
 ) -> Iterator[DumpedState]:
-    """Validate the untrusted states of a dump page for a cluster of this level, and yield each.
+    """Validate the untrusted states of a dump page for this feature level, and yield each.
 
     Raises:
         BadRequest: reads or writes of one of the keys would fail if its state were stored.

@@ -1,4 +1,4 @@
-"""The order of the chunks in a dump: each follows its parent, and the head follows them all.
+"""The order of a large collection in a dump: each chunk after its parent, the key's value last.
 
 So a dump is written and restored as a stream. All that has to be remembered is the chunks that were
 referred to and have not come yet, which are at most 16 for each level of a trie.

@@ -8,9 +8,9 @@ clock can be read without the values (Dynamo §4.4, §4.7):
     context    version (1 byte) | per actor, sorted: actor (8 bytes) | counter (u64) | CRC-32
                version 1 names all actors, version 2 only the actors of live values (`ShortContext`)
                version 3 (feature level 5): a hash of the key (8 bytes), then version 1 or 2
-    value      u32 length of the head | head (msgpack) | state of a data type | body
+    value      u32 length of the head (its header) | head (msgpack) | state of a data type | body
     head       content type, encoding, metadata, links, indexes, time, deleted; a value that expires
-               or has a state (level 2) has its instant and the state's length before `deleted`
+               or has a state (level 2) has its expiry time and the state's length before `deleted`
                `deleted` is nil in a live value with a compressed body (`compression.py`, level 5)
                the width of the content type's length records the conflict policy of the write:
                str 32 for siblings, str 16 for the latest value, the shortest form for none. These
@@ -95,7 +95,7 @@ The caller must then decode the siblings.
 """
 
 VIEWED_BYTES_MIN: Final = 2**20
-"""A value of at least this size is decoded as a view. Copying 40 MB would take 30 ms."""
+"""A value of at least this size is decoded as a `memoryview`. Copying 40 MB would take 30 ms."""
 
 _MAY_CANCEL_SIBLINGS: Final = (_STATE_OF_LEVEL_4, STAMPED)
 _TIME_MS_MAX = 2**53  # 285,000 years
@@ -147,7 +147,7 @@ _decode_plain_long: Callable[[bytes], _Head] = msgspec.msgpack.Decoder(
 
 
 class _IndexedHead(msgspec.Struct, array_like=True, gc=False):
-    """The beginning of a head, of which only the index entries are decoded."""
+    """The first fields of a value's header, of which only the index entries are decoded."""
 
     content_type: msgspec.Raw
     encoding: msgspec.Raw
@@ -170,7 +170,7 @@ _LATEST_FORM, _SIBLINGS_FORM = b"\xda\0", b"\xdb\0\0\0"  # str 16 and 32, withou
 _length_at = _U32.unpack_from
 _entry_at = _CLOCK_ENTRY.unpack_from
 _lengths_at: Callable[[bytes, int], tuple[int, int]] = struct.Struct(">II").unpack_from
-"""Reads the length of a value and the length of its head."""
+"""Reads the length of a value and the length of its header."""
 
 
 # -- siblings and clocks -------------------------------------------------------------------------
@@ -339,7 +339,7 @@ def recorded_death_ms(encoded: bytes) -> int | None:
 
     Returns 0 if all are tombstones, and `UNDECIDED` if siblings may change each other's expiry.
     Returns None if a sibling never expires or is malformed, or if there are no siblings. This runs
-    for every stored state, so it decodes only the heads that have an expiry field.
+    for every stored state, so it decodes only the value headers that have an expiry field.
     """
     if usual := _match_stamped_value(encoded):
         return None if usual[1] is None else max(int.from_bytes(usual[1]), 1)
@@ -373,8 +373,8 @@ def recorded_death_ms(encoded: bytes) -> int | None:
         return None
     if at != end:
         return None
-    # One sibling may record a delete that cancels the other siblings, or may have beaten them.
-    # That changes nothing if all last, as the concurrent writes of a busy key usually do.
+    # One sibling may record a delete that cancels the others, or may hide them as the newest write.
+    # Hiding changes nothing if none expires or is deleted, as is usual for a busy key's writes.
     may_beat &= lasting_count < count
     if (may_end or may_beat) and count > 1 and (lasting_count or latest_ms):
         return UNDECIDED
@@ -382,7 +382,7 @@ def recorded_death_ms(encoded: bytes) -> int | None:
 
 
 def _match_stamped_value(encoded: bytes) -> re.Match[bytes] | None:
-    """Match, without decoding, the head of the usual Redis key: one live value with a stamp."""
+    """Match, without decoding, the header of the usual Redis key: one live value with a stamp."""
     try:
         at = _U32_BYTES + _length_at(encoded)[0]
         size, head = _lengths_at(encoded, at)
@@ -439,7 +439,7 @@ def stamp_of(value: Encoded, at: int = 0) -> bytes:
         state: int = head + _length_at(value, at)[0]
         if value[head] != _LONG or value[state] != STAMPED:
             return b""
-        # The head's last number is the length of the data type state. If it is 0, the byte that
+        # The header's last number is the length of the data type state. If it is 0, the byte that
         # looked like `STAMPED` belongs to the body.
         if not (value[state - 2] or _decode_head(bytes(value[head:state]))[-2]):
             return b""
@@ -460,7 +460,7 @@ def without_stamp(value: bytes) -> bytes:
 
 
 def with_stamp_and_version(value: Encoded, stamp: bytes, version: Dot) -> bytes:
-    """A valid encoded object with an ordered update's stamp, and its consistent version."""
+    """Add an ordering stamp and a version to a valid encoded value, for a consistent bucket."""
     head_end = _U32_BYTES + _length_at(value)[0]
     *fields, state_bytes, deleted = _decode_head(bytes(value[_U32_BYTES:head_end]))
     head: bytes = _pack_head((*fields, _ORDER_BYTES, deleted))
@@ -491,10 +491,10 @@ def _version_in(state: bytes) -> Dot | None:
 
 
 def index_entries(encoded: bytes) -> list[tuple[bytes, bytes]]:
-    """Field and term of the index entries of all values in encoded siblings, as they are stored.
+    """The (field, term) pairs of the secondary indexes of all encoded siblings, as they are stored.
 
-    This runs for every stored state, so only a head with an underscore, as in `_bin` or `_int`, is
-    decoded. Never raises: a malformed value has no entries.
+    This runs for every stored state, so only a header with an underscore, as in `_bin` or `_int`,
+    is decoded. Never raises: a malformed value has no entries.
     """
     found: list[tuple[bytes, bytes]] = []
     try:
@@ -600,7 +600,7 @@ def decode_context(data: bytes) -> dict[Actor, int]:
 def encode_value(value: Value, *, compress: bool = False, policy: Conflicts | None = None) -> bytes:
     """Encode a value. `compress` (feature level 5) compresses its body if that saves enough.
 
-    A `policy` is recorded in place of the value's own.
+    If `policy` is given, that conflict policy is recorded instead of `value.policy`.
 
     Raises:
         BadRequest: too many entries of metadata, links or indexes.
@@ -633,7 +633,7 @@ def encode_value(value: Value, *, compress: bool = False, policy: Conflicts | No
 
 
 def _with_policy(head: bytes, policy: Conflicts) -> bytes:
-    """Record a conflict policy in a packed head, unless its content type has over 255 bytes."""
+    """Record a conflict policy in a packed header, unless its content type has over 255 bytes."""
     if (form := head[1]) > _STR_8:
         return head
     size, start = (head[2], 3) if form == _STR_8 else (form & 0x1F, 2)
@@ -642,7 +642,7 @@ def _with_policy(head: bytes, policy: Conflicts) -> bytes:
 
 
 def _policy_of(value: Encoded) -> Conflicts | None:
-    """The policy that `_with_policy` has recorded in an encoded value with a valid head."""
+    """The conflict policy that `_with_policy` has recorded in a value with a valid header."""
     if value[_U32_BYTES + 1] < _STR_16:
         return None
     form = bytes(value[_U32_BYTES + 1 : _U32_BYTES + 5])
@@ -784,10 +784,10 @@ def single_value_death_ms(encoded: bytes) -> int | None:
 
 
 def single_value_head(encoded: bytes) -> tuple[int, _Head] | None:
-    """Counter and head of a state with one actor and one value; None for any other bytes.
+    """The counter and value header of a state with one actor and one value; otherwise None.
 
     Raises:
-        CodecError: the head is malformed.
+        CodecError: the header is malformed.
     """
     start = _ONE_VALUE_HEADER_BYTES + _U32_BYTES
     if len(encoded) <= start:
@@ -819,7 +819,7 @@ def _decode_any_head(data: bytes) -> _Head:
     ):
         raise CodecError(f"the head of an encoded value has more than {_METADATA_ITEMS_MAX} items")
     try:
-        # A head has no maps or extensions; the limits of 0 refuse them before they are built.
+        # A header has no maps or extensions; the limits of 0 refuse them before they are built.
         fields = msgpack.unpackb(
             data,
             use_list=False,

@@ -18,7 +18,7 @@ BODY_BYTES_MIN: Final = 256
 BODY_BYTES_MAX: Final = 2**18
 """The largest body that is compressed, which blocks the event loop for a millisecond.
 
-Larger bodies are only copied, in steps.
+Larger bodies are stored uncompressed, and are copied piece by piece.
 """
 
 COMPRESSION_RATIO_MAX: Final = 16
@@ -28,8 +28,8 @@ SAVINGS_FIELD_BYTES: Final = 4
 _ZSTD_LEVEL: Final = 1
 
 
-# Coders are kept, since making one costs as much as using it on a small body. None is thread-safe,
-# so a call takes one out of its list, and puts it back.
+# Compressors and decompressors are reused, since making one costs as much as using it on a small
+# body. They are not thread-safe, so a call takes one out of its list, and puts it back.
 _compressors: Final[list[zstandard.ZstdCompressor]] = []
 _decompressors: Final[list[zstandard.ZstdDecompressor]] = []
 

@@ -8,8 +8,8 @@ nothing across keys. The client carries it, so neither nodes nor application ser
     token    base64url of: version (1 byte) | number of keys (1 byte) | entries, oldest first
     entry    hash of the key (8 bytes) | primaries (1 byte) | u16 length | context (`codec.py`)
 
-In version 2 each entry ends with a prefix of its home region's id (4 bytes). Only a cluster at
-level 4 sets it.
+In version 2 each entry ends with a prefix of the id of the primaries' region (4 bytes). Only a
+cluster at feature level 4 sets it.
 """
 
 import base64
@@ -90,7 +90,7 @@ class SessionState:
         return self._entries.get(_hash(key))
 
     def covering_context(self, key: bytes, context: Context) -> Context:
-        """A context that also covers what the session knows of a key."""
+        """Extend `context` by the dots that the session has read or written of this key."""
         entry = self.entry(key)
         return context if entry is None else entry.join(SessionEntry(context, 0)).context
 

@@ -2,11 +2,11 @@
 
 An expired value counts as a tombstone, and nothing is written when it expires. Its dot stays, so
 what it replaced stays replaced. Stored bytes never depend on the time, so hash trees, hints and
-read repair know nothing of expiry. Only reads, lists and the collector compare instants with the
-time.
+read repair know nothing of expiry. Only reads, key listings and the tombstone collector compare
+expiry times with the clock.
 
-A value carries the instant that it was written with. A touch (`objects/touches.py`) is a further
-sibling that gives other instants to some dots:
+A value carries the expiry time (*instant*) that it was written with. A touch (`objects/touches.py`)
+is a further sibling that gives new expiry times to some dots:
 
     touch    a tombstone of the type `TOUCH_TYPE`; its body has for each dot:
              actor (8 bytes) | counter (u64) | instant (u64, `NEVER_MS` for none)
@@ -35,7 +35,7 @@ def values_with_expiry(state: Siblings) -> list[tuple[Dot, Value]]:
     """The values and tombstones of a state, with the expiries that its touches set.
 
     Among concurrent touches, the latest expiry wins. Values that a higher stamp outranks are left
-    out. A value that a newer one has beaten ends with it (`objects/conflicts.py`).
+    out. A value that has lost to a newer one dies no later than it (`objects/conflicts.py`).
 
     Raises:
         CodecError: a stored value is malformed.
@@ -69,7 +69,7 @@ def time_and_dot(entry: tuple[Dot, Value]) -> tuple[int, Dot]:
 
 
 def _ended_with_winners(values: list[tuple[Dot, Value]]) -> list[tuple[Dot, Value]]:
-    """Drop the values that a tombstone has beaten, and let none outlive one that has beaten it."""
+    """Drop the values that lost to a newer tombstone; cap other losers' expiry at the winner's."""
     if not any(value.policy is Conflicts.LATEST for _, value in values):
         return values
     left, until_ms = dict(values), NEVER_MS

@@ -64,7 +64,7 @@ def lifetime_errors(given: Mapping[str, object]) -> dict[str, str]:
 def lifetime_of(properties: Mapping[str, object]) -> Lifetime:
     """The TTL and jitter in a bucket's stored properties.
 
-    Programs of level 1 stored these properties unchecked, so invalid values are ignored.
+    Releases at feature level 1 stored these properties unchecked, so invalid values are ignored.
     """
     ttl_s, jitter = properties.get("ttl_s"), properties.get("ttl_jitter")
     return Lifetime(ttl_s if is_ttl(ttl_s) else 0, jitter if is_jitter(jitter) else 0)

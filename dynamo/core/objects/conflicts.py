@@ -24,11 +24,11 @@ those values yet.
 Properties can change, and nodes hear of that at different times. So whether a key is deleted must
 follow from its state alone. For that, each value and tombstone records the policy of its write:
 
-* One that was written without siblings *beats* the older concurrent values, which then end no later
-  than it does (`expiry/expiry_times.py`). So the key is dead under every policy, and is collected
-  as a whole.
-* One that was written with siblings neither beats nor is beaten. If its bucket shows one value
-  later, that is the one which lives longest, and the newest of those.
+* One that was written without `allow_mult` *beats* the older concurrent values: they are deleted or
+  expire no later than it does (`expiry/expiry_times.py`). So the key is dead under every policy,
+  and is collected as a whole.
+* One that was written with `allow_mult` neither beats nor is beaten. If its bucket later shows only
+  one value, that is the one which lives longest, and the newest of those.
 
 For example, v is written on one side of a split, and the key is deleted later on the other side.
 If neither side had `allow_mult`, the key is deleted. If either had, it shows v. No later change of
@@ -127,7 +127,9 @@ def visible_values(state: Siblings, conflicts: Conflicts) -> list[tuple[Dot, Val
 
 
 def values_hidden_by_dead_ones(state: Siblings, conflicts: Conflicts, now_ms: int) -> Context:
-    """If a key reads as deleted or expired, a context that covers the plain values which it hides.
+    """If a key reads as deleted or expired, a context that covers the values which it hides.
+
+    Tombstones, and values written with `allow_mult`, are left out.
 
     Raises:
         CodecError: a stored value is malformed.

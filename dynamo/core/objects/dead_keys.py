@@ -65,14 +65,14 @@ def is_dead(encoded: bytes, now_ms: int) -> bool:
 
 
 def is_collectable(encoded: bytes, now_ms: int) -> bool:
-    """Whether a key is dead, and its tombstone would no longer cancel a key created now."""
+    """Whether a key is dead, and its deletes are too old to cancel a new creation of the key."""
     if (at_ms := single_value_death_ms(encoded)) is not None:
         return at_ms <= now_ms or not at_ms
     return is_dead(encoded, now_ms) and cancels_writes_until_ms(encoded) < max(now_ms, 0)
 
 
 def cancels_writes_until_ms(encoded: bytes) -> int:
-    """The time up to which a state's deletes cancel unseen writes; -1 if they cancel none."""
+    """The time up to which a state's deletes cancel concurrent creations of the key; else -1."""
     try:
         ended = filter(None, map(cancelled_creations_of, values_of(decode_siblings(encoded))))
         return max((one.at_ms for one in ended), default=-1)
@@ -83,15 +83,15 @@ def cancels_writes_until_ms(encoded: bytes) -> int:
 def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     """The encoded tombstone that may take the place of all siblings of a state.
 
-    It has the time of the newest sibling, and the policy of the one that beats most. So it hides
-    exactly the concurrent values that the siblings hid. A data type's tombstone has seen all
-    entries of the siblings, present or removed, so a concurrent update revives none. It also keeps
-    their stamps, and their record of the writes that deletes have cancelled
+    It has the time of the newest sibling, and the conflict policy among theirs that hides most. So
+    it hides exactly the concurrent values that the siblings hid. A data type's tombstone has seen
+    all entries of the siblings, present or removed, so a concurrent update revives none. It also
+    keeps their stamps, and their record of the writes that deletes have cancelled
     (`datatypes/merging/deletes.py`). The tombstone of a consistent object keeps its stamp.
 
-    With `wins`, which needs level 4, it also cancels concurrent versions of a data type, unless
-    they recreated the key later. Without that, an older string that the tombstone has not seen
-    would become visible.
+    With `wins`, which needs feature level 4, it also cancels concurrent versions of a data type,
+    unless they recreated the key later. Without that, an older string that the tombstone has not
+    seen would become visible.
 
     Raises:
         CodecError: a stored value is malformed.

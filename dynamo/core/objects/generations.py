@@ -8,8 +8,8 @@ The generation is part of the encoded key (`core/ids.py`). So a key from before 
 of the same name after it are two keys. Nothing merges, ranks or compares them, and states, hints,
 repair, session tokens and links need no rule for flushes. Generation 0 takes no bytes.
 
-The argument
-============
+Why it is correct
+=================
 A bucket's current generation is gossiped (a *fact*), and the highest wins. No step reads a clock.
 
 1. A flush is answered when a *flush quorum* has its generation on disk: enough nodes to overlap
@@ -102,21 +102,21 @@ class GenerationRegistry:
         self.known: dict[bytes, Generation] = {}
         self._stored: dict[bytes, Generation] = {}
         self._regions = regions
-        # Caches the last bucket prefix and current tag that `is_current` saw, since most keys
-        # repeat it.
+        # The bucket prefix and generation tag that `is_current` last found current. It is cached,
+        # since consecutive keys mostly share it.
         self._last_current_prefix: tuple[bytes, ...] = ()
 
     # -- facts -----------------------------------------------------------------------------------
 
     def apply(self, fact: Fact) -> Fact:
-        """Apply a newer fact, and return the generation now in force. Raises `CodecError`."""
+        """Apply a gossiped generation, and return the one now in force. Raises `CodecError`."""
         heard = decode_generation(fact)
         self.known[heard.bucket] = current = max(heard, self._first_generation(heard.bucket))
         self._last_current_prefix = ()
         return current.to_fact()
 
     def note_stored(self, fact: Fact) -> None:
-        """Note that a fact, of any kind, has reached the disk."""
+        """Note that a gossiped fact has reached the disk. Only generations are recorded."""
         if fact.name[:1] == GENERATION:
             self._stored[fact.name[1:]] = decode_generation(fact)
 
@@ -131,10 +131,10 @@ class GenerationRegistry:
     def next_generation(self, generation: Generation) -> Generation:
         """The generation that the next flush after `generation` begins.
 
-        In a shared bucket, the low bytes of the number come from the share's `origin` id. So the
-        number differs from those used before a region joined, under which a write concurrent with
-        the join may have left a key. After sharing ends, the low bytes are all ones, so that no
-        earlier failed flush has a higher number.
+        In a bucket that is shared between regions, the low bytes of the number come from
+        `Share.origin`, a random id. So the number differs from those used before a region joined,
+        under which a write concurrent with the join may have left a key. After sharing ends, the
+        low bytes are all ones, so that no earlier failed flush has a higher number.
         """
         region_config, origin, bits = self._regions.region_config, b"", 8 * _ORIGIN_BYTES
         if share := region_config.share_of(generation.bucket):
@@ -159,7 +159,7 @@ class GenerationRegistry:
         return 1 + max([0, *eras, *(one.era for one in self.known.values())])
 
     def restart_facts(self) -> Iterator[Fact]:
-        """Facts that reset each bucket to generation 0 if its generation is from an earlier era."""
+        """Yield gossip facts that reset to generation 0 each bucket that is in an earlier era."""
         for known in [*self.known.values()]:
             if (first := self._first_generation(known.bucket)) > known:
                 yield first.to_fact()

@@ -1,7 +1,7 @@
 """Which writes a bucket without siblings hides, although no client meant to replace them.
 
-A write without a context replaces every earlier value, as its client wants. So only two cases lose
-a write in silence, and each has one node that counts it:
+A write without a context replaces every earlier value, as its client wants. So a write is silently
+lost in only two cases, and in each one node counts the loss:
 
     a write's context does not cover the value that it replaces      its coordinator
     two versions meet, and neither coordinator had the other         the key's first primary
@@ -23,7 +23,7 @@ from dynamo.core.versioning.siblings import Context, Siblings
 def hidden_by_write(
     held: Siblings, value: bytes, context: Context, cluster_ms: Callable[[], int]
 ) -> list[Value]:
-    """The value that `held` shows, if a write with this context replaces it without covering it.
+    """The visible value of `held`, if a write replaces it though its context has not seen it.
 
     Raises:
         CodecError: a stored value is malformed.
@@ -40,7 +40,7 @@ def hidden_by_write(
 
 
 def hidden_by_merge(held: Siblings, merged: Siblings, now_ms: int) -> list[Value]:
-    """The values that are hidden in `merged`, and were not yet in `held`.
+    """The concurrent values that reads of `merged` hide, except those already hidden in `held`.
 
     Raises:
         CodecError: a stored value is malformed.

@@ -30,9 +30,9 @@ class ObjectView(msgspec.Struct, frozen=True):
         state: all that the replicas hold.
         is_from_stand_ins: no primary has answered, so older values may be missing.
         expired: how many values have expired.
-        now_ms: the cluster time of the view; 0 if no value has an instant of expiry.
-        content: of the data type among the values, whose siblings are joined into one.
-        selected: the members that `content` has of a large collection.
+        now_ms: the cluster time of the view; 0 if no value has an expiry.
+        content: the joined content, if the key holds a data type.
+        selected: for a large collection, the members that were read into `content`.
     """
 
     values: list[tuple[Dot, Value]]
@@ -47,8 +47,8 @@ class ObjectView(msgspec.Struct, frozen=True):
 
     def as_resource_state(self) -> ResourceState:
         """What conditions are checked against: the single value, or all siblings together."""
-        # A tombstone is a version too. Clients have the shortened context, or from older releases
-        # the full one.
+        # A tombstone is a version too. A client may hold either form of the context: the
+        # `ShortContext`, or the full one from an older release.
         contexts = (self.state.context(), self.state.version_vector()) if self.values else ()
         if not self.exists:
             return ResourceState(False, "", 0, contexts)
@@ -61,7 +61,7 @@ class ObjectView(msgspec.Struct, frozen=True):
         return ResourceState(True, tag, newest_ms, contexts)
 
     def require_known_absence(self, conflicts: Conflicts) -> None:
-        """Refuse a conditional write that could hide the value which its condition is to protect.
+        """Refuse a conditional write that could hide a value on the unreachable primaries.
 
         Raises:
             QuorumError: only stand-ins say that the key is absent, and its bucket has no siblings.

@@ -1,4 +1,4 @@
-"""A query as a range of rows (`rows.py`), and the continuation that resumes it.
+"""A key or index query as a range of sorted result rows (`rows.py`), and its paging token.
 
 Error texts are Riak's to the letter where Riak has one, because clients match on them.
 """
@@ -40,7 +40,7 @@ class RangeQuery(NamedTuple):
         """The query narrowed to the rows after a continuation token.
 
         Raises:
-            BadRequest: no query of this bucket and field has given this continuation.
+            BadRequest: the token does not come from a query of this bucket and field.
         """
         try:
             data = b64decode(continuation, altchars=b"-_", validate=True)
@@ -67,10 +67,10 @@ def prefix_query(bucket: Bucket, prefix: bytes) -> RangeQuery:
 
 
 def term_query(bucket: Bucket, field: bytes, first: bytes, last: bytes) -> RangeQuery:
-    """The query for the terms from `first` to `last`, also of Riak's fields `$key` and `$bucket`.
+    """The query for the index terms from `first` to `last`; also for Riak's `$key` and `$bucket`.
 
     Raises:
-        BadRequest: the field has no known type, or a term is not of it.
+        BadRequest: the field has no known type, or a term is not of that type.
     """
     encoded, field = encode_bucket(bucket), field.lower()
     if field == b"$bucket":

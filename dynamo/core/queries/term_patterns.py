@@ -1,7 +1,7 @@
 """`term_regex`: the syntax of RE2, matched in linear time by Rust's `regex`.
 
-Python's `re` may never end, and RE2 itself has no wheel for musl. `pydantic-core` has one, and
-brings Rust's engine. The two syntaxes are close; this file translates where they differ.
+A match with Python's `re` can take exponential time, and RE2 has no wheel for musl. `pydantic-core`
+has one, and includes Rust's engine. The two syntaxes are close; this file translates the rest.
 """
 
 import re
@@ -60,7 +60,8 @@ _RUST_EQUIVALENTS: Final = {
 class TermPattern:
     """A compiled `term_regex`, which filters the terms of an index query.
 
-    Both are read as UTF-8. A pattern that is not UTF-8, or names a byte above 127, matches bytes.
+    Pattern and term are read as UTF-8. If the pattern is not UTF-8, or names a byte above 127, it
+    matches bytes instead.
 
     Attributes:
         items: the pattern's size, counted as for `ITEMS_MAX`.

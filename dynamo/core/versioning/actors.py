@@ -1,4 +1,4 @@
-"""The actor that mints this process's dots.
+"""Actors: the random ids with which this process makes dots, the (actor, counter) of each write.
 
 Two rules keep dots safe. A dot never names two writes. And no dot is minted from a state that lacks
 an earlier dot of the same actor: a clock has one counter per actor, which means "seen up to here",
@@ -9,8 +9,8 @@ So a process that may have lost a key's state takes a new random actor, and so d
 process. Actors are never written down: after a lost log tail, a wiped disk or a restored backup
 there is nothing to reuse, while a counter of starts on that disk would go back with it.
 
-An actor costs 20 bytes in the clock of each key that it writes, so there is a new one per loss, not
-per write.
+An actor costs 20 bytes in the clock of each key that it writes, so a new one is taken only when
+state may have been lost, not for each write.
 
 An actor has these eight bytes:
 
@@ -86,7 +86,7 @@ class DotGenerator:
             self.renew_actor()
 
     def next_dot(self) -> tuple[Actor, int]:
-        """Count one write.
+        """Take the next dot for a write.
 
         Returns the actor and its number of earlier dots, for `Siblings.write`.
 
@@ -111,7 +111,7 @@ class DotGenerator:
         self._minted_count = 0
 
     def draw_extra_actor(self) -> Actor:
-        """Create an extra actor id for this node, as for writing a key that it has no copy of."""
+        """Create an extra actor id for this node, e.g. to write a key that it has no copy of."""
         drawn = self._draw_actor()
         assert len(drawn) == ACTOR_BYTES, drawn
         return actor_of_node(drawn, self._owner, self._region)

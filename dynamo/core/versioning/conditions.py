@@ -1,4 +1,4 @@
-"""The condition of a request: a value that travels to the key's coordinator, and its decision.
+"""The preconditions of a request, such as `If-Match`, and how the key's coordinator checks them.
 
 The rules are those of RFC 9110, section 13. `docs/design/conditions.md` has the design.
 """
@@ -23,7 +23,7 @@ _TAG_OF_CONTEXT: Final = 1
 
 
 class Condition(Struct, frozen=True, array_like=True):
-    """What must hold for an object. Every part that is not None must hold.
+    """The preconditions of a request for an object. Every field that is not None must hold.
 
     Attributes:
         if_match: the object exists, and has one of these ETags.
@@ -41,7 +41,7 @@ class Condition(Struct, frozen=True, array_like=True):
 
     @property
     def names_version(self) -> bool:
-        """Whether it holds only for a version that its client has read."""
+        """Whether the condition holds only for a version that the client has read."""
         has_tags = self.if_match is not None and ANY_TAG not in self.if_match
         return has_tags or self.if_not_modified is not None or self.context is not None
 

@@ -36,7 +36,7 @@ WHOLE_CONTEXT_ACTORS_MAX = 256
 class ShortContext(dict[Actor, int]):
     """A context with only the actors of live values, and the newest dot of each.
 
-    These are the heads of the key's history: a client that has seen them has also seen every dot
+    These are the latest writes of the key: a client that has seen them has also seen every dot
     that is left out. `node/requests/writes/context_expansion.py` adds those dots before a write.
     """
 
@@ -44,7 +44,7 @@ class ShortContext(dict[Actor, int]):
 
 
 Encoded = bytes | memoryview
-"""An encoded value. A large one is a view of the encoded state that it came in, and not a copy."""
+"""An encoded value. A large one is a `memoryview` into the encoded state, to avoid a copy."""
 
 Entry = tuple[int, tuple[Encoded, ...]]
 """The entry of one actor: the counter of the last dot seen, and the live values, newest first."""
@@ -173,7 +173,8 @@ class DottedVersionVector:
 
     A coordinator has the merged state `mine` and only the clock `theirs` of another replica:
 
-        theirs.missing_from(mine.clock())   not 0: fetch that replica's values
+        theirs.count_unseen_by(mine.clock())
+                                            not 0: fetch that replica's values
         mine.supersede(theirs.superseded_dots())
                                             drops what that replica knows to be gone; if nothing was
                                             missing, the result equals a merge with its whole state
@@ -213,7 +214,7 @@ class DottedVersionVector:
         return True
 
     def count_unseen_by(self, other: "DottedVersionVector") -> int:
-        """The number of dots that are live here and unseen by the other.
+        """The number of dots that are live here, and that the `other` clock has not seen.
 
         Returns a count because a peer's clock may claim more dots than memory can hold.
         """
@@ -238,7 +239,7 @@ def join_contexts(one: Context, other: Context) -> Context:
 def _join(ours: Entry, theirs: Entry) -> Entry:
     """Merge two entries of one actor: the larger counter, and the values that neither has dropped.
 
-    Returns the same object if one of the entries dominates.
+    Returns that entry itself, not a copy, if one of them already includes the other.
     """
     longer, shorter = (ours, theirs) if ours[0] >= theirs[0] else (theirs, ours)
     counter, values = longer

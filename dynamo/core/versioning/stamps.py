@@ -11,8 +11,8 @@ the value with the highest stamp is visible.
     SET b   (12)
 
 These are the carstamps of Gryff (Burke et al., NSDI 2020), with the ballots of Paxos as terms.
-`node/extensions/paxos/` has the protocol. An instant is in microseconds, and near the cluster's
-time.
+`node/extensions/paxos/` has the protocol. An instant is a timestamp in microseconds, near the
+cluster's time. A serial is a process's counter, and an update's base is the highest stamp it read.
 
 A *ballot* is the lowest stamp that a write may get. The read before the write sends it to the
 replicas. The ballot of an ordered update has a root just above the *floor*, the replicas' lower
@@ -20,9 +20,9 @@ bound for new stamps (`storage/promises.py`). So it is above the stamps of all g
 keys.
 
 A value without a stamp comes from a merging (eventually consistent) database or an earlier feature
-level. No higher stamp hides it, nor the value with the highest stamp of another cluster. If an
-unstamped value replaces stamped ones, it *inherits* their stamps, so that values with lower stamps
-stay hidden.
+level. It is never hidden by a stamp, and neither is the value with another cluster's highest stamp.
+If an unstamped value replaces stamped ones, it *inherits* their stamps, so that values with lower
+stamps stay hidden.
 """
 
 import zlib
@@ -40,7 +40,7 @@ _INSTANT_END: Final = _CLUSTER_BYTES + _INSTANT_BYTES
 _ROOT_BYTES: Final = _INSTANT_END + _SERIAL_BYTES
 
 TERM_BYTES: Final = _NUMBER_BYTES + _SERIAL_BYTES
-"""A term (a Paxos round) is its number, then the first serial of the process that began it."""
+"""The size of a term (Paxos round): its number, then its proposer process's first serial."""
 
 _TERM_END: Final = _ROOT_BYTES + TERM_BYTES
 # The size to which each inherited stamp is padded with zeros.
@@ -73,7 +73,7 @@ class OrderPosition(Struct, gc=False):
         A failed write of an earlier term may remain on one replica. If that write could still
         replace the value that was read (`base`) without being derived from it, the answer would be
         wrong. A delete must also outrank failed writes derived from `base`, and failed SETs up to
-        the floor.
+        the floor (the replicas' lower bound for new stamps).
         """
         has_same_root = self.base[:_ROOT_BYTES] == self.stamp[:_ROOT_BYTES]
         if term := term_of(self.base):
@@ -88,18 +88,18 @@ def cluster_tag(name: str, born_ms: int) -> bytes:
 
 
 def first_serial(drawn: bytes) -> int:
-    """A process's first serial. It is random, so that two processes make different stamps."""
+    """The random start of a process's stamp counter, so that two processes' stamps differ."""
     return int.from_bytes(drawn[:_SERIAL_BYTES]) // 2
 
 
 def term_after(term: bytes, process: int) -> bytes:
-    """The term that `process` begins in order to outrank `term`; b"" is below all terms."""
+    """The next Paxos term (round) after `term`, begun by `process`. b"" is below all terms."""
     number = int.from_bytes(term[:_NUMBER_BYTES]) + 1
     return number.to_bytes(_NUMBER_BYTES) + process.to_bytes(_SERIAL_BYTES)
 
 
 def term_number(term: bytes) -> int:
-    """How many terms a partition has had up to this one."""
+    """The number of a Paxos term (round): how many terms its partition has had, including it."""
     return int.from_bytes(term[:_NUMBER_BYTES])
 
 
@@ -114,7 +114,7 @@ def term_ballot(cluster: bytes, floor_us: int, term: bytes) -> bytes:
 
 
 def stamp_after(base: bytes, ballot: bytes, serial: int) -> bytes:
-    """The stamp for a write with this ballot.
+    """The stamp for a write with this ballot (lowest allowed stamp) and `serial` number.
 
     `base` is the highest stamp that the write has read.
     """
@@ -136,7 +136,7 @@ def timestamp_us_of(stamp: bytes) -> int:
 
 
 def term_of(stamp: bytes) -> bytes:
-    """The term of a stamp or ballot; b"" if it is of a plain SET."""
+    """The Paxos term (round) in a stamp or ballot; b"" for that of a plain SET."""
     return stamp[_ROOT_BYTES:_TERM_END]
 
 
@@ -153,7 +153,7 @@ def highest_stamps(stamps: Iterable[bytes]) -> dict[bytes, bytes]:
 
 
 def latest_timestamp_us(stamps: Collection[bytes]) -> int:
-    """The latest instant in the own and inherited stamps of some values; 0 without any."""
+    """The latest timestamp in some values' stamps, inherited ones included; 0 without any."""
     if max(map(len, stamps), default=0) > _INHERITED_BYTES:
         stamps = highest_stamps(stamps).values()
     return int.from_bytes(max([one[_CLUSTER_BYTES:_INSTANT_END] for one in stamps], default=b""))

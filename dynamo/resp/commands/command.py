@@ -87,10 +87,10 @@ class RedisClient:
 
     Attributes:
         library: the `lib-name` and `lib-ver` that CLIENT SETINFO has set.
-        outlet: its connection, for the `mailbox` that it gets with its first subscription.
-        published: counts its messages.
+        outlet: the connection to which `mailbox` writes, from the first subscription on.
+        published: how many messages the client has published.
         deliveries: pending deliveries of its messages, which the batch's replies wait for.
-        waiter: of its blocking pop, until that is answered.
+        waiter: the waiter of the client's blocking pop, until that is answered.
         on_wait: tells its connection that a blocking pop has begun.
     """
 
@@ -132,7 +132,7 @@ class RedisClient:
         return self.mailbox
 
     def publish(self, channel: bytes, message: bytes) -> int:
-        """Publish a message whose grant was checked. Returns the number of receivers."""
+        """Publish a message, after the permission check. Returns the number of receivers."""
         self.published += 1
         return self.api.pubsub.publish(channel, message, self.deliveries, self.work_counter)
 

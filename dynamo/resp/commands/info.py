@@ -137,7 +137,7 @@ def _keyspace_section(client: RedisClient) -> _Fields:
 
 
 def _scopes_section(client: RedisClient) -> _Fields:
-    """INFO's `Dynamo` section: which figures cover the cluster, and whether key counts are exact.
+    """INFO's `Dynamo` section: which sections cover the cluster, and whether key counts are exact.
 
     These fields are not in `Keyspace`, because tools expect only databases there.
     """

@@ -107,5 +107,5 @@ async def flush(client: RedisClient, words: Words) -> Reply:
 
 
 def kill(_: RedisClient, __: Words) -> CommandPlan:
-    """SCRIPT KILL. A script ends by itself before its node reads another command."""
+    """SCRIPT KILL. There is never one to kill: a node reads no command while it runs a script."""
     raise Failure("NOTBUSY No scripts in execution right now.")

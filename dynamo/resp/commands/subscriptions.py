@@ -51,7 +51,7 @@ _WHILE_SUBSCRIBED: Final = frozenset(
 def admit_publish(
     client: RedisClient, words: Words, check: Awaitable[None] | None
 ) -> Awaitable[None] | None:
-    """Check grant and rate limit before a PUBLISH is queued, so that a refusal aborts its MULTI."""
+    """Check a PUBLISH's permission and rate limit on arrival, so a refusal aborts its MULTI."""
 
     def admit() -> None:
         client.api.pubsub.require_usable()

@@ -36,8 +36,8 @@ class Command(CommandSpec[RedisClient], frozen=True):
 
     Attributes:
         run: runs the command outside any batch. Inside a MULTI, `plan` is used instead.
-        is_for_all: it needs its permissions on all databases.
-        changes_connection: it changes what later commands mean.
+        is_for_all: the command needs its permissions on all databases.
+        changes_connection: the command changes what later commands mean, as SELECT does.
         waits_for: extends the login check with work that must precede planning.
     """
 

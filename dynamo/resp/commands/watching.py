@@ -1,4 +1,4 @@
-"""WATCH, for one key. Its EXEC is one ordered update, which begins by comparing the key's version.
+"""WATCH, for one key. Its EXEC is one linearizable update, which first checks the key's version.
 
 The server keeps nothing of a WATCH but that version, on the connection. So it costs other clients
 nothing, and survives a change of coordinator.

@@ -4,7 +4,7 @@
     members   most          6 bytes of the name's hash, and the name     the `ContentNode`
               list          the name                                     the `ContentNode`
     index     sorted set    the score in 8 bytes that sort, and the name
-              hash          the dot of a pending claim, and the name
+              hash          the dot of an unconfirmed `Claim`, and the name
                             `_CONTESTED` and the name, if it has several
 
 The hash keeps the trie balanced, and makes the cursor of a scan a number. The index is derived from
@@ -51,9 +51,9 @@ _decode = msgspec.msgpack.Decoder(ContentNode).decode
 
 
 class ChunkedMembers(MutableMapping[bytes, ContentNode]):
-    """The mapping of a large collection's members. All but iteration takes logarithmic time.
+    """Maps a large collection's member names to nodes. All but iteration takes logarithmic time.
 
-    A member's `ContentNode` that was looked up may be changed in place, until `tries` is used.
+    A member's `ContentNode` that was looked up may be changed in place, until `trie_roots` is read.
 
     Without a `ChunkWorkspace` to load chunks from, it is an *outline*: it has a length, but lookups
     raise `ChunksMissing`.
@@ -88,7 +88,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
     @property
     def workspace(self) -> ChunkWorkspace:
-        """The source of the chunks. Raises `ChunksMissing` for an outline."""
+        """The workspace that loads the chunks. Raises `ChunksMissing` if there is none."""
         if self._workspace is None:
             raise ChunksMissing
         return self._workspace
@@ -149,7 +149,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         return key[HASH_BYTES:] if self.kind in HASHED_KINDS else key
 
     def announce_lookups(self, names: Iterable[bytes]) -> None:
-        """See `ChunkWorkspace.announce_lookups`."""
+        """Tell the chunk source which members will be looked up next, so it can prefetch them."""
         if self._workspace is not None:
             self._workspace.announce_lookups(self._tries.members, map(self.trie_key_of, names))
 
@@ -282,7 +282,7 @@ def is_outline(root: ContentNode) -> bool:
 
 
 def first_dot(root: ContentNode) -> tuple[Actor, int] | None:
-    """The dot of the first entry; for a large collection, as recorded when it was chunked."""
+    """The dot of the entry with the lowest counter; for a large collection, when it was chunked."""
     if type(root.children) is ChunkedMembers:
         return root.children.trie_roots.origin
     return min(root.dots, key=lambda dot: dot[::-1], default=None)

@@ -1,4 +1,4 @@
-"""Chooses whether a collection is stored in its value or in chunks."""
+"""Chooses whether a collection's members are stored inline in its value, or in chunks."""
 
 from typing import Final
 

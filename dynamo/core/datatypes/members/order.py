@@ -1,4 +1,4 @@
-"""The members of a collection by rank, whether they are in its value or in chunks.
+"""Access to a collection's members by rank, whether they are stored inline or in chunks.
 
 A sorted set is in the order of its scores, and then of its names. Any other kind is in the order of
 its names; but a large hash, set or map is in that of their hashes.
@@ -57,7 +57,7 @@ class MemberOrder(ABC):
 
     @abstractmethod
     def scan_page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
-        """The next cursor and the members of a scan's page."""
+        """One page of a scan (HSCAN, SSCAN): the next cursor, and about `count` members."""
 
     def names(self, first: int, stop: int) -> list[bytes]:
         """The names of the members from rank `first` up to, but excluding, `stop`."""
@@ -70,7 +70,7 @@ class MemberOrder(ABC):
         return bisect_left(range(len(self)), [name], key=lambda at: self.names(at, at + 1))
 
     def ranks_in_span(self, span: MemberSpan) -> range:
-        """The ranks of the members in a span."""
+        """The ranks of the members in a range of ranks, scores or names."""
         if isinstance(span, Ranks):
             return span.ranks_within(len(self))
         if isinstance(span, Scores):
@@ -143,7 +143,7 @@ class ChunkedOrder(MemberOrder):
         return trie.count_below(self._workspace, self._trie, encode_sortable_score(score))
 
     def scan_page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
-        """One page. A cursor is the next key's prefix: a name's hash, or a position in a list."""
+        """One page of a scan. A cursor is a trie key's prefix: a name's hash or list position."""
         members, root = self._members, self._members.trie_roots.members
         width = HASH_BYTES if members.kind in HASHED_KINDS else POSITION_BYTES
         if root is None or cursor >= 256**width:
@@ -161,8 +161,9 @@ class ChunkedOrder(MemberOrder):
 
     def without_ranks(self, ranks: range) -> Children:
         """The members without those at `ranks`, which must exist. Raises `WorkSliceExceeded`."""
-        # The range that a sliding window removes grows a little between retries. So a rounded-down
-        # count is removed first: a retry can reuse that work, and at most a quarter is left to do.
+        # The range that a sliding-window rate limiter removes grows a little between retries. So a
+        # rounded-down count is removed first: a retry reuses that work, and at most a quarter is
+        # left to do.
         rest = len(ranks) % (1 << max(len(ranks).bit_length() - 3, 0))
         if not rest or 2 * len(ranks) > len(self):
             return self._without(ranks)

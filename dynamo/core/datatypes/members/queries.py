@@ -86,7 +86,7 @@ class RankOf(_MemberQuery, frozen=True):
 
 
 class FromCursor(_MemberQuery, frozen=True):
-    """A page of about `count` members.
+    """Selects one page of a scan (HSCAN, SSCAN), with about `count` members.
 
     A member that exists during a whole scan is in one of its pages, whichever nodes answer.
     """

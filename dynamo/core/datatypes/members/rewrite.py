@@ -22,7 +22,7 @@ from dynamo.core.datatypes.members.chunked import ChunkedMembers, as_chunked, de
 from dynamo.core.datatypes.versions import pack
 
 BATCH_MEMBERS: Final = 16
-"""About how many members can be changed in one slice of work, between two pauses."""
+"""About how many members can be changed between two yields to the event loop."""
 
 # Flushing rarely is cheaper: a flush rebuilds each affected chunk only once.
 _BATCHES_PER_FLUSH: Final = 128

@@ -62,7 +62,7 @@ class MemberSelector:
         self._ranks: Sequence[int] = ()
 
     def advance(self, *, pauses: bool = False) -> bool:
-        """Select members; with `pauses`, until the slice ends. Returns whether it is done."""
+        """Select members, and return whether all are. `pauses` stops it when a pause is due."""
         selected, children = self.selected, self._root.children
         if type(children) is not ChunkedMembers:
             rest = self._rest()

@@ -1,1 +1,1 @@
-"""The steps of the join of concurrent versions; `../join.py` has their order."""
+"""The stages of joining concurrent versions of a data type; `../join.py` lists them in order."""

@@ -24,7 +24,7 @@ from dynamo.core.versioning.siblings import Context, join_contexts
 def with_origins(versions: Sequence[Version]) -> list[Version]:
     """Fill in each version's `origins` (the updates that created the key).
 
-    Below level 4, origins are derived from the entries, which an update is about to change.
+    Below feature level 4, origins are derived from the entries, which an update is about to change.
     """
     return [one._replace(origins=_origins_of(one)) if one.incarnations else one for one in versions]
 
@@ -92,7 +92,7 @@ def origins_after_update(
 def _origins_of(version: Version) -> KeyCreations:
     """The updates that created a version's key.
 
-    Below level 4 they are not stored, so the version's first entry is used instead.
+    Below feature level 4 they are not stored, so the version's first entry is used instead.
     """
     if version.origins is not None:
         return version.origins

@@ -1,4 +1,4 @@
-"""Joins the incarnations of concurrent versions, and finds when each expires.
+"""Joins a key's incarnations (lifetimes) across concurrent versions, and finds when each expires.
 
 An *incarnation* lasts from the update that finds its key missing or expired, or from a SET, until
 it expires. Here two regions count windows of 4 s while their link is down:
@@ -6,7 +6,7 @@ it expires. Here two regions count windows of 4 s while their link is down:
     eu   [0     4)[4     8)[8    12)
     us       [2     6)[6    10)
 
-After the heal these are five incarnations. A read at 9 adds up the last two (`overlay.py`).
+When the link is back these are five incarnations. A read at 9 adds up the last two (`overlay.py`).
 
 1. The expiry of an incarnation is a register with a dot. An update that *names* an expiry (sets or
    clears the TTL) replaces the expiries that it has seen. Other updates do not affect the expiry.
@@ -22,8 +22,8 @@ After the heal these are five incarnations. A read at 9 adds up the last two (`o
    so an expiry never uncovers an older value. A hidden string expires no later than the visible
    one.
 
-Versions of level 2 have no register. Among themselves they keep their rule: an entry expires with
-the last version that has it.
+Versions of feature level 2 do not record who set the expiry. Among themselves they keep their rule:
+an entry expires with the last version that has it.
 """
 
 import enum
@@ -56,7 +56,7 @@ class _ExpiryRank(enum.IntEnum):
 
     REPLACED = 0  # another version has overwritten this expiry
     NONE = 1  # no update has set an expiry
-    INHERITED = 2  # the expiry was set at level 2, which did not record the update that set it
+    INHERITED = 2  # set at feature level 2, which did not record the update that set it
     NAMED = 3
 
 
@@ -95,8 +95,8 @@ class IncarnationJoiner:
         ]
         self._incarnations = [incarnation for incarnation, _ in owned]
         self._versions = [versions[at] for _, at in owned]
-        # Add each version's counter resets as a further tree. Otherwise the join would take a reset
-        # run for removed, and drop its later increments.
+        # Add each version's counter resets as a further tree. Otherwise the join would treat a
+        # reset `ActorTotal` as removed, and drop its later increments.
         trees = [(incarnation.root, at) for incarnation, at in owned]
         trees += [
             (resets.tree_of_reset(one.resets), at) for at, one in enumerate(versions) if one.resets
@@ -111,7 +111,7 @@ class IncarnationJoiner:
         )
 
     def joined_incarnations(self) -> list[Content]:
-        """The joined incarnations that are not empty, sorted by expiry."""
+        """The key's incarnations after the join, without empty ones, sorted by expiry."""
         found: list[tuple[Content, float]] = []
         for group in self._groups():
             root = self._trees.join(group.members).root
@@ -147,7 +147,7 @@ class IncarnationJoiner:
         )
 
     def as_at_level_2(self, now_ms: int) -> Content | None:
-        """Join by the rules of level 2: one content of the newest kind, without expired entries."""
+        """Join as feature level 2 does: one content of the newest kind, without expired entries."""
         incarnations = self._incarnations
         for kind in dict.fromkeys(
             incarnation.kind for incarnation in sorted(incarnations, key=_rank, reverse=True)
@@ -232,7 +232,7 @@ class IncarnationJoiner:
         )
 
     def _updated_ms(self, at: int) -> float:
-        """When an incarnation was last written; its start, if it had already expired by then."""
+        """When an incarnation was last written; its creation time if it had expired by then."""
         incarnation, at_ms = self._incarnations[at], self._versions[at].written_at_ms
         return (
             max(at_ms, incarnation.created_ms)

@@ -34,9 +34,9 @@ def join_children(
 ) -> Children:
     """Join the members of the roots whose indexes are in `chosen`.
 
-    `is_of_all` means that every sibling has a chosen root. Only then can a subtree common to all
-    roots be kept without reading it. A sibling without a chosen root, such as a tombstone, may have
-    removed any member.
+    `is_of_all` means that `chosen` includes a root of every sibling. Only then can a subtree common
+    to all roots be kept without reading it. A sibling without a chosen root, such as a tombstone,
+    may have removed any member.
     """
     if any(map(is_outline, roots.values())):
         return _outline([roots[tree] for tree in chosen])
@@ -77,7 +77,7 @@ def reduce_children(
     *,
     drops_equal: bool = False,
 ) -> Children:
-    """The members of `one`. For a member that `other` has too, `rest` returns what remains.
+    """Subtract `other` from `one`, member by member: `rest` gives what remains of a shared member.
 
     `drops_equal` promises that `rest` returns an empty node for two equal members.
     """

@@ -1,4 +1,4 @@
-"""Combines all unexpired incarnations of a key into the one content that clients see.
+"""Combines all unexpired incarnations (lifetimes) of a key into the one content that clients see.
 
 Usually there is one incarnation. There are several if they began independently (`incarnations.py`),
 or if a node with a faster clock began a new one while the previous one is still alive by this
@@ -26,7 +26,7 @@ incarnation stays alive.
 
 
 def visible_incarnations(incarnations: Sequence[Content], at_ms: int, now_ms: int) -> list[Content]:
-    """The incarnations alive at `at_ms` that have the same kind as the longest-lived one."""
+    """The key's lifetimes that are unexpired at `at_ms`, and of the longest-lived one's kind."""
     if len(incarnations) == 1:
         return [incarnations[0]] if at_ms < incarnations[0].expiry_ms else []
     begun_ms = [
@@ -40,7 +40,7 @@ def visible_incarnations(incarnations: Sequence[Content], at_ms: int, now_ms: in
 
 
 def combine_incarnations(shown: Sequence[Content]) -> Content | None:
-    """Combine incarnations into one with the last one's expiry. Their nodes are not copied."""
+    """Merge the visible contents into one with the last one's expiry. Nodes are not copied."""
     if len(shown) < 2:
         return shown[0] if shown else None
     return replace(
@@ -49,7 +49,7 @@ def combine_incarnations(shown: Sequence[Content]) -> Content | None:
 
 
 class ContentOverlay:
-    """Presents several visible incarnations to an update as one, and separates them afterwards.
+    """Presents a key's overlapping lifetimes to an update as one, and separates them afterwards.
 
     Attributes:
         content: the combined incarnations, which the update changes in place.
@@ -75,7 +75,7 @@ class ContentOverlay:
     def split_into_incarnations(
         self, content: Content | None, incarnations_max: int
     ) -> list[Content]:
-        """Split the content that an update produced back into incarnations.
+        """Split the content that an update produced back into parts that each keep their expiry.
 
         Beyond `incarnations_max`, the longest-lived incarnations are combined.
         """

@@ -1,4 +1,4 @@
-"""A reset of a counter subtracts the increments that it has seen, and no others.
+"""Counter resets: a delete or assignment subtracts the increments that it has seen, and no others.
 
     both   a's run has 3 changes and the total 30
     eu     DEL: the run is gone, and a `CounterReset` has (3 changes, 30)
@@ -12,9 +12,10 @@ a read of one version does not need this module, and a join first rebases all ve
 reset of each run.
 
 A run with no changes since its reset is *spent*. A version that drops the reset removes the whole
-run in a join, including later increments, as below level 4. That is harmless once the run's actor
-has seen the reset, so each actor drops the resets of its own spent runs. If the actor never writes
-again, others drop them a day after they are settled, or at once while space is short.
+run in a join, including later increments, as below feature level 4. That is harmless once the run's
+actor has seen the reset, so each actor drops the resets of its own spent runs. If the actor never
+writes again, others drop them a day after their time is settled (`../updates.py`), or at once while
+disk space is short.
 
 Every update of a large collection sends all its resets. So the collection keeps only the newest
 `LARGE_SPENT_MAX` spent ones, and one update records resets for at most that many members.
@@ -75,21 +76,21 @@ def actor_totals_in(
 
 
 def latest_resets(versions: Iterable[Version]) -> dict[RunId, CounterReset]:
-    """For each counter run that was reset, the reset that covers the most increments."""
+    """For each actor's counter total (run) that was reset, the reset that covers the most."""
     resets = (reset for version in versions for reset in version.resets)
     ordered = sorted(resets, key=lambda reset: (reset.run.changes, reset.at_ms))
     return {_id(reset.path, reset.run): reset for reset in ordered}
 
 
 def rebase_on_resets(versions: Sequence[Version]) -> Sequence[Version]:
-    """Rebase all versions on the same counter resets: subtract each run's latest known reset."""
+    """Subtract the same resets in all versions: the latest known one of each counter total."""
     if len(versions) < 2 or not (newest := latest_resets(versions)):
         return versions
     return [_rebased(version, newest) for version in versions]
 
 
 def tree_of_reset(resets: Iterable[CounterReset]) -> ContentNode:
-    """Build a content tree that holds the run recorded in each reset, at the reset's path."""
+    """Build a content tree that holds each reset's counter total, at the reset's path."""
     root = ContentNode()
     for reset in resets:
         node = root
@@ -100,10 +101,10 @@ def tree_of_reset(resets: Iterable[CounterReset]) -> ContentNode:
 
 
 class ResetFinder:
-    """Finds the counter resets that an update must store, by comparing runs before and after it."""
+    """Finds the counter resets to store, by comparing counter totals before and after an update."""
 
     def __init__(self, versions: Sequence[Version], joined: Sequence[Content]) -> None:
-        """Note the runs and resets of a key, before the update changes its incarnations."""
+        """Record a key's counter totals and resets, before the update changes its content."""
         self._resets = latest_resets(versions)
         names = _names_of(self._resets) if self._resets else []
         self._runs = actor_totals_in(joined, names)
@@ -130,8 +131,8 @@ class ResetFinder:
     ) -> tuple[list[CounterReset], list[CounterReset]]:
         """The counter resets to store, as two lists.
 
-        The first is for runs that were incremented since their reset, the second for runs that were
-        not (spent runs).
+        The first is for counter totals that were incremented since their reset, the second for
+        those that were not (spent ones).
 
         Args:
             left: the incarnations as the update has left them.
@@ -160,7 +161,7 @@ class ResetFinder:
         ]
         if is_large:
             spent = sorted(spent, key=lambda reset: reset.at_ms)[-LARGE_SPENT_MAX:]
-        # Renew the resets of runs that are still in use, so that only unused resets age.
+        # Refresh the time of resets whose totals are still in use, so that only unused ones age.
         now_ms = update_context.now_ms
         needed = [
             replace(reset, at_ms=now_ms) for name, reset in resets.items() if name in going_on
@@ -174,7 +175,7 @@ def is_old_reset(reset: CounterReset, settled_ms: int) -> bool:
 
 
 def _names_of(runs: Iterable[RunId]) -> list[bytes]:
-    """The names of the members that contain these runs."""
+    """The names of the members that contain these counter totals."""
     return sorted({path[0] for path, *_ in runs if path})
 
 
@@ -186,7 +187,7 @@ def _part(root: ContentNode, names: Iterable[bytes]) -> ContentNode:
 
 
 def _removed_runs(before: Content, left: Sequence[Content]) -> list[dict[RunId, AnyRun]]:
-    """The counter runs that an update may have removed from a large collection, per member.
+    """The counter totals that an update may have removed from a large collection, per member.
 
     Only the first `LARGE_SPENT_MAX` changed members are examined.
 
@@ -215,7 +216,7 @@ def _removed_runs(before: Content, left: Sequence[Content]) -> list[dict[RunId, 
 def _is_complete(
     reset: CounterReset, seen: Context, runs: Mapping[RunId, AnyRun], resets: Container[RunId]
 ) -> bool:
-    """Whether a counter reset covers every increment of its run that one version has seen.
+    """Whether a reset covers every increment of its counter total that one version has seen.
 
     If it does not, keeping the reset would revive later increments that expired or were removed.
     """
@@ -272,7 +273,7 @@ def _map_runs(
     path: tuple[bytes, ...],
     new: Callable[[tuple[bytes, ...], AnyRun], AnyRun | None],
 ) -> ContentNode:
-    """A copy of a tree with `new` applied to each run, and with empty nodes dropped."""
+    """A copy of a tree with `new` applied to each counter total, and with empty nodes dropped."""
     entries = (
         new(path, one) if isinstance(one, ActorTotal | ActorScoreTotal) else one
         for one in node.entries
@@ -284,7 +285,7 @@ def _map_runs(
 
 
 def _moved(run: AnyRun, old: CounterReset | None, new: CounterReset | None) -> AnyRun | None:
-    """The run with the `new` reset subtracted instead of the `old` one; None on overflow."""
+    """The counter total with the `new` reset subtracted instead of the `old`; None on overflow."""
     signed = [(sign, reset.run) for sign, reset in ((1, old), (-1, new)) if reset is not None]
     if isinstance(run, ActorTotal):
         total = run.total + sum(

@@ -34,8 +34,8 @@ class JoinResult(NamedTuple):
 
     Attributes:
         root: the joined tree, which may share nodes with the inputs.
-        holders: the trees that have a surviving entry. Only level 2 uses this, so large collections
-            need not fill it.
+        holders: the indexes of the trees that have a surviving entry. Only feature level 2 uses
+            this, so large collections need not fill it.
     """
 
     root: ContentNode
@@ -58,7 +58,7 @@ class SiblingTrees:
             seen: for each sibling, the dots that its writer had seen.
             owners: for each tree, the sibling that has it.
             roots: for each tree, its root.
-            kinds: for each tree, its kind; None for a tree of resets.
+            kinds: for each tree, its data type; None for a tree of counter resets.
         """
         self._seen = seen
         self._owners = owners
@@ -66,7 +66,7 @@ class SiblingTrees:
         self._kinds = kinds
 
     def does_entry_survive(self, entry: Entry | ExpiryDot, holders: Collection[int]) -> bool:
-        """Whether an entry of the trees in `holders` was removed by none of the other siblings."""
+        """Whether an entry survives: no sibling has removed it. `holders` are the trees with it."""
         having = {self._owners[tree] for tree in holders}
         return not any(
             has_removed(seen, entry) for at, seen in enumerate(self._seen) if at not in having
@@ -195,13 +195,13 @@ def subtract_entries(node: ContentNode, other: ContentNode) -> ContentNode:
 
 
 def does_text_win(node: ContentNode, other: ContentNode) -> bool:
-    """Whether `node`'s text wins over `other`'s, and is not an unconfirmed conditional write."""
+    """Whether `node`'s string beats `other`'s, and is not an unconfirmed conditional write."""
     ours, theirs = _shown_text(node), _shown_text(other)
     return bool(ours and theirs and not is_unconfirmed_claim(ours) and _rank(ours) > _rank(theirs))
 
 
 def winning_texts(node: ContentNode, path: _Path = ()) -> dict[_Path, Text]:
-    """The winning text of each node in a joined tree, by the node's path."""
+    """The visible string (`Text`) of each node in a joined tree, by the node's path."""
     texts = {path: text} if (text := _shown_text(node)) else {}
     for name, child in node.children.items():
         if child.children or _shown_text(child):
@@ -259,7 +259,7 @@ def _name(entry: Entry) -> tuple[bytes, int, str]:
 
 
 def _latest(copies: list[Entry]) -> Entry:
-    """The merge of the copies of one entry. Only runs, sketches and claims change."""
+    """Merge the copies of one entry. Only counter totals, sketches and `Claim`s can differ."""
     first = copies[0]
     if type(first) is Sketch:
         registers = [copy.registers for copy in copies if type(copy) is Sketch]
@@ -291,7 +291,7 @@ def _without_outranked_texts(
 def _is_outranked(entry: Entry, shown: Text) -> bool:
     """Whether `entry` is a text that has lost to the visible text `shown` for good.
 
-    A pending claim may still be confirmed, even if another region has confirmed a claim of its own.
+    An unconfirmed `Claim` may still win, even if another region has confirmed one of its own.
     """
     if not isinstance(entry, Text) or (is_unconfirmed_claim(entry) and type(shown) is Claim):
         return False
