@@ -14,7 +14,7 @@ from chaos.checkers.outcomes import RuleOutcome, Verdict
 _JSON_NAMES = {"trial": "take", "trials": "takes", "description": "said", "measurements": "figures"}
 
 EXTRA_FAILURES_MAX = 2
-"""Requests of one mode, side and action that may fail against the prediction."""
+"""How many more requests than predicted may fail, for each mode, side of a split and action."""
 
 
 class Measurement(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
@@ -22,7 +22,7 @@ class Measurement(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
 
     Attributes:
         tolerance: the largest allowed difference; None if the prediction is not checked.
-        group: what it was measured of, such as a mode, if a trial has several of this name.
+        group: tells apart a trial's measurements of the same name, e.g. by their quorum mode.
     """
 
     name: str
@@ -44,8 +44,8 @@ class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
 
     Attributes:
         action: `read` or `write`.
-        measured: once the nodes had detected the fault.
-        measured_before: until they had; None if nothing was sent then.
+        measured: the percentage after the nodes had detected the fault.
+        measured_before: the percentage before they had detected it; None if nothing was sent then.
         predicted: from the ring, for the keys that were requested.
         tolerance: the largest allowed difference, in percentage points.
     """
@@ -84,7 +84,7 @@ class StalenessPoint(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StalenessCurve(msgspec.Struct, frozen=True, kw_only=True):
-    """One mode's points."""
+    """How often reads in one quorum mode showed a write, by the time since its acknowledgement."""
 
     mode: str
     points: tuple[StalenessPoint, ...]
@@ -161,14 +161,15 @@ class FaultCost(msgspec.Struct, frozen=True, kw_only=True):
     """What one fault cost the clients of one store.
 
     Attributes:
-        near_outage_s: the longest time without an acknowledged write, beside the primary.
+        near_outage_s: the longest time without an acknowledged write, for the clients that are on
+            the primary's side of a cut.
         far_outage_s: the same for the other clients.
         lost: of the acknowledged `writes`, those that are gone in the end.
         stale: of the answered `reads`, those that missed an acknowledged write.
         locks_shared: of the `locks` that were taken, those that several clients got.
         set_ms: the median latency of a write before the fault.
         jobs: None if the store has no lists.
-        setup: what the name of the store stands for.
+        setup: a description of how the store is deployed and configured.
     """
 
     store: str
@@ -187,11 +188,11 @@ class FaultCost(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Table(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
-    """Any other numbers, with a `description` of what they teach.
+    """A table for the report, with a `description` of what its numbers show.
 
     Attributes:
         records: for each row, its values by the name of the column.
-        pair_template: shows a value that is a pair of numbers.
+        pair_template: the format string for a cell that is a pair of numbers.
     """
 
     title: str
@@ -222,7 +223,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
 
     @property
     def comparisons(self) -> list[Measurement | Availability]:
-        """The numbers that are held to a prediction."""
+        """The measured numbers that are checked against a prediction."""
         both: list[Measurement | Availability] = [*self.measurements, *self.availability]
         return [one for one in both if one.predicted is not None and one.tolerance is not None]
 
@@ -236,7 +237,7 @@ Finding = msgspec.Struct
 def collect_findings(found: Iterable[Finding], trial: str = "") -> Findings:
     """Sort findings by their type, and mark measurements as those of `trial`.
 
-    An observation gets the values of the measurements before it that are of no group.
+    An observation's template can also use the measurements before it that have no `group`.
     """
     fields: dict[str, Any] = dict.fromkeys(_FIELDS.values(), ())
     measured: dict[str, object] = {}

@@ -14,7 +14,7 @@ from chaos.checkers.recordings.recording import Operation, Trial
 EVIDENCE_MAX: Final = 8
 
 Numbers = Mapping[str, float | None]
-"""By names that end in their unit, if any: `_s`, `_ms`, `_hz`, `_kb`, `_percent`."""
+"""Numbers by name. A name ends in its unit, if any: `_s`, `_ms`, `_hz`, `_kb`, `_percent`."""
 
 
 class Verdict(enum.StrEnum):
@@ -39,9 +39,9 @@ class Breach(msgspec.Struct, frozen=True, omit_defaults=True, rename={"descripti
         description: what is wrong, as a whole clause.
         operations: indexes of the requests that show it.
         place: bucket and key; those of the last request if not given.
-        node: where it was found, if not in an answer.
-        read: the read that shows it, given whole because `Trial.last_reads` are numbered apart.
-        at_s: when it was found, if by no request of the history and before the end.
+        node: the node on which it was found, if no answer to a client shows it.
+        read: the read that shows it. Not an index, since `Trial.last_reads` have their own.
+        at_s: when it was found, if neither a recorded request nor the final state shows it.
         kind: tells apart the ways in which one rule can be broken.
     """
 
@@ -64,7 +64,7 @@ class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "t
         breaches: the cases that break the rule, the clearest first. A rule that compares one of its
             `numbers` with a limit fails without any.
         unknown: why something could not be checked.
-        remark: a fact that is no number.
+        remark: further information, in words.
         evidence: indexes of a few operations that show it.
         is_safety: a breach counts even if faults or load were not as planned.
     """
@@ -83,7 +83,7 @@ class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "t
 
 
 class Rule(NamedTuple):
-    """A claim about each case of a `subject`. With `needs_cases`, no case at all proves nothing."""
+    """A claim about each `subject`, e.g. each read. With `needs_cases`, none at all is INVALID."""
 
     name: str
     subject: str = ""
@@ -101,7 +101,7 @@ class Rule(NamedTuple):
         unknown: Iterable[str] | str = "",
         remark: str = "",
     ) -> RuleOutcome:
-        """FAIL with a breach, or unless the rule `holds`.
+        """Make the rule's outcome: FAIL if there is a breach or `holds` is false, else PASS.
 
         If anything is `unknown`, the outcome is INVALID, unless a safety rule is broken.
         """
@@ -147,5 +147,5 @@ def deciding_outcomes(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]:
 
 
 def verdict_of_run(rules: Iterable[RuleOutcome]) -> Verdict:
-    """What all rules of a run say together."""
+    """The verdict of a run, from the outcomes of all its rules."""
     return worst_verdict(one.verdict for one in deciding_outcomes(rules))

@@ -68,7 +68,7 @@ _CHOICES: Final[Mapping[str, Collection[str]]] = {
     "meets": ("siblings", "hint", "repair", "unmet-quorum"),
     "report": ("costs", "availability", "stale-reads", "phases"),
 }
-"""The words that these keys take."""
+"""The allowed values of these TOML keys."""
 
 _Count = Annotated[int, Meta(ge=1, le=12, description="a whole number from 1 to 12")]
 _PrimaryCount = Annotated[int, Meta(ge=0, le=12, description="a whole number from 0 to 12")]
@@ -117,7 +117,7 @@ class NodeSettings(Struct, frozen=True, omit_defaults=True):
 
 
 class MembersTable(Struct, frozen=True):
-    """The table `[members]`: an operator's change. The last `joining` nodes begin outside."""
+    """The table `[members]`: a membership change. The last `joining` nodes start as non-members."""
 
     joining: _PrimaryCount = 0
     leaving: _Nodes = ()

@@ -192,7 +192,7 @@ def build_experiment(
 
 
 def check_old_disk_refused(trial: Trial) -> RuleOutcome:
-    """Whether the node exited on its old disk."""
+    """Check that a node that was started on an old snapshot of its disk refused to run."""
     refusals = trial.head.figures.get(OLD_DISKS_REFUSED)
     remark = "no other node was in reach to tell it" * (refusals is None)
     return OLD_DISK.judge(trial, numbers={"refusals": refusals}, holds=refusals != 0, remark=remark)

@@ -13,7 +13,7 @@ from chaos.workloads.workload import Workload, assign_writers
 
 
 class BulkWrites(Workload):
-    """A step reads a key, and every second one replaces all its siblings by one value."""
+    """Each step reads a key, and half of the steps then replace all its siblings by one value."""
 
     is_sequential = True
 
@@ -25,7 +25,7 @@ class BulkWrites(Workload):
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
         for turn in range(self._each):
             first = turn % len(self.keys)
-            # Nodes are asked in turn: each writes as much as the others, and every key.
+            # Rotate the keys, so that every node writes every key, and all write equally often.
             keys = self.keys[first:] + self.keys[:first]
             await self._preload(assign_writers(keys, clients), returning=False)
 

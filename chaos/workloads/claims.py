@@ -1,6 +1,6 @@
 """Claims: clients take a name for themselves if nobody has it, and give names back.
 
-A claim is a write that depends on an empty key. It is refused if somebody has the name, and a
+A claim is a write with If-None-Match. It is refused if somebody has the name, and a
 refused claim must never be seen. The condition is no lock: claims that race may all be
 acknowledged, and are siblings then.
 """

@@ -11,7 +11,7 @@ from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Workload
 
 _DELETE_FRACTION: Final = 0.6
-"""Of the steps that find a value."""
+"""The share of the steps that delete the value which they have read; the others replace it."""
 
 
 class Deletes(Workload):

@@ -90,7 +90,7 @@ class SetOutcome:
         sent: elements whose write was sent.
         acknowledged: those that were acknowledged.
         survivors: what is there in the end.
-        losses: see `lost`, in the order in which they were written.
+        losses: details of each `lost` element, in the order in which they were written.
     """
 
     sent: frozenset[str]
@@ -100,7 +100,7 @@ class SetOutcome:
 
     @property
     def lost(self) -> frozenset[str]:
-        """Acknowledged, and not there."""
+        """The elements that were acknowledged, and are missing in the end."""
         return self.acknowledged - self.survivors
 
     @property

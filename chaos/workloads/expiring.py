@@ -18,7 +18,7 @@ _QUERY_INTERVAL_S: Final = 1.0
 
 
 class _KeyAfterKey(Workload):
-    """No step begins after `lasts_s`, so that all short TTLs end before the load does."""
+    """Each step uses a new key. None begins after `lasts_s`, so short TTLs end during the load."""
 
     def __init__(self, name: str, mode: ConsistencyMode, keys: int, lasts_s: float) -> None:
         super().__init__(name, mode, keys=keys)
@@ -35,7 +35,8 @@ class _KeyAfterKey(Workload):
 class ConcurrentTtls(_KeyAfterKey):
     """A step gives the next counter a long TTL, and then a short one through another node.
 
-    The two are concurrent if a fault keeps the first from the second, whose sum shows that.
+    The two are concurrent if a fault hides the first update from the second node. The sum that the
+    second update returns shows whether it did.
     """
 
     def __init__(self, mode: ConsistencyMode, *, keys: int, lasts_s: float = math.inf) -> None:
@@ -56,7 +57,7 @@ class ConcurrentTtls(_KeyAfterKey):
 
 
 class ExpiringValues(_KeyAfterKey):
-    """A step replaces the next key's lasting value, and reads it before and after its expiry.
+    """Each step gives the next key a value with a TTL, and reads it before and after its expiry.
 
     Every second step prolongs the value by a touch, and reads it after its first expiry too. Some
     query the index of the bucket in the end, before the expired value can be collected.

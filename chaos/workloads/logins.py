@@ -11,7 +11,7 @@ from chaos.workloads.redis_clients import send_command
 from chaos.workloads.workload import Workload
 
 _OPEN_MIN: Final = 20
-"""So many sessions stay open, so the one that is ended is old enough to be in every region."""
+"""This many sessions stay open, so the one that is ended is old enough to be in every region."""
 
 
 class Logins(Workload):

@@ -12,7 +12,7 @@ from chaos.workloads.deletes import Deletes
 from chaos.workloads.workload import assign_writers
 
 LISTED: Final = ConsistencyMode(r=2, w=2, sloppy=False)
-"""The mode whose R the lists have (`modes.BUCKET_TYPES`)."""
+"""The mode with the same R as key listings, which take it from `modes.BUCKET_TYPES`."""
 
 _LIST_FRACTION: Final = 0.2
 _BATCH_KEYS: Final = 5
@@ -35,7 +35,7 @@ class KeyLists(Deletes):
 
 
 class LongKeyLists(KeyLists):
-    """All keys are in the first of `partitions` and exist from the start, so lists need pages."""
+    """All keys exist from the start and hash to the first partition, so a listing needs pages."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int, partitions: int) -> None:
         super().__init__(mode, keys=0, name="long-lists")
@@ -48,7 +48,7 @@ class LongKeyLists(KeyLists):
 
 
 class Batches(Deletes):
-    """A step reads several keys in one request, then writes some and deletes some, in one each."""
+    """Each step makes three bulk requests: it reads several keys, writes some and deletes some."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int, name: str = "batches") -> None:
         super().__init__(mode, keys=keys, name=name)

@@ -25,7 +25,7 @@ READS_MAX: Final = 20
 
 
 class ReadWriteRaces(Workload):
-    """A step of the writer is a race; its stream is sequential, so there is one at a time."""
+    """Each step is one race between a write and the readers. Only one race runs at a time."""
 
     is_sequential = True
 

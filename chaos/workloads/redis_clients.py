@@ -12,7 +12,7 @@ from chaos.workloads.clients.redis import CommandError, Word
 from chaos.workloads.workload import Workload
 
 REDIS: Final = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.REDIS)
-"""The quorums of a database that nobody has loosened."""
+"""The default quorums of a Redis database."""
 
 LOOSE: Final = ConsistencyMode(r=1, w=1, sloppy=True, conflicts=Conflicts.REDIS)
 LINEARIZABLE: Final = ConsistencyMode(
@@ -20,13 +20,13 @@ LINEARIZABLE: Final = ConsistencyMode(
 )
 
 _DATABASES: Final = {"sessions": 0, "counters": 1, "locks": 2, "leases": 3}
-"""The loose ones follow these."""
+"""The database number of each workload. With sloppy quorums, it uses that number plus four."""
 
 _POLL_S: Final = 0.1
 """Clients ask for a lease at the same instants, so that their claims race."""
 
 _LOCKS_PER_S: Final = 4
-"""All clients compete for one lock, and turn to a new one this often."""
+"""All clients compete for the same lock, and turn to a new one this many times a second."""
 
 _LOCK: Final = (
     "return redis.call('EXISTS', KEYS[1]) == 0 and redis.call('SET', KEYS[1], unpack(ARGV))"

@@ -24,10 +24,10 @@ Each of them may have become a sibling, and the store allows 100.
 
 
 class Registers(Workload):
-    """Reads and writes in a fixed mix, of keys drawn evenly.
+    """Reads and writes in a fixed mix, of keys that are drawn uniformly.
 
-    Other workloads that overwrite their keys build on it. The lanes of a client share what it was
-    shown: they are one program that does several things at a time.
+    Other workloads that overwrite their keys build on it. A client's concurrent copies (its lanes)
+    share what it was shown: they are one program that does several things at a time.
     """
 
     def __init__(

@@ -25,7 +25,7 @@ Change = Callable[[LabClient, str], Awaitable[Reply | None]]
 
 
 class KeyGroup(enum.StrEnum):
-    """What becomes of a key; the value says it in a table."""
+    """What the script does to a key. The enum's value is the label in tables."""
 
     GONE = "deleted"
     ANEW = "deleted, and written again at once"
@@ -36,13 +36,13 @@ class ScriptedDeletes(Workload):
     """A step reads a key. The script does the writes and deletes."""
 
     def __init__(self, mode: ConsistencyMode, *, each: int = 10, name: str = "doomed") -> None:
-        """There are `each` keys for each fate."""
+        """There are `each` keys in each `KeyGroup`."""
         super().__init__(name, mode, keys=each * len(KeyGroup))
         fates = list(KeyGroup)
         self._fates = {key: fates[number % len(fates)] for number, key in enumerate(self.keys)}
 
     def keys_in(self, *fates: KeyGroup) -> tuple[str, ...]:
-        """The keys that have one of these fates."""
+        """The keys that belong to one of these groups."""
         return tuple(key for key, fate in self._fates.items() if fate in fates)
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:

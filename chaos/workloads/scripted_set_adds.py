@@ -15,8 +15,8 @@ from chaos.workloads.set_add import SetAdd
 class ScriptedSetAdds(SetAdd):
     """A step adds an element to the next set of its client; where none is left, it does nothing.
 
-    Streams are sequential, and a round ends with its load: whoever writes in a later one begins
-    when all before have their answers.
+    Each client has one step in flight at a time, and each round has a load of its own. So a write
+    begins only after all writes of earlier rounds have their answers.
     """
 
     def __init__(self, mode: ConsistencyMode, *, keys: int) -> None:

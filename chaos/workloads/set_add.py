@@ -17,7 +17,7 @@ from chaos.workloads.workload import Workload
 
 
 class SetAdd(Workload):
-    """Elements are numbers. Each is added once, without a retry."""
+    """Each step adds a new number to a set by a read and a write, without a retry."""
 
     is_sequential = True
 

@@ -1,7 +1,7 @@
 """Reads at fixed delays after each acknowledged write, to measure staleness.
 
-Each write is read once at each time, by a reader and through a node that nobody else asked for it,
-so the reads of one time are independent of each other, and their share of hits is an average.
+Each write is read once at each delay, by that delay's reader and through a random other node. So
+the reads at one delay are independent of each other, and their share of hits is an average.
 """
 
 import asyncio
@@ -15,10 +15,10 @@ from chaos.workloads.registers import Registers
 
 
 class TimedReads(Registers):
-    """A step of the writer is a write of a key in turn, and the looks at it.
+    """Each step writes the next key, and then has it read once at each of the delays.
 
-    A key has one writer, who asks the same primary every time; so its versions have one order. Its
-    stream may be concurrent: a key whose looks are not over is passed over.
+    A key has one writer, who asks the same primary every time; so its versions have one order.
+    Steps may overlap: a key is skipped until the reads of its last write have ended.
     """
 
     def __init__(self, mode: ConsistencyMode, *, readers: Mapping[str, float], keys: int) -> None:
@@ -66,6 +66,6 @@ def format_lag_note(lag_s: float) -> str:
 
 
 def _lane(reader: LabClient, writer: LabClient) -> LabClient:
-    """The reader's lane with the same number as the writer's."""
+    """The reader's concurrent copy (`copy_for_lane`) with the same number as the writer's."""
     number = writer.name.removeprefix(f"{writer.base}.")
     return reader.copy_for_lane(int(number)) if number.isdecimal() else reader

@@ -57,7 +57,7 @@ def _told(account: QuorumTrace) -> str:
 
 
 def parse_replica_times_s(note: str) -> dict[str, float]:
-    """How long each replica took, by the note of a traced operation; empty of any other."""
+    """Parse how long each replica took from an operation's note; empty if it was not traced."""
     what, _, told = note.partition(" ")
     if what != _TOOK:
         return {}

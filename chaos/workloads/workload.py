@@ -1,4 +1,4 @@
-"""The base of all workloads: a step that clients repeat, on objects of its own.
+"""The base of all workloads: clients repeat a step (one or a few requests) on its own keys.
 
 Several workloads, and one workload in several modes, run side by side in one cluster; so each has
 a bucket of its own, named after both.
@@ -23,19 +23,19 @@ PRELOAD: Final = "preload"
 
 
 _PRELOADS_AT_ONCE: Final = 20
-"""With fewer, nodes would commit writes one by one, which costs them more."""
+"""Concurrent preload writes. With fewer, nodes would commit them one by one, which costs more."""
 _PRELOAD_TRIES: Final = 3
 
 
 class Workload(ABC):
-    """One pattern of use in one mode.
+    """One pattern of requests, with one `ConsistencyMode`.
 
     Attributes:
-        name: as it stands in the history; distinct where one mode has two variants.
-        mode: what its clients choose.
-        bucket: whose objects it uses.
-        keys: of these objects.
-        is_sequential: its steps read before they write, and a client does that once at a time.
+        name: its name in the history; two variants in one mode need different names.
+        mode: the quorums and conflict resolution of its requests.
+        bucket: the bucket of its objects.
+        keys: the keys of its objects.
+        is_sequential: its steps read before they write, so a client runs only one at a time.
         is_indexed: its values have an entry in a secondary index.
     """
 

@@ -1,4 +1,4 @@
-"""Keys that are written once. No later write heals a loss, or hides which clock dated a value."""
+"""Keys that are written once, so that no later write hides a loss or replaces a timestamp."""
 
 import asyncio
 from collections.abc import Iterable, Mapping
@@ -13,7 +13,7 @@ class WriteOnce(Workload):
     """A step writes the next keys, through one node. When none is left, it reads one.
 
     Attributes:
-        acknowledged: the keys whose write was, in that order.
+        acknowledged: the keys whose write was acknowledged, in the order of the acknowledgements.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class WriteOnce(Workload):
         writes_max: int,
         intended_s: float | None = None,
     ) -> None:
-        """Have a node write some of these keys, of those that nobody wrote yet."""
+        """Write up to `writes_max` of these keys through a node, skipping those already used."""
 
         async def put(key: str) -> None:
             target = self.target(key, node)

@@ -1,4 +1,4 @@
-"""What stands in a history file: JSON objects, each with the position where it begins.
+"""Parses a history file into JSON objects, each with the position where it begins.
 
 The manual asks for one object a line. A JSON array, objects over several lines, a byte-order mark,
 UTF-16 (which PowerShell writes) and gzip can be told without doubt, so they are read as well.
@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from chaos.errors import RecordingError
 
 BYTES_MAX: Final = 100_000_000
-"""Of a file, unpacked. Reading it takes three times as much memory."""
+"""The largest file, after decompression. Reading it takes three times as much memory."""
 
 _GZIP: Final = b"\x1f\x8b"
 _BETWEEN: Final = re.compile(r"[\s,\[\]\ufeff]*")
@@ -24,7 +24,7 @@ _SHOWN_MAX: Final = 40
 
 
 class JsonEntry(NamedTuple):
-    """One JSON object; `position` is `line 7`, or `line 1, object 7` after others there."""
+    """One JSON object; `position` is `line 7`, or `line 1, object 7` if it shares its line."""
 
     position: str
     fields: dict[str, object]
@@ -76,7 +76,7 @@ def _end_of_gap(text: str, at: int) -> int:
 
 
 def _shown(text: str, at: int) -> str:
-    """The rest of a line, or its beginning."""
+    """The rest of the line from `at`, shortened and quoted for an error message."""
     rest = text[at : at + _SHOWN_MAX].partition("\n")[0].rstrip()
     return repr(rest) if rest else "the end of the line"
 

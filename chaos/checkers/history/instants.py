@@ -1,4 +1,4 @@
-"""Times in a history file, as seconds. Any zero will do, but all must have the same."""
+"""Parses the times in a history file to seconds. Any origin will do, if all times share it."""
 
 import calendar
 import enum
@@ -6,7 +6,7 @@ import re
 from typing import Final, NamedTuple
 
 _SECONDS_MAX: Final = 1e11
-"""Seconds since 1970 reach this in the year 5138; what is above is milliseconds or less."""
+"""Unix seconds reach this in the year 5138, so a larger time is in milliseconds or a finer unit."""
 
 _ISO_8601: Final = re.compile(
     r"(\d{4})-?(\d\d)-?(\d\d)[T ](\d\d):?([0-5]\d)(?::?([0-5]\d|60)(?:[.,](\d+))?)?"

@@ -30,7 +30,7 @@ class HistoryRule(enum.StrEnum):
     ORDERED = "every key is linearizable"
 
     def for_subject(self, subject: str = "") -> Rule:
-        """This rule for cases of a `subject`. A breach counts even if something else is unknown."""
+        """This rule as a safety `Rule`; `subject` names what it checks, such as `read`."""
         return Rule(self, subject, is_safety=True)
 
 
@@ -42,8 +42,8 @@ LEVELS: Final[Mapping[str, frozenset[HistoryRule]]] = {
     "regular": frozenset({HistoryRule.WRITTEN, HistoryRule.FRESH}),
     "linearizable": frozenset({HistoryRule.ORDERED}),
 }
-"""The rules that decide, by what a store promises. What follows from others is left out: where no
-read misses an acknowledged write, none is lost."""
+"""The rules that decide the verdict, for each consistency level. A rule that others imply is left
+out: if no read misses an acknowledged write, none is lost."""
 
 
 _BLIND: Final = (

@@ -11,11 +11,12 @@ from chaos.checkers.support.objects import group_by_key
 
 
 class KeyHistory(NamedTuple):
-    """One key.
+    """The operations on one key.
 
     Attributes:
-        operations: all but writes that failed for certain, and `ambiguous`; with contexts.
-        reads: the clients' own among them.
+        operations: all except writes that certainly failed and the `ambiguous` reads. They include
+            the artificial reads in `History.contexts`.
+        reads: the answered reads among them that clients really made.
         ambiguous: reads of a value that was written to the key several times, so that nobody knows
             from which of these writes it is.
     """

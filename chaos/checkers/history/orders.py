@@ -1,7 +1,7 @@
 """Which keys of a history are linearizable.
 
-A read that is known to be stale proves that a key is not, with the operations on two values. So the
-long search through all orders is left to keys without one.
+For a key with a known stale read, the operations on two values are enough to prove that it is not.
+So only the other keys need the long search through all orders.
 """
 
 from collections.abc import Iterable
@@ -17,12 +17,12 @@ from chaos.checkers.recordings.recording import Action, Operation
 from chaos.checkers.support.objects import group_by_key
 
 GIVEN_UP_MAX: Final = 10
-"""After so many searches that found nothing in their time, 3 s each, no more are begun."""
+"""After this many searches were given up, about 3 s each, no further full search is started."""
 
 
 @dataclass(slots=True, kw_only=True)
 class OrderResults:
-    """The number of keys, those that are not linearizable, and those that were given up."""
+    """The number of keys, those that are not linearizable, and those whose search was given up."""
 
     keys: int
     refuted: list[Breach] = field(default_factory=list)
@@ -57,7 +57,7 @@ def _breach(history: History, key: str, result: NotLinearizable) -> Breach:
 def _on_these_values(
     history: History, own: Iterable[Operation], few: Iterable[int]
 ) -> list[Operation]:
-    """The operations on the values that `few` touch, and those that write or read nothing.
+    """The operations on the values that `few` write or read, and all deletes and empty reads.
 
     If these have no order, the whole history has none.
     """

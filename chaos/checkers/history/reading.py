@@ -24,7 +24,7 @@ from chaos.errors import RecordingError
 OPERATIONS_MAX: Final = 200_000
 
 OF_A_KEY_MAX: Final = 10_000
-"""Each read is compared with the writes to its key, so the work grows with the square of this."""
+"""The most operations on one key. Each read is compared with each write, which is quadratic."""
 
 ONE_VALUE: Final = ConsistencyMode(r=1, w=1, n=1, sloppy=False, conflicts=Conflicts.LWW)
 """Stands for any store that has one value for a key; checkers look only at `conflicts`."""
@@ -46,8 +46,8 @@ class History:
     Attributes:
         operations: in the order of the file; the index of the first is 1.
         positions: where each is found in the file: `line 7`.
-        contexts: for each write that says what it `saw`, a read that shows just that, on which the
-            write is based; none where the store has one value for a key.
+        contexts: for each write with a `saw` field, an artificial read of those values, on which
+            the write is based. Empty if the store keeps only one value for a key.
         keeps_siblings: reads show `values`, so the store keeps all that nobody replaced.
     """
 
@@ -73,7 +73,8 @@ def read_history(content: bytes) -> History:
     """The history in a file.
 
     Raises:
-        RecordingError: it is none; the text says where, what was needed and what was found.
+        RecordingError: it is no valid history; the text says where, what was needed and what was
+            found.
     """
     reader = _Reader(Spellings(islice(parse_entries(content), OPERATIONS_MAX)))
     for entry in parse_entries(content):
@@ -83,7 +84,7 @@ def read_history(content: bytes) -> History:
 
 @dataclass(slots=True)
 class _Reader:
-    """What was read so far.
+    """Builds a `History` from the entries of a file, one at a time.
 
     Attributes:
         ids: where each `id` was found.
@@ -218,7 +219,7 @@ def _refused(entry: JsonEntry, needed: str, got: str) -> RecordingError:
 
 
 def _json(value: object) -> str:
-    """A value as it stands in the file, or its beginning."""
+    """A value as JSON, shortened for an error message."""
     text = json.dumps(value)
     return text if len(text) <= _LETTERS_MAX else f"{text[:_LETTERS_MAX]}..."
 

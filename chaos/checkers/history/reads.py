@@ -10,21 +10,22 @@ from chaos.checkers.rules.staleness import ReadCheck, check_reads
 from chaos.checkers.support.missed_writes import acknowledged_writes
 
 SETTLED_S: Final = 1.0
-"""So long after the last write to a key, what a read misses is taken for lost."""
+"""A write counts as lost if a read misses it this long after the last write to its key."""
 
 
 class ReadResults:
-    """All reads of a history together.
+    """The stale reads and lost writes of a history.
 
     Attributes:
-        ambiguous: how many showed a value that was written several times; no other number has them.
-        after_writes: how many began when a write to their key had been acknowledged.
-        stale: those of them that missed one.
-        versions_max: how many acknowledged writes one of these missed.
-        behind_s_max: how long before one of these the oldest that it missed was acknowledged.
+        ambiguous: how many reads showed a value that was written several times. The other
+            attributes leave these reads out.
+        after_writes: how many reads began after a write to their key had been acknowledged.
+        stale: those of them that missed such a write.
+        versions_max: the most acknowledged writes that one stale read missed.
+        behind_s_max: the longest time from an acknowledgement to a read that missed that write.
         looked_for: how many acknowledged writes were followed by a read of their key.
         lost: those that the last read of their key missed, `SETTLED_S` after all writes to it.
-        unsettled: those that it missed earlier, when they may have been on their way.
+        unsettled: those that an earlier last read missed, when they may still have been in flight.
     """
 
     def __init__(self, history: History) -> None:

@@ -29,7 +29,7 @@ class SessionResults:
                     self.broken[violation.guarantee].append(self._breach(violation))
 
     def _count(self, operations: Iterable[Operation]) -> None:
-        """Reads whose client had written or read the same key."""
+        """Count the reads whose client had written or read the same key before."""
         since_s: dict[tuple[str, Guarantee], float] = {}
         for operation in sorted(operations, key=lambda operation: operation.returned_s):
             if operation.index < 0 or operation.outcome is not Outcome.OK:

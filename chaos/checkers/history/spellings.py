@@ -1,7 +1,7 @@
 """One text for all spellings of a client, key, id or value in a history file.
 
-Stores that know only text give 7 back as "7". So a text stands for the number, list or object that
-it spells, if the file has that in the same field. Other texts stay apart, such as "1.1" and "1.10".
+Stores that hold only strings return 7 as "7". So a string counts as the number, list or object that
+it spells, if the file has that in the same field. Other strings differ, such as "1.1" and "1.10".
 """
 
 import json
@@ -12,7 +12,7 @@ from chaos.checkers.history.entries import DECODER, JsonEntry
 
 
 class Spellings:
-    """Knows what a file has besides texts. The items of `values` and `saw` count as `value`."""
+    """The non-string values of each field of a file. Items of `values` and `saw` are `value`s."""
 
     def __init__(self, entries: Iterable[JsonEntry]) -> None:
         self._typed = {name: set[str]() for name in ("client", "key", "id", "value")}

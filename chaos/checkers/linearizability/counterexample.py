@@ -12,7 +12,7 @@ from chaos.checkers.recordings.values import parse_value_name
 
 
 class ShrinkPredicate:
-    """Tells whether calls have no order. Once its steps are used up it says no: shrinking ends."""
+    """Tells whether calls are not linearizable. Once its search budget is spent, it says False."""
 
     def __init__(self, initial: State, steps: int) -> None:
         self._initial = initial
@@ -47,7 +47,7 @@ def shrink_calls(calls: list[Call], is_refuted: ShrinkPredicate) -> list[Call]:
 
 
 def _shortest_prefix(calls: Sequence[Call], is_refuted: ShrinkPredicate) -> list[Call]:
-    """The shortest beginning of the history that already has no order."""
+    """The shortest prefix of the history that is already not linearizable."""
     returns_s = sorted({call.until_s for call in calls if not call.is_indeterminate})
     first = bisect_left(
         returns_s,
@@ -59,7 +59,7 @@ def _shortest_prefix(calls: Sequence[Call], is_refuted: ShrinkPredicate) -> list
 
 
 def _known_at(calls: Iterable[Call], at_s: float) -> list[Call]:
-    """What an observer knew then: writes under way may take effect later, or never."""
+    """The calls as known at `at_s`: writes still under way may take effect later, or never."""
     return register.drop_unread_writes(
         [
             call if call.until_s <= at_s else call._replace(until_s=math.inf)
@@ -98,7 +98,7 @@ def _without_single(calls: list[Call], is_refuted: ShrinkPredicate) -> list[Call
 
 
 def explain_calls(calls: Sequence[Call], initial: State) -> str:
-    """Why these calls, as few as they are, have no order."""
+    """Explain in words why these calls, which are already shrunk, are not linearizable."""
     return (
         _impossible_read(calls, initial)
         or _two_values(calls, initial)
@@ -126,11 +126,15 @@ def _impossible_read(calls: Sequence[Call], initial: State) -> str | None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Zone:
-    """When one value must have been there (Gibbons and Korach, "Testing Shared Memories", 1997).
+    """The time span in which the register must have held one value.
+
+    See Gibbons and Korach, "Testing Shared Memories", 1997.
 
     Attributes:
-        known: the call by whose return it had been there; None if it was there at first.
-        last: the call after whose beginning it was still there, or not there before.
+        known: the value's call that returned first; the register had held the value by then. None
+            for the initial value.
+        last: the value's call that was invoked last; the register held the value at some time
+            after that invocation.
     """
 
     state: State
@@ -157,7 +161,7 @@ def _zone(state: State, calls: Sequence[Call], *, at_first: bool) -> _Zone:
 
 
 def _two_values(calls: Sequence[Call], initial: State) -> str | None:
-    """Why two values, each written once, cannot both have been there as they were seen."""
+    """Explain why no order fits the calls of two values that were each written once."""
     states = list(dict.fromkeys(call.state for call in calls))
     writes = Counter(call.state for call in calls if call.is_write)
     writes[initial] += 1
@@ -174,7 +178,7 @@ def _two_values(calls: Sequence[Call], initial: State) -> str | None:
 
 
 def _came_back(old: _Zone, between: Sequence[Call]) -> str:
-    """The old value was seen again after another had been there."""
+    """Explain that the old value was read again after another had replaced it."""
     new = _name(between[0].state)
     last = f"{old.last.client} asked at {_at(old.last.from_s)} and was shown {_name(old.state)}"
     return " ".join(
@@ -187,7 +191,7 @@ def _came_back(old: _Zone, between: Sequence[Call]) -> str:
 
 
 def _both_at_once(first: _Zone, second: _Zone) -> str:
-    """Each of two values was there all the time, and these times overlap."""
+    """Explain that the register would have had to hold two values at the same time."""
     from_s, until_s = second.known_s, min(first.last.from_s, second.last.from_s)
     return " ".join(
         f"{_known(zone)}, and {zone.last.client}, who asked at {_at(zone.last.from_s)},"
@@ -200,7 +204,7 @@ def _both_at_once(first: _Zone, second: _Zone) -> str:
 
 
 def _known(zone: _Zone) -> str:
-    """By when the value had been there."""
+    """Say in words by when the register had held the zone's value."""
     value = _name(zone.state)
     if zone.known is None:
         return f"At first there was {value}"

@@ -28,10 +28,10 @@ from chaos.checkers.recordings.recording import Operation
 from chaos.checkers.support.objects import group_by_key
 
 STEPS_MAX: Final = 500_000
-"""About 3 s and 100 MB; a longer search is given up."""
+"""The most steps of one search, which take about 3 s and 100 MB. A longer search is given up."""
 
 SHRINKING_SHARE: Final = 4
-"""How many times as many steps the search for a small proof may take, all in all."""
+"""Shrinking a counterexample may take this many times the steps of one search, in total."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,7 +47,7 @@ class NotLinearizable:
 
     Attributes:
         operations: their indexes, by invocation. Without any one read or value they have an order.
-        longest_order: the indexes of the most of them that can be ordered, in that order.
+        longest_order: the indexes of the largest subset of them that has an order, in that order.
         description: why there is no order, step by step.
     """
 
@@ -89,7 +89,7 @@ def check_linearizable(
 def check_each_key(
     operations: Iterable[Operation], *, steps_max: int = STEPS_MAX
 ) -> dict[tuple[str, str], Result]:
-    """Check each object by itself, with nothing in it at first; by bucket and key.
+    """Check each key separately, as an initially empty register. Results are by bucket and key.
 
     Registers are linearizable together if each of them is (Herlihy and Wing, 3.1).
     """

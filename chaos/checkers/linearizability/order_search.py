@@ -70,7 +70,7 @@ class OrderSearch(ABC, Generic[_Call, _State]):
         """The steps to try, best first. `ready` has the calls that may be next, oldest first."""
 
     def run(self, steps_max: int) -> SearchResult[_Call] | None:
-        """Search; None if that took more than `steps_max` steps."""
+        """Search for an order of all calls. Returns None if that takes more than `steps_max`."""
         if not self._bounded:
             return SearchResult(complete=True, order=[])
         path: list[Sequence[int]] = []

@@ -45,7 +45,7 @@ class Call(NamedTuple):
 
 
 def make_register_calls(operations: Iterable[Operation]) -> list[Call]:
-    """The operations that constrain an order, by invocation."""
+    """The operations that constrain an order, as calls sorted by invocation time."""
     calls = [call for operation in operations if (call := _call(operation)) is not None]
     return sorted(drop_unread_writes(calls), key=lambda call: (call.from_s, call.operation))
 
@@ -82,7 +82,7 @@ class RegisterSearch(OrderSearch[Call, State]):
     """Searches for an order in which each read shows the last write."""
 
     def __init__(self, calls: Sequence[Call], initial: State, *, looks_ahead: bool = True) -> None:
-        """`calls` are by invocation.
+        """`calls` must be sorted by invocation time.
 
         With `looks_ahead`, the search never replaces a value that has yet to be read. Without it,
         the longest order found is the longest there is.

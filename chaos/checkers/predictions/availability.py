@@ -28,7 +28,7 @@ from chaos.checkers.support.objects import Place
 from chaos.faults.links import CutKind, Direction, unanswered_pairs
 
 Reaches = Callable[[str, str], bool]
-"""Coordinator, node: whether a request of the one comes to the other, and its reply back.
+"""Takes a coordinator and a node, and tells whether both a request and its reply get through.
 
 A node that does not reach itself does not serve at all.
 """
@@ -72,7 +72,7 @@ def predicted_percent(
 def can_be_answered(
     placement: Placement, mode: ConsistencyMode, action: str, node: str, reaches: Reaches
 ) -> bool:
-    """Whether a request to `node` for an object that lives there can be answered."""
+    """Whether a request to `node` for a key with this placement can be answered."""
     if not reaches(node, node):
         return False
 
@@ -91,7 +91,7 @@ def can_be_answered(
 def _slots(
     placement: Placement, mode: ConsistencyMode, coordinator: str, reaches: Reaches
 ) -> list[str]:
-    """Whom a coordinator asks."""
+    """The nodes that a coordinator asks: reachable primaries, and stand-ins if it is sloppy."""
     primaries = [node for node in placement.primaries if reaches(coordinator, node)]
     if not mode.sloppy:
         return primaries

@@ -14,7 +14,7 @@ import math
 def percent_within_delay(
     late_ms: float, latency_ms: float, jitter_ms: float, rate_hz: float
 ) -> float:
-    """Percent of chunks that come at most so late."""
+    """The percentage of chunks that are delayed by at most `late_ms`."""
     lowest_ms, highest_ms = latency_ms - jitter_ms, latency_ms + jitter_ms
     if late_ms >= highest_ms:
         return 100.0
@@ -27,7 +27,7 @@ def percent_within_delay(
 
 
 def median_delay_ms(latency_ms: float, jitter_ms: float, rate_hz: float) -> float:
-    """Half of all chunks come at most so late."""
+    """The median delay of a chunk, including the time that earlier chunks hold it up."""
     low_ms, high_ms = latency_ms - jitter_ms, latency_ms + jitter_ms
     while high_ms - low_ms > 0.1:
         middle_ms = (low_ms + high_ms) / 2

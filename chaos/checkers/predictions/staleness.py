@@ -8,18 +8,17 @@ from measured delays:
     A  from there until the coordinator has its ack   S  from there until the answer is back
 
 A read t after the acknowledgement is consistent if one of those that answer it in time had the
-write when the read came by. What this store does otherwise than the model:
+write when the read arrived. This store differs from the model as follows:
 
 * A replica shows and acknowledges what is durable there: W includes the commit, A does not.
 * A read asks the R replicas that have been quickest lately, where the model asks all and takes the
   first R answers. These are the same replicas if links differ by more than they jitter.
-* Who coordinates a write acknowledges to its client, and who was asked may not be who coordinates.
-  Their way adds to the time since the quorum was met: `to_client_s` and `from_client_s`.
+* The write's coordinator answers its client, and the read may go to another coordinator. These two
+  hops add to the time since the write's quorum was met: `to_client_s` and `from_client_s`.
 
-Not in it: reads that came before and repaired a replica; delays that depend on each other, like
-those of a busy machine, or of a connection on which nothing overtakes what was sent before. Delays
-must be measured under the load for which staleness is predicted; what a link was told to add is
-less than what a message in a queue behind others waits.
+The model ignores read repair by earlier reads, and correlated delays, such as those of a busy
+machine or of a connection that delivers in order. Delays must be measured under the load for which
+staleness is predicted: a message that queues behind others waits longer than its link's set delay.
 """
 
 from collections.abc import Sequence
@@ -33,7 +32,7 @@ Seconds = NDArray[np.float64]
 """Samples of one delay."""
 
 NO_TIME: Final[Seconds] = np.zeros(1)
-"""What takes place inside one node."""
+"""The zero delay of a message from a node to itself."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
@@ -68,7 +67,7 @@ class VisibilityCurve:
         return len(self._visible_after_s)
 
     def consistent_read_chance(self, after_s: float) -> float:
-        """That a read so long after the acknowledgement is consistent, 0 to 1."""
+        """The chance, 0 to 1, that a read `after_s` after the acknowledgement shows the write."""
         return int(np.searchsorted(self._visible_after_s, after_s, side="right")) / self.trials
 
 
@@ -89,12 +88,12 @@ def simulate_visibility(
     came_s = _drawn(reading.outward_s, rng, trials)
     back_s = came_s + _drawn(reading.return_s, rng, trials)
     until_s = np.sort(back_s, axis=0)[reading.r - 1]
-    visible_s = there_s - head_start_s  # on a replica, after the coordinator of the read has begun
+    visible_s = there_s - head_start_s  # at each replica, counted from the start of the read
     return VisibilityCurve(_earliest(visible_s - came_s, back_s <= until_s))
 
 
 def _drawn(samples: Sequence[Seconds], rng: np.random.Generator, trials: int) -> Seconds:
-    """A row for each replica, a column for each trial."""
+    """Draw delays from the samples: a row for each replica, a column for each simulated write."""
     return np.stack([rng.choice(own, trials) for own in samples])
 
 

@@ -21,7 +21,7 @@ class RedisCommand(enum.StrEnum):
     INCR = "INCR"
     SWAP = "a script that swaps"
     TAKE = "a script that takes a token"
-    """It reads a number and assigns the next."""
+    """The script reads the key's number and sets it to that number plus one."""
 
 
 COMMANDS: Final = frozenset(RedisCommand)

@@ -1,4 +1,4 @@
-"""How long the lab's values live, and the notes by which the rules know their requests."""
+"""The lab's TTLs, and the `Operation.note` texts by which the expiry rules find requests."""
 
 from typing import Final
 
@@ -21,4 +21,4 @@ RIVAL_TTLS: Final = "rival-ttls"
 LONG: Final = "with a long TTL"
 SHORT: Final = "with a short TTL"
 LONG_ADDS: Final = 10
-"""All other increments add less together, so a sum shows whether it includes this one."""
+"""The increment with the long TTL. All others together add less, so a sum shows if it is in it."""

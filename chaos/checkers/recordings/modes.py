@@ -42,7 +42,7 @@ BUCKET_TYPES: Final[dict[str, dict[str, object]]] = {
     Conflicts.COUNTER.value: {"datatype": "counter"},
     Conflicts.SET.value: {"datatype": "set"},
 }
-"""A list has the quorum of its bucket type, here a strict R=2. Other requests name their own."""
+"""A key listing has its bucket type's quorum, here a strict R=2. Other requests name their own."""
 
 N: Final = 3
 

@@ -5,13 +5,13 @@ with a cluster of its own. All instants are seconds since the trial began, by on
 In files a trial is called `take`, so that older recordings open and programs keep reading them.
 
     RUN/run.json                 Run
-    RUN/TRIAL/take.json          TrialHead: marks, faults, placements, probes
+    RUN/TRIAL/take.json          TrialHead: named events, faults, placements, probes
     RUN/TRIAL/history.jsonl      Operation, a line each, in the order in which they returned
     RUN/TRIAL/samples.jsonl      Sample, a line each
     RUN/TRIAL/final.jsonl        ReplicaState, a line each: what every node held in the end
     RUN/TRIAL/reads.jsonl        Operation, a line each: what every node then showed of every key
     RUN/TRIAL/lists.jsonl        KeyList, a line each
-    RUN/TRIAL/copies.jsonl       Copies, a line each
+    RUN/TRIAL/copies.jsonl       CopyCount, a line each
     RUN/TRIAL/nodes/n1/...       logs and settings of the nodes
 """
 
@@ -27,7 +27,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.errors import RecordingError
 
 LATE = "sent late, at most, s"
-"""The figure of a trial that says how far the lab lagged behind its plan."""
+"""The key in `TrialHead.figures` for the most that the lab lagged behind its schedule."""
 
 
 CONDITION_FAILED = 412
@@ -80,12 +80,12 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Attributes:
         index: unique in the trial; operations are numbered as they are invoked.
         workload: what it is part of, e.g. `set-add`.
-        mode: the name of its mode.
+        mode: the name of its `ConsistencyMode`.
         client: who asked; a client has one operation at a time within a bucket.
-        side: where the client stands in the experiment's cut: `A`, `B`, ... or `roaming`.
+        side: the client's side of the network split: `A`, `B`, ... or `roaming` (asks all nodes).
         node: who was asked.
-        bucket: see `key`; bucket and key together name the object.
-        key: what was asked for.
+        bucket: the bucket of the requested object.
+        key: its key.
         intended_s: when it should have begun; latency counts from here (open loop).
         invoked_s: when it was sent.
         returned_s: when its outcome was known.
@@ -96,7 +96,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         based_on: index of the operation whose context was sent along; None for a blind write.
         shown: values shown by a successful GET, or by a PUT or DELETE that shows what is there
             after it; None if it showed nothing (that is not the same as "nothing there": `()`).
-        shown_deleted: what it showed came with the context of a deleted key.
+        shown_deleted: the answer's context covers a delete, because the key had a tombstone.
         note: an experiment's own remark, e.g. `preload`, `final`, `lag_ms=5`.
     """
 
@@ -166,7 +166,7 @@ class KeyList(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CopyCount(msgspec.Struct, frozen=True, kw_only=True):
-    """The nodes that had a key between two instants, each asked for its own disk.
+    """The nodes that stored a key, each asked directly between `from_s` and `until_s`.
 
     Attributes:
         holders: nodes with a copy.
@@ -202,7 +202,7 @@ class RecordedFault(msgspec.Struct, frozen=True, kw_only=True, rename={"descript
         kind: `cut`, `latency`, `bandwidth`, `torn`, `reset`, `kill`, `pause`, `wipe`, `clock`,
             `full`, `slow-disk`.
         description: in words, for a legend: `n1 n2 | n3 n4 n5, refused`.
-        targets: what it hit: nodes `n1`, links `n1>n2`, `c1>n2`, or ways `n1->n2 (requests)`.
+        targets: what it hit: nodes `n1`, links `n1>n2`, `c1>n2`, or directions `n1->n2 (requests)`.
         began: when it came about.
         ended: when it was over; None if it lasted to the end.
     """
@@ -215,9 +215,11 @@ class RecordedFault(msgspec.Struct, frozen=True, kw_only=True, rename={"descript
 
 
 class TrialEvent(msgspec.Struct, frozen=True, kw_only=True):
-    """A moment that has a name: `warm`, `broken`, `settled` (failures are known), `healed`,
-    `quiet` (no client asks any more), `converged`; `ordered` and `moved` (a change of the members
-    begins and has ended).
+    """A named moment of a trial, also called a mark.
+
+    The names are `warm` (the load begins), `broken`, `settled` (the nodes have detected the fault),
+    `healed`, `quiet` (the load has ended), `converged`, `ordered` (a membership change is
+    requested) and `moved` (its rebalancing has ended).
     """
 
     name: str
@@ -225,14 +227,14 @@ class TrialEvent(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Sample(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of all nodes at one moment, read past the proxies.
+    """The state of all nodes at one moment, read directly and not through the proxies.
 
     Attributes:
-        nodes: for each node that answered, its figures: `/stats` names, and `up`: how many members
-            it takes to be up, itself included.
+        nodes: for each node that answered, its metrics by their `/stats` names, and `up`: how many
+            members it considers up, itself included.
         states: what each node's process is doing: `serving`, `paused`, `stopped`, `died`.
-        watched: of how many keys `divergent` speaks.
-        divergent: of these, how many are not held alike by all their primaries; None if not looked.
+        watched: how many keys have their replicas compared.
+        divergent: how many of these differ between their primaries; None if none was compared.
         link_bytes: bytes of replies that reached the source of each link since the trial began.
     """
 
@@ -291,10 +293,10 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Probe(msgspec.Struct, frozen=True, kw_only=True, rename={"description": "said"}):
-    """The result of a test of the lab's own tools.
+    """The result of a self-test of the lab's own tools, such as whether a cut really cuts.
 
     Attributes:
-        description: what was to be seen, and what was seen.
+        description: what was expected, and what was seen.
     """
 
     name: str
@@ -303,7 +305,7 @@ class Probe(msgspec.Struct, frozen=True, kw_only=True, rename={"description": "s
 
 
 class TrialHead(msgspec.Struct, frozen=True, kw_only=True):
-    """A trial without its operations, samples and final states.
+    """A trial's metadata: everything but its operations, samples and final states.
 
     Attributes:
         title: what distinguishes it from the run's other trials, in words.
@@ -313,10 +315,10 @@ class TrialHead(msgspec.Struct, frozen=True, kw_only=True):
             equal and no hint was left, without a read; None if that was not seen.
         convergence_s_max: how long that may take.
         cut_short: why the script did not get to its end; "" if it did.
-        problems: lines of the nodes' logs that tell of a crash, and nodes that died unasked.
+        problems: lines of the nodes' logs that report a crash, and nodes that exited by themselves.
         hints: sums over all nodes: stored, delivered, superseded, expired, held.
-        settings: what the nodes were told beyond defaults.
-        figures: whatever else the script measured.
+        settings: the nodes' settings that differ from the store's defaults.
+        figures: further numbers that the lab or the experiment measured, by name.
     """
 
     name: str
@@ -341,18 +343,18 @@ class TrialHead(msgspec.Struct, frozen=True, kw_only=True):
     figures: Mapping[str, float] = {}
 
     def mark_s(self, name: str) -> float | None:
-        """The time of the last mark with this name."""
+        """The time of the last `TrialEvent` with this name; None if there is none."""
         return next((mark.at_s for mark in reversed(self.marks) if mark.name == name), None)
 
 
 class Trial(msgspec.Struct, frozen=True, kw_only=True):
-    """One trial, whole.
+    """Everything that was recorded of one trial.
 
     Attributes:
         operations: in the order of `index`.
-        last_reads: of every key through every node, when all was well again. They are no part of
-            the load, and have indexes of their own; older recordings have none.
-        copies: of keys that are written once: after the acknowledgement, and during a move.
+        last_reads: final reads of every key through every node, after the faults. They are no part
+            of the load, and have indexes of their own; older recordings have none.
+        copies: which nodes stored the write-once keys, after the acknowledgement and during a move.
     """
 
     head: TrialHead
@@ -402,12 +404,12 @@ _T = TypeVar("_T")
 
 
 def save_run(directory: Path, run: Run) -> None:
-    """Write a run's head."""
+    """Write a run's metadata to `run.json`."""
     write_file(directory / "run.json", _pretty(run))
 
 
 def save_trial(directory: Path, trial: Trial) -> None:
-    """Write a trial into its run's directory. The head comes last, as a sign of completion."""
+    """Write a trial into its run's directory. `take.json` comes last, as a sign of completion."""
     own = directory / trial.name
     write_file(
         own / "history.jsonl", _lines(sorted(trial.operations, key=attrgetter("returned_s")))
@@ -421,7 +423,7 @@ def save_trial(directory: Path, trial: Trial) -> None:
 
 
 def read_run(directory: Path) -> Run:
-    """Read a run's head.
+    """Read a run's metadata from `run.json`.
 
     Raises:
         RecordingError: there is none, or it is broken.

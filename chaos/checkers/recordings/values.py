@@ -34,7 +34,7 @@ class TaggedValue:
         key: where it was written.
         client: by whom.
         number: which of the client's writes it is.
-        payload: what it is about, e.g. the elements of a set; holds no separator.
+        payload: the workload's content, e.g. the elements of a set; it contains no `SEPARATOR`.
         filler_bytes: how much filler follows the name.
     """
 
@@ -92,8 +92,8 @@ def text_of(body: bytes, content_type: str | None = None, meta: Metadata | None 
     """A stored value as recordings have it. Content type and metadata are checked if given.
 
     Returns:
-        The value's name if every byte is as it was written; else what is wrong, which
-        `parse_value_name` takes for no value.
+        The value's name if every byte is as it was written. Otherwise a description of the damage,
+        which `parse_value_name` rejects.
     """
     fields = body.split(SEPARATOR.encode(), _FIELDS_MAX)
     name = SEPARATOR.encode().join(fields[:_FIELDS_MAX])
@@ -121,9 +121,9 @@ def _noise() -> bytes:
 
 
 def _filler(name: bytes, size: int) -> bytes:
-    """A piece of the noise, from a place that the name decides.
+    """A slice of the fixed pseudo-random bytes, from an offset that the name determines.
 
-    Every write needs it, and every look at a value: to copy 200 KiB takes 0.1 ms, to hash them 0.7.
+    Every write and every check of a value needs it. Copying 200 KiB takes 0.1 ms, hashing them 0.7.
     """
     begin = zlib.crc32(name) % _NOISE_BYTES
     repeated = _noise() * ((begin + size) // _NOISE_BYTES + 1)

@@ -1,4 +1,4 @@
-"""Parts of a trial by its marks: before the fault, until it was noticed, while it was known."""
+"""Time windows of a trial: before the fault, until the nodes detected it, and from then on."""
 
 from collections.abc import Iterator
 from typing import Final, NamedTuple

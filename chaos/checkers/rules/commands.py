@@ -36,7 +36,7 @@ _NO_NUMBER: Final = -1
 
 
 class UnexplainedReply(NamedTuple):
-    """The first reply that no order explains, and the number after the longest order before it."""
+    """The first reply that no order explains, and the key's value in the longest order up to it."""
 
     operation: Operation
     value_before: int
@@ -125,7 +125,7 @@ class _CommandSearch(OrderSearch[Operation, int]):
         if self.furthest is None or due.returned_s > self.furthest.operation.returned_s:
             self.furthest = UnexplainedReply(due, state)
         self.steps += len(options) - 1
-        # The lowest numbers that are still to be found, of those that follow from this assignment.
+        # The two lowest values since the last assignment that unplaced commands have seen.
         finders = self._finders.get(state // STRIDE, ())
         waiting = [*islice((it for it in finders if not it[1] & self.placed), 2)]
         for call, one in _reads_first(options, state).items():
@@ -144,9 +144,9 @@ def _span(one: Operation) -> tuple[float, float]:
 def _finders(
     answered: Sequence[Operation], *, is_deleted: bool
 ) -> dict[int, list[tuple[int, int]]]:
-    """By assignment, the numbers that replies have found, in order, each with its reply's bit.
+    """The values that commands saw, sorted and each with its command's bit, by `value // STRIDE`.
 
-    Those that count from nothing are left out if a delete lets them return.
+    Values counted up from a missing key are left out if there is a delete, since they can recur.
     """
     finders = defaultdict[int, list[tuple[int, int]]](list)
     for number, one in enumerate(answered):
@@ -156,13 +156,13 @@ def _finders(
 
 
 def _reads_first(options: dict[int, Operation], held: int) -> dict[int, Operation]:
-    """A command that finds this number and leaves it can stand in the way of no other."""
+    """Keep only one command that just reads `held`, if there is one: it can obstruct no other."""
     reads = (call for call, one in options.items() if _effect(one, held) == (held, held))
     return {call: options[call] for call in islice(reads, 1)} or options
 
 
 def _effect(one: Operation, held: int) -> tuple[int, int]:
-    """The number that an answered command has found, and the one that it has left."""
+    """The key's value before and after an answered command."""
     text = " ".join(one.shown or ())
     shown = int(text) if text.isdecimal() else _NO_NUMBER if text else _NOTHING
     if one.note in INCREMENTS:
@@ -177,7 +177,7 @@ def _assigned(one: Operation) -> int:
 
 
 def _bridge(held: int, wanted: int, unknown: dict[int, Operation]) -> list[int] | None:
-    """The fewest commands of unknown outcome that change the key from `value_before` to `wanted`.
+    """The fewest commands of unknown outcome that change the key from `held` to `wanted`.
 
     Returns None if no such commands exist.
     """

@@ -1,6 +1,6 @@
 """Rules on how many nodes have a key, from counts of keys that are written once (`CopyCount`).
 
-A node that does not answer, or has lost a disk, counts as having the key, so doubt accuses nobody.
+A node that does not answer, or has lost a disk, counts as having the key, to avoid false alarms.
 """
 
 from typing import Final
@@ -17,7 +17,7 @@ KEPT_IN_MOVE: Final = Rule(
 
 
 def check_w_copies(trial: Trial) -> RuleOutcome:
-    """Compare the first count of each key with the W of its write. Hints count."""
+    """Check that each key was on W nodes when its copies were first counted. Hints count."""
     modes = {mode.name: mode for mode in trial.head.modes}
     writes = {write.bucket_and_key: write for write in acknowledged_writes(trial.operations)}
     first = {one.bucket_and_key: one for one in reversed(trial.copies)}
@@ -31,7 +31,7 @@ def check_w_copies(trial: Trial) -> RuleOutcome:
 
 
 def check_copies_in_move(trial: Trial) -> RuleOutcome:
-    """Compare the counts since the members were changed with the last one before."""
+    """Check that no key has fewer copies after a membership change began than just before."""
     ordered_s = trial.head.mark_s("ordered") or 0.0
     before = {one.bucket_and_key: one for one in trial.copies if one.until_s < ordered_s}
     later = [one for one in trial.copies if one.from_s > ordered_s and one.bucket_and_key in before]

@@ -16,7 +16,7 @@ RULE: Final = Rule("a refused write is never seen", "refused write", is_safety=T
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Look for refused writes in answers and dumps.
+    """Look for refused writes in answers, and in what the replicas held in the end.
 
     A value that another request also wrote proves nothing. Tombstones do not name their delete, so
     a refused delete is found only if the key had no other.
@@ -28,7 +28,7 @@ def check(trial: Trial) -> RuleOutcome:
 
 
 def _failed(trial: Trial) -> Mapping[tuple[Place, str | None], Operation]:
-    """Failed writes by place and text, None for a delete, if no other write can be meant."""
+    """Failed writes by key and value (None for a delete), unless another write may have set it."""
     failed: dict[tuple[Place, str | None], Operation] = {}
     effective: set[tuple[Place, str | None]] = set()
     for write in (operation for operation in trial.operations if operation.is_write):

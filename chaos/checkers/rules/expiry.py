@@ -46,7 +46,7 @@ def check_ttls(trial: Trial) -> RuleOutcome:
 
 
 def check_longest_ttl(trial: Trial) -> RuleOutcome:
-    """A short TTL that has not seen a long one ends nothing that the long one has seen."""
+    """Check that a short TTL does not expire a counter that concurrently got a long one."""
     done = [op for op in before_disk_loss(trial, trial.operations) if op.outcome is Outcome.OK]
     unseen = {
         op.bucket_and_key for op in done if op.note == expiry.SHORT and _sum(op) < expiry.LONG_ADDS
@@ -76,7 +76,7 @@ def _sum(operation: Operation) -> int:
 
 
 def check_leases(trial: Trial) -> RuleOutcome:
-    """The winners of a key must fit one after the other into the time that their requests took."""
+    """Check that the leases granted on a key fit, without overlap, into their requests' times."""
     won = [
         op
         for op in before_disk_loss(trial, trial.operations)

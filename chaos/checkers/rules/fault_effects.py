@@ -1,7 +1,7 @@
 """The lab's checks on itself: every fault had an effect, and every tool passed its probe.
 
-A cut that cuts nothing lets every store pass. So the figures and requests during each fault are
-compared with the calm parts of the trial, and must show a sign that is typical of its kind.
+A cut that cuts nothing lets every store pass. So the nodes' metrics and the requests during a fault
+are compared with fault-free ("calm") times, and must show a sign that is typical of its kind.
 
 Overlapping faults share their signs. Signs of a process, clock or disk must be at that node.
 """
@@ -35,10 +35,10 @@ FELT: Final = Rule("every fault had an effect", "fault")
 PROVED: Final = Rule("the lab's faults passed their self-test", "probe")
 
 LAG_S: Final = 1.0
-"""So long after a fault is over its consequences still come in: timeouts, samples."""
+"""For this long after a fault, timeouts and samples may still show its effects."""
 
 _TIMES: Final = 1.5
-"""What happens in calm times too must happen this much more often to be a sign."""
+"""An event must be this many times as frequent as without faults to count as a fault's effect."""
 
 _SLOWER: Final = 1.3
 _SLOWER_S: Final = 0.0005
@@ -66,7 +66,7 @@ _MENDING: Final = (
 
 
 class _Scene:
-    """A trial and its `calm` requests. A fault that lasts the whole trial counts as calm."""
+    """A trial and its fault-free (`calm`) requests. A fault that lasts throughout is ignored."""
 
     def __init__(self, trial: Trial) -> None:
         self.trial = trial
@@ -102,7 +102,7 @@ class _Window:
 
     @cached_property
     def samples(self) -> Sequence[Sample]:
-        """What was seen meanwhile, and shortly after."""
+        """The samples taken during the fault, and shortly after."""
         until_s = self.span.until_s + LAG_S
         return [s for s in self.scene.trial.samples if self.span.from_s <= s.at_s <= until_s]
 
@@ -118,17 +118,17 @@ class _Window:
 
     @property
     def size(self) -> int:
-        """How many nodes a cluster has; regions are equal."""
+        """How many nodes one cluster has; all regions have the same size."""
         return len(self.members) // len(set(map(region_of, self.members)))
 
     @property
     def ends(self) -> frozenset[str]:
-        """Nodes and clients that are a target, or at an end of one."""
+        """The nodes and clients that the fault hit, or that are at an end of a link that it hit."""
         return frozenset(end for target in self.fault.targets for end in _ends(target))
 
     @property
     def nodes(self) -> frozenset[str]:
-        """The nodes among these."""
+        """The nodes among `ends`, without the clients."""
         return self.ends & self.members
 
     @property
@@ -139,7 +139,7 @@ class _Window:
 
 
 _Sign = Callable[[_Window], Numbers]
-"""Gives the number that shows the sign; nothing if there is no such sign."""
+"""Looks for one effect of a fault. Returns the number that shows it, or an empty mapping."""
 
 
 def check_lab(trial: Trial) -> tuple[RuleOutcome, RuleOutcome]:
@@ -176,7 +176,7 @@ def check_probes(trial: Trial) -> RuleOutcome:
 
 
 def _ends(target: str) -> tuple[str, ...]:
-    """The node of a target, or both ends of a link or way: `n1`, `n1>n2`, `n1->n2 (replies)`."""
+    """A target's node, or both ends of a link or direction: `n1`, `n1>n2`, `n1->n2 (replies)`."""
     return tuple(target.partition(" ")[0].replace("->", ">").split(">"))
 
 
@@ -202,7 +202,7 @@ def _lagged(window: _Window) -> Numbers:
 
 
 def _lowest(window: _Window, figure: str) -> tuple[float, str]:
-    """The lowest value of a figure among the observers, and its node."""
+    """The lowest value of a metric among the observers, and its node."""
     told = [
         (figures[figure], node)
         for sample in window.samples
@@ -262,7 +262,7 @@ def _concerns(operation: Operation, end: str) -> bool:
 
 
 def _probed(window: _Window) -> Numbers:
-    """A fault that lasts the whole trial has no calm to compare with, so its probe counts."""
+    """A fault that lasts throughout leaves nothing to compare with, so its self-test counts."""
     kind, probes = window.fault.kind, window.scene.trial.head.probes
     passed = sum(probe.passed and kind in probe.name.lower() for probe in probes)
     return {f"probes_of_{kind}": passed} if passed and window.scene.is_all(window.span) else {}
@@ -328,7 +328,7 @@ def _flushed_slower(window: _Window) -> Numbers:
 
 
 def _new_disk_known(window: _Window) -> Numbers:
-    """The cluster enters a node's new disk in a new placement."""
+    """The placement epoch rose, as it does when the cluster registers a node's new disk."""
     later = window.span._replace(until_s=window.scene.trial.head.duration_s)
     return _rose(window.scene, later, ["placement_epoch"], "new_placements_learnt")
 
@@ -347,7 +347,7 @@ def _refilled(window: _Window) -> Numbers:
 
 
 class _Stamp(NamedTuple):
-    """The timestamp of a dumped value.
+    """The timestamp of a value that a replica held in the end.
 
     Attributes:
         at_s: when it was written, by the lab's clock.
@@ -376,7 +376,7 @@ def _clock_differs(window: _Window) -> Numbers:
     trial = window.scene.trial
     wrong = {node for f in trial.head.faults if f.kind == "clock" for node in f.targets}
     stamps = [*_stamps(trial)]
-    # A stamp may have been raised above another's, never lowered.
+    # A node may raise a timestamp above that of an earlier value, but never lowers one.
     usual_ms = min((s.off_ms + s.doubt_ms for s in stamps if s.node not in wrong), default=None)
     if usual_ms is None:
         return {}

@@ -15,7 +15,7 @@ _FAILURES: Final = "task_failures_total"
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Look for crashes in logs and for failed jobs in the figures."""
+    """Look for crashes in the logs, and for failed background jobs in the sampled metrics."""
     looks = sum(
         _FAILURES in figures
         for life in samples_by_process(trial.samples)
@@ -28,8 +28,9 @@ def check(trial: Trial) -> RuleOutcome:
 
 
 def describe_overload(trial: Trial) -> str:
-    """Why a node that never served again is no proof of a bug: nothing crashed, and the lab itself
-    could not keep to its plan. "" if there is no such node, or no such excuse.
+    """Describe the overload of the machine that excuses a node which never finished its start.
+
+    Returns "" unless there is such a node, nothing crashed, and the lab itself was behind schedule.
     """
     nodes, busy = (
         "; ".join(one.description for one in _not_serving(trial)),

@@ -37,7 +37,7 @@ class _Written:
                 self.put_s[name] = min(self.put_s.get(name, sent_s), sent_s)
 
     def fault_of(self, place: Place, text: str, seen_s: float) -> _Flaw | None:
-        """What is wrong with a text that was seen at a place."""
+        """What is wrong with a value that was seen under this key; None if nothing is."""
         value = parse_value_name(text)
         if value is None:
             return "damaged", f"a damaged value: {text[:120]!r}"
@@ -55,7 +55,7 @@ class _Written:
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Look at every value in an answer and in a dump."""
+    """Check every value in an answer, and every value that a replica held in the end."""
     written = _Written(trial)
     shown = sum(len(operation.shown or ()) for operation in trial.operations)
     held = sum(not value.deleted for state in trial.final for value in state.values)

@@ -17,7 +17,7 @@ RULE: Final = Rule(
 
 
 def count_jobs(trial: Trial) -> JobCounts | None:
-    """None if the trial has no queue."""
+    """Count the pushed, lost and repeated jobs; None if the trial has no queue."""
     if not (own := [one for one in trial.operations if one.workload == QUEUE]):
         return None
     pushed = [one.written for one in own if (one.action, one.outcome) == (Action.PUT, Outcome.OK)]

@@ -21,7 +21,7 @@ RULE: Final = Rule(
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Compare the last reads with the dumped replicas, for keys whose replicas are equal."""
+    """Compare the last reads with the replicas' final states, for keys with equal replicas."""
     states, modes = states_by_key(trial), {mode.name: mode for mode in trial.head.modes}
     endings = {
         place: final_state_of(place, states.get(place, ()), placement, len(placement.primaries))

@@ -1,6 +1,6 @@
 """Last write wins: counts the updates that it loses, and checks what it still promises.
 
-Of concurrent writes one stays and the others are dropped. That is a figure, not a failure. But a
+Of concurrent writes one stays and the others are dropped. That is counted, and no failure. But a
 read shows at most one value, which a client wrote; a written key is not empty; and no node holds an
 acknowledged write with a later timestamp than the one that is shown.
 """
@@ -45,7 +45,7 @@ class LostUpdates:
 
 
 def find_lost_updates(trial: Trial) -> LostUpdates:
-    """Count them, for keys whose primaries were all dumped."""
+    """Count the lost updates of the keys whose final state was read from every primary."""
     by_mode: dict[str, tuple[int, int]] = {}
     lost_by_key: dict[Place, tuple[int, ...]] = {}
     for one in key_histories(trial, Conflicts.LWW):

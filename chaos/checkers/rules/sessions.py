@@ -99,7 +99,7 @@ def _by_client(operations: Iterable[Operation]) -> list[list[Operation]]:
 
 
 def _writers(operations: Iterable[Operation]) -> dict[str, Operation]:
-    """Who wrote each text."""
+    """The write that stored each value."""
     return {
         operation.written: operation
         for operation in operations
@@ -140,7 +140,7 @@ class _Past:
     def __init__(self, rule: MissedWriteFinder, writers: Mapping[str, Operation]) -> None:
         self._rule = rule
         self._writers = writers
-        self._shown: dict[str, float] = {}  # by text, since when
+        self._shown: dict[str, float] = {}  # when each value was first shown
         self._newest: str | None = None
 
     def missed_by(self, read: Operation) -> list[Operation]:

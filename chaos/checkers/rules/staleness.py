@@ -27,9 +27,9 @@ class ReadCheck(NamedTuple):
         operation: its index.
         at_s: when it was sent.
         newest_write: index of the write that was acknowledged last before; None if none was.
-        since_newest_s: how long before; 0 if none was.
+        since_newest_s: the time from that acknowledgement to the read; 0 if there was none.
         missed: indexes of the acknowledged writes it missed, by acknowledgement.
-        behind_s: how long before the oldest of these was acknowledged; 0 if it missed none.
+        behind_s: the time from the first of their acknowledgements to the read; 0 if none.
     """
 
     operation: int
@@ -55,7 +55,7 @@ class ReadCheck(NamedTuple):
 def check_reads(
     operations: Iterable[Operation], modes: Sequence[ConsistencyMode], *, alike: bool = False
 ) -> tuple[ReadCheck, ...]:
-    """All successful reads, in the order in which they were sent.
+    """Check each successful read for missed writes. The results are in the order of sending.
 
     With `alike`, keys with siblings are judged like last-write-wins keys, so that modes compare.
     """
@@ -118,7 +118,7 @@ def median_and_max(numbers: Iterable[float]) -> MedianAndMax:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Staleness:
-    """The number of reads and of stale ones, and k and t of the stale ones."""
+    """Counts of reads and stale reads, and how many writes these missed, and for how long."""
 
     reads: int
     stale: int

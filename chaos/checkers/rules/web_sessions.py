@@ -47,7 +47,7 @@ def check(trial: Trial) -> RuleOutcome:
 
 
 def describe_unread_logins(trial: Trial) -> list[str]:
-    """The sessions of which nothing can be said."""
+    """Describe the sessions that cannot be judged, because no final read of them was answered."""
     return describe_unread(
         trial, (one.bucket_and_key for one in acknowledged_requests(trial, Action.PUT))
     )

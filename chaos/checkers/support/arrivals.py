@@ -12,20 +12,20 @@ from random import Random
 from chaos.checkers.recordings.recording import LATE, Trial
 
 OVERFULL = "the lab had too many requests under way"
-"""The error of an arrival that the lab could not send. It is not held against the store."""
+"""The error of a scheduled request that the lab could not send. It is not the store's fault."""
 
 LATE_S_MAX = 2.0
 """If a request was sent later than this, the load was not the planned one."""
 
 
 def even_arrivals(rate_hz: float, rng: Random) -> Iterator[float]:
-    """Seconds of evenly spaced arrivals. A random offset keeps streams of one rate apart."""
+    """Evenly spaced times, in seconds. A random offset keeps streams of one rate apart."""
     phase = rng.random()
     return ((phase + number) / rate_hz for number in count())
 
 
 def poisson_arrivals(rate_hz: float, rng: Random) -> Iterator[float]:
-    """Seconds of independent arrivals, `rate_hz` a second on average."""
+    """The times of a Poisson process, in seconds, with `rate_hz` arrivals a second on average."""
     at_s = 0.0
     while True:
         at_s += rng.expovariate(rate_hz)

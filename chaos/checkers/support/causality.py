@@ -6,7 +6,8 @@ vectors, which are under test.
 
 Three things leave doubt: "deleted" does not say by which delete; a DELETE without a context covers
 whatever the server saw; and two requests may write the same value. So there is a *certain* order
-and a *possible* one. A rule accuses by the first and excuses by the second.
+and a *possible* one. A rule demands that a write is replaced only by the certain order, and accepts
+that it is replaced by the possible one.
 """
 
 from bisect import bisect_right

@@ -24,7 +24,7 @@ from chaos.checkers.support.objects import Place as Place
 
 
 class MissedWriteFinder(Protocol):
-    """What the reads of one key may leave out; `keeps_one` if it never has siblings."""
+    """Finds the writes that a read of one key missed; `keeps_one` if it never has siblings."""
 
     keeps_one: ClassVar[bool]
 
@@ -36,7 +36,7 @@ class MissedWriteFinder(Protocol):
 def choose_finder(
     operations: Sequence[Operation], modes: Iterable[ConsistencyMode]
 ) -> MissedWriteFinder:
-    """The rule for the key of these operations. Without a known mode, it keeps siblings."""
+    """The finder for the key of these operations. Without a known mode, it assumes siblings."""
     conflicts = {mode.name: mode.conflicts for mode in modes}
     keep_one = Conflicts.LWW, Conflicts.REDIS, Conflicts.CONSISTENT
     if any(conflicts.get(op.mode) in keep_one for op in operations):
@@ -60,7 +60,7 @@ def acknowledged_writes(operations: Iterable[Operation]) -> list[Operation]:
 
 
 class SiblingsFinder:
-    """A key that keeps siblings."""
+    """Finds the writes that a read missed, for a key that keeps siblings."""
 
     keeps_one: ClassVar[bool] = False
 
@@ -93,14 +93,14 @@ class SiblingsFinder:
         ]
 
     def _is_above(self, write: Operation, shown: Iterable[tuple[int, ...]]) -> bool:
-        """Whether it certainly replaced a text that is shown, whichever writer stored that."""
+        """Whether the write certainly replaced a shown value, whichever writer stored that."""
         if write.index not in self._past:
             self._past[write.index] = self._causality.certain_ancestors(write.index)
         return any(writers and self._past[write.index].issuperset(writers) for writers in shown)
 
 
 class LastWriteWinsFinder:
-    """A key with last write wins."""
+    """Finds the writes that a read missed, for a key with last write wins."""
 
     keeps_one: ClassVar[bool] = True
 

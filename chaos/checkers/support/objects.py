@@ -32,8 +32,8 @@ class FinalState:
     Attributes:
         values: those of all primaries together.
         tombstones: the most that one primary held.
-        why_incomplete: which primaries were not dumped, in words; "" if all were.
-        is_equal: they all held the same. A tombstone equals nothing, since it is being collected.
+        why_incomplete: which primaries could not be read, in words; "" if all could.
+        is_equal: they all held the same. A tombstone counts as no copy, as it is being collected.
         is_hinted: some node still held a hint of the key.
     """
 
@@ -45,7 +45,7 @@ class FinalState:
 
     @property
     def is_settled(self) -> bool:
-        """Whether all primaries were dumped and equal, and no hint was left."""
+        """Whether all primaries could be read and were equal, and no hint was left."""
         return self.is_equal and not self.is_hinted and not self.why_incomplete
 
     @property
@@ -62,7 +62,7 @@ class FinalState:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyRecord:
-    """One key; `operations` are all requests for it, by index."""
+    """One key's history and final state; `operations` are all requests for it, by index."""
 
     place: Place
     conflicts: Conflicts
@@ -172,7 +172,7 @@ def placements_by_key(trial: Trial) -> Mapping[Place, Placement]:
 
 
 def describe_undumped(objects: Iterable[KeyRecord]) -> list[str]:
-    """The keys that cannot be judged because a primary was not dumped, in words."""
+    """Describe the keys that cannot be judged, because a primary could not be read in the end."""
     return [one.final.why_incomplete for one in objects if one.final.why_incomplete]
 
 
@@ -201,7 +201,7 @@ def final_state_of(
         why_incomplete=f"{key_path(place)} could not be read from {', '.join(absent)}"
         if absent
         else "",
-        # A value may expire between two dumps of the same state.
+        # Equal digests are enough, since a value may expire between the reads of two replicas.
         is_equal=min(len({*map(_tag, primaries)}), len({one.digest for one in primaries})) <= 1,
         is_hinted=any(state.hinted_for for state in states),
     )

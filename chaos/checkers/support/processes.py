@@ -8,7 +8,7 @@ from chaos.checkers.recordings.recording import Sample
 
 @dataclass(slots=True, kw_only=True)
 class ProcessSamples:
-    """One process: when it was sampled, and its figures each time."""
+    """One process of a node: when it was sampled, and its metrics each time."""
 
     node: str
     at_s: list[float] = field(default_factory=list)

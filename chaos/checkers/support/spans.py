@@ -10,23 +10,23 @@ _Request = TypeVar("_Request", Operation, KeyList)
 
 
 def possible_fault_span(fault: RecordedFault, end_s: float = float("inf")) -> Window:
-    """While it may have been in force: from before it began until it was over, or `end_s`."""
+    """When a fault may have been in force: from before it began until it was over, or `end_s`."""
     return Window(fault.began.from_s, end_s if fault.ended is None else fault.ended.until_s)
 
 
 def certain_fault_span(fault: RecordedFault, end_s: float = float("inf")) -> Window:
-    """While it was certainly in force."""
+    """When a fault was certainly in force."""
     return Window(fault.began.until_s, end_s if fault.ended is None else fault.ended.from_s)
 
 
 def before_disk_loss(trial: Trial, requests: Iterable[_Request]) -> list[_Request]:
-    """Those that were answered before a disk was lost; later ones may rightly miss a write."""
+    """The requests that returned before a disk was lost; later ones may rightly miss a write."""
     lost_s = [fault.began.from_s for fault in trial.head.faults if fault.kind == "wipe"]
     return [one for one in requests if all(one.returned_s < at_s for at_s in lost_s)]
 
 
 def merge_windows(windows: Iterable[Window]) -> list[Window]:
-    """The same time as sorted windows that do not overlap."""
+    """Merge overlapping windows, and return them sorted."""
     found: list[Window] = []
     for window in sorted(windows):
         if found and window.from_s <= found[-1].until_s:

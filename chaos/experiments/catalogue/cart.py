@@ -24,7 +24,7 @@ from chaos.workloads.elements import cart_outcome
 LAST: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)
 
 RATE_HZ: Final = 40.0
-"""Of all clients together, for each mode."""
+"""Workload steps a second, of all clients together, for each mode."""
 
 
 KEPT: Final = Rule("with siblings no item that was put in is lost", "added item", needs_cases=True)
@@ -147,7 +147,7 @@ def _is_in_split(trial: Trial, write: Operation | None) -> bool:
 
 
 def _lanes(trial: Trial, found: Found) -> Iterator[RequestDiagram]:
-    """One return across the split, if possible with both writes made during it."""
+    """Draw how one removed item came back across the split, preferably from writes during it."""
     by_index = {operation.index: operation for operation in trial.operations}
     for one in sorted(
         found[SLOPPY].returned, key=lambda one: not _is_in_split(trial, one.concurrent_write)

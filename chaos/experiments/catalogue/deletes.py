@@ -29,7 +29,8 @@ COLLECTED: Final = ("tombstones_collected_total",)
 
 STRAGGLERS_S_MAX: Final = 0.6
 SETTLING_S: Final = 2 * 1.1 * (3 * STRAGGLERS_S_MAX + 1.0)
-"""Two waits, each a tenth longer than messages live (`dynamo/node/tombstones/collector.py`)."""
+"""The tombstone collector's two waits, each a tenth longer than a message can be under way
+(`dynamo/node/tombstones/collector.py`)."""
 
 
 @conclude_each_trial
@@ -139,7 +140,7 @@ class Deletes(Experiment):
 
 
 async def _change(stage: TrialContext, doomed: ScriptedDeletes) -> None:
-    """Delete and write the keys as their fates say."""
+    """Delete and write the keys according to their `KeyGroup`."""
     script = stage.clients["script"]
     stage.say(f"deleting and writing, {doomed.mode.name}")
     await doomed.delete(script, doomed.keys_in(KeyGroup.GONE, KeyGroup.ANEW), stage.rng)

@@ -27,27 +27,27 @@ MODES = (STRICT, SLOPPY)
 FLAPPING_S = 15.0
 LEAST_S, MOST_S = 1.0, 2.0
 AFTER_S = 6.0
-_CHANGE_S: Final = 0.4  # for the proxies, to make a cut and to heal it
+_CHANGE_S: Final = 0.4  # the time that the proxies need to make a cut and to heal it
 
 _DIALLED_S: Final = 1.0
 """The longest pause between dials. Until then a node may be up and yet not connected."""
 
 DIALS_HZ_MAX: Final = 5.0
-"""For each broken link. The pause between dials doubles from 50 ms to 1 s, so a cut of one or two
-seconds is dialled six or seven times; without pauses it would be thousands."""
+"""The most dials a second for each broken link. The pause between dials doubles from 50 ms to 1 s,
+so a cut of one or two seconds is dialled six or seven times; without pauses, thousands of times."""
 
 CHANGES_MAX: Final = 4.0
-"""For each broken link and cut: down and up again are two; two more allow for a busy machine."""
+"""The most up/down changes for each broken link and cut: two, and two more for a busy machine."""
 
 HINTS_MAX: Final = 3.0
-"""For each write: one for each of its primaries. Retries must not add to them."""
+"""The most hints for each write: one for each of its primaries. Retries must not add to them."""
 
 CALM: Final = Rule("a flapping link causes no storm of dials, suspicions or hints", "cut")
 
 
 @conclude_each_trial
 def check_no_storm(trial: Trial) -> Iterator[Finding]:
-    """Compare what the nodes did with what the cuts explain."""
+    """Check that the nodes' dials, up/down changes and hints stay within what the cuts explain."""
     window = _flapping(trial)
     lasted_s = window.until_s - window.from_s
     links, cuts = len(trial.head.faults[0].targets), len(trial.head.faults)

@@ -30,7 +30,7 @@ MODES: Final = (
 )
 
 FORGIVEN_S: Final = 1.0
-"""No node is suspected after so short a silence."""
+"""A node that has been silent for only this long is not yet suspected."""
 
 PATIENCE_S: Final = 1.3
 """A request sent this shortly before the pause ends may still be answered."""

@@ -36,14 +36,15 @@ RATE_HZ: Final = 250
 """Clients, nodes and proxies share two cores, and recovery needs some of them."""
 
 CUT_S: Final = 8.0
-"""Once the split is detected, which takes two seconds."""
+"""How long the split lasts after its detection, which takes two seconds."""
 
 STORM_S: Final = 10.0
 DRAINED_S_MAX: Final = 30.0
-"""For hints under load. Recovery yields to clients, so it is slow on a busy machine."""
+"""How long hints may take to be delivered under load. Recovery yields to clients, so it is slow on
+a busy machine."""
 
 TIMES_PROMISED: Final = 3.0
-"""How much recovery may raise the 99th percentile. No rule: it depends on the machine."""
+"""The factor by which recovery may raise the p99. It is not checked: it depends on the machine."""
 
 ANSWERED_MIN: Final = 99.0
 LEFT_SHARE_MAX: Final = 0.02

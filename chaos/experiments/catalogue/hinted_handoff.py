@@ -23,11 +23,11 @@ from chaos.faults.fault import Fault
 from chaos.workloads.registers import Registers
 
 HANGS_S: Final = 1.5
-"""Too short to be suspected, so other nodes still send it requests and hints."""
+"""How long the primary is paused: too short to be suspected, so it is sent requests and hints."""
 
 AWAY_S: Final = 4.0
 DELIVERED_S_MAX: Final = 15.0
-"""For the hints on living nodes; delivery begins as soon as the primary is back."""
+"""How long living nodes may take to deliver their hints; they begin when the primary is back."""
 
 LEFT: Final = "hints left while their holder was not the one that was dead"
 
@@ -77,7 +77,7 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
 
 
 class HintedHandoff(Experiment):
-    """No request is under way at a kill.
+    """Tests hinted handoff alone. Nodes are killed only while no request is under way.
 
     Only anti-entropy, which is off here, finds a write whose coordinator died in the middle.
     """

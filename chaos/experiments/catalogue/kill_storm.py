@@ -30,7 +30,7 @@ TURN_S: Final = 2.8
 """From one kill to the next. If a node takes longer to start, the next kill waits for it."""
 
 RECOVERS_S_MAX: Final = 20.0
-"""From the start of the process until it serves; about one second on an idle machine."""
+"""How long a restarted node may take until it serves; it is about a second on an idle machine."""
 
 RECOVERS: Final = Rule("every node that was killed serves again", "kill")
 

@@ -196,7 +196,7 @@ class LeaderComparison(Experiment):
 
 
 def _clients(nodes: tuple[str, ...]) -> list[ClientPlan]:
-    """Each asks the Sentinels of its own region first."""
+    """Plan the near and the far clients. Each asks the Sentinels of its own region first."""
     return [
         ClientPlan(name=f"{side}{number}", side=side, nodes=order)
         for side, order in ((NEAR, nodes), (FAR, nodes[::-1]))
@@ -232,7 +232,7 @@ def _fault(plan: TrialPlan, primary: str) -> Fault:
 
 
 def measure_cost(trial: Trial) -> FaultCost:
-    """What the clients of one trial went through."""
+    """Measure the outages, lost writes, stale reads and shared locks of one trial."""
     fault, _, contender = trial.name.partition("-")
     sent = [one for one in trial.operations if one.workload != jobs.QUEUE]
     loaded = Window(sent[0].intended_s, max(one.intended_s for one in sent))

@@ -39,7 +39,11 @@ NO_ORDER: Final = Rule("the same search finds no order for the merging database"
 
 @conclude_each_trial
 def compare_databases(trial: Trial) -> Iterator[Finding]:
-    """A database that refuses everything is linearizable, and a search must be able to fail."""
+    """Check that the linearizability check was meaningful, and compare availability.
+
+    The ordered database must have answered every kind of command, since refusing all is trivially
+    linearizable. The search must fail for the merging one, which shows that it can fail.
+    """
     sent = requests_in(trial, fault_window(trial))
     strict, loose = ([op for op in sent if op.mode == m.name] for m in (LINEARIZABLE, LOOSE))
     never = ", ".join(sorted(COMMANDS - {op.note for op in strict if op.outcome is Outcome.OK}))

@@ -27,15 +27,15 @@ FEW: Final = 12
 WIPED, BEHIND = "wiped", "behind"
 
 IDLE_S: Final = 3.0
-"""For measuring the traffic between nodes that have nothing to repair."""
+"""How long the cluster idles, to measure the traffic between nodes that have nothing to repair."""
 
 SEEN_S: Final = 1.0
-"""Lets a sample count the earlier traffic, so that it is not taken for repair."""
+"""A wait in which a sample counts the earlier traffic, so that this is not taken for repair."""
 
 EQUAL_S_MAX: Final = 20.0
 
 MOVED_MAX: Final = 3.0
-"""Copies for each key that differs: more than one primary may send it."""
+"""The most copies for each key that differs: more than one primary may send it."""
 
 SHARE_MAX: Final = 0.1
 """This share of a node's data may be sent for finding the differences."""
@@ -145,7 +145,7 @@ class LostDisk(Experiment):
         asked, archive = str(stage.plan.parameters["asked"]), ColdData(STRICT, keys=KEYS)
         await stage.prepare(archive)
         nodes = stage.plan.nodes
-        # One with the last partition, which a loop that ends too early leaves out.
+        # Take a replica of the last partition, which a repair loop that ends too early would miss.
         last = (await stage.observer.read_replica_nodes(asked))[-1]
         node = stage.rng.choice([one for one in last if one != asked])
         if not await wait_until(

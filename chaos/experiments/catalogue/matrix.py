@@ -51,10 +51,10 @@ MODES: Final = tuple(
 
 REGISTERS, SETS = "registers", "set-add"
 STRINGS, COUNTERS = "strings", "increments"
-"""The workloads of the row *linearizable* in recordings up to 0.5.0, which used Redis."""
+"""The Redis workloads that measured the mode `linearizable` in recordings up to 0.5.0."""
 
 _Case = tuple[Hashable, bool]
-"""A key, and whether a request of it met the cost that is counted."""
+"""A key, and whether one request for it was unanswered, stale or lost, whichever is counted."""
 
 CALM: Final = "calm"
 """The trial without a fault."""
@@ -251,7 +251,7 @@ class Matrix(Experiment):
         return f"dynamo chaos matrix{chosen}{' --light' * self._is_light}"
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        kind = CutKind(preferred_cut(cuts))  # all of them would be three matrices
+        kind = CutKind(preferred_cut(cuts))  # all three kinds of cut would triple the run
         names = (CALM, *self._faults) if self._has_fault_free_trial else self._faults
         size = _LIGHT if self._is_light else _FULL
         return tuple(

@@ -39,15 +39,15 @@ CLIENTS: Final = {
 }
 
 CHANGES_A_MINUTE_MAX: Final = 12.0
-"""Per node. A flapping detector changes at every heartbeat. A busy machine causes a false suspicion
-now and then, which is two changes."""
+"""The most up/down changes of each node. A flapping detector changes at every heartbeat. A busy
+machine causes a false suspicion now and then, which is two changes."""
 
 STEADY: Final = Rule("failure detection is steady while the split is")
 
 
 @conclude_each_trial
 def check_steady_detection(trial: Trial) -> Iterator[Finding]:
-    """A node does not change its mind because its neighbours reach other nodes."""
+    """Check that failure detectors do not flap, although neighbours reach different nodes."""
     changes = partitions.status_changes_per_minute(trial)
     numbers = {"changes_per_node_and_minute": changes, "limit": CHANGES_A_MINUTE_MAX}
     holds = (changes or 0.0) <= CHANGES_A_MINUTE_MAX

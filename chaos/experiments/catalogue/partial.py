@@ -35,7 +35,7 @@ MODES = (
 
 CUT_S = 6.0
 RELAYED_S_MAX: Final = 20.0
-"""Anti-entropy runs once a second here, and needs two steps."""
+"""How long replicas may take to converge. Anti-entropy runs once a second, and needs two hops."""
 
 RELAYED: Final = Rule(
     "replicas converge through others while the cut lasts", "relayed write", needs_cases=True

@@ -49,11 +49,11 @@ JITTER_MS: Final = 5
 
 APART_MAX: Final = 2.0
 ERROR_MAX: Final = 0.8
-"""In percentage points."""
+"""The largest standard error of a point that can still be judged, in percentage points."""
 
 OUTSIDE_MS_MAX: Final = 8.0
-"""The round trip between client and coordinator. The model assumes half for each way, and the
-curves rise by half a point each millisecond, so a busier machine blurs them."""
+"""The longest round trip between client and coordinator. The model assumes half for each way, and
+the curves rise by half a percentage point each millisecond, so a busier machine blurs them."""
 
 TRIALS: Final = 2_000
 """Simulated runs for each pair of a write path and a read path."""

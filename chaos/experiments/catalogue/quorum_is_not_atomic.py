@@ -35,10 +35,10 @@ ONE = ConsistencyMode(r=1, w=1, sloppy=False, conflicts=Conflicts.LWW)
 ALL = ConsistencyMode(r=3, w=1, sloppy=False, conflicts=Conflicts.LWW)
 
 FAR: Final = "n1"
-"""Takes all writes; its requests to other nodes are slow."""
+"""The node that takes all writes; its requests to other nodes are slow."""
 
 KEYS: Final = 50
-"""For each mode; three in five have a primary on a given node of five."""
+"""Keys for each mode. With five nodes, three keys in five have a given node as a primary."""
 
 RATE_HZ: Final = 3.5
 CALM_S: Final = 1.0
@@ -187,7 +187,7 @@ def _tried(trial: Trial, mode: ConsistencyMode) -> RacedKeys:
 
 
 def _found(trial: Trial, tried: RacedKeys) -> RuleOutcome:
-    """Without such a history, the races were not close enough to show anything."""
+    """Require a non-linearizable key; without one, the races were too loose to show anything."""
     numbers = {"not_linearizable": len(tried.counterexamples)}
     unknown = "" if tried.counterexamples else "the races were not close enough"
     outcome = FOUND.judge(trial, len(tried.results), numbers, unknown=unknown)

@@ -37,7 +37,7 @@ BEFORE_LOSS_S: Final = 2.0
 LAG: Final = "lag that us reported last, s"
 
 _LAG_SLACK_S: Final = 1.5
-"""A lag that exceeds the outage by more would excuse any loss."""
+"""The most by which the reported lag may exceed the outage. A larger lag would excuse any loss."""
 
 ANSWERED: Final = Rule("no request fails", "request")
 WITHIN_LAG: Final = Rule(
@@ -157,7 +157,7 @@ def check_none_fails(trial: Trial) -> RuleOutcome:
 
 
 def check_loss_within_lag(trial: Trial) -> RuleOutcome:
-    """Eu lacks only writes of us that were acknowledged within the lag."""
+    """Check that region `eu` lacks only writes that `us` acknowledged within its reported lag."""
     lost, lag_s = web_sessions.find_lost_logins(trial), trial.head.figures.get(LAG)
     asked_s = trial.head.mark_s("asked") or 0.0
     breaches = [

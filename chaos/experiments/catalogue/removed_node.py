@@ -74,7 +74,7 @@ class RemovedNode(Experiment):
         ]
         async with stage.run_load(*traffics):
             await stage.run_for(stage.plan.calm_s, "all is well")
-            # Otherwise a request might tell it of the removal before it has gossiped.
+            # Delay requests to the absent node, or it might learn of the removal before it gossips.
             others = [node for node in NODES if node not in (away, gone)]
             late = Fault.of("delay", others, away, one_way=True, only="requests", delay_ms=500)
             async with stage.inject(late), stage.inject(Fault.of("kill", away)):

@@ -20,7 +20,7 @@ from chaos.workloads.set_add import SetAdd
 CALM_S: Final = 3.0
 CUT_S: Final = 4.0
 RATE_HZ: Final = 25.0
-"""Of all five clients together, to each set."""
+"""Additions a second to each set, by all five clients together."""
 
 LOST: Final = Rule("last write wins loses acknowledged additions", "set")
 
@@ -144,7 +144,7 @@ def _with(found: Found, conflicts: Conflicts) -> Found:
 
 
 def _lost(trial: Trial, found: Found) -> RuleOutcome:
-    """The hypothesis, for sloppy quorums; with strict ones a loss depends on chance."""
+    """Check that last write wins lost additions with sloppy quorums; with strict it may not."""
     sloppy = {v: of for v, of in _with(found, Conflicts.LWW).items() if v.mode.sloppy}
     numbers = {f"{variant.quorum}, lost_percent": of.lost_percent for variant, of in sloppy.items()}
     holds, unknown = all(of.lost for of in sloppy.values()), _untried(trial, sloppy)
@@ -188,7 +188,7 @@ def _table(trial: Trial, found: Found) -> Table:
 
 
 def _lanes(trial: Trial, found: Found) -> Iterator[RequestDiagram]:
-    """A loss by the split, where the lock rules out races, and one by a race before the split."""
+    """Draw two lost additions: one lost to the split despite the lock, one to an earlier race."""
     raced, locked, *_ = VARIANTS
     for variant, how, window in (
         (locked, "by the split", fault_window(trial)),

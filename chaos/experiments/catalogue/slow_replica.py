@@ -35,7 +35,8 @@ LEAST_MS: Final = LATENCY_MS - JITTER_MS
 """No byte of the slow node arrives sooner, so a quicker answer has not waited for it."""
 
 ADDED_MS_MAX: Final = LEAST_MS
-"""To the median of requests that need not wait; waiting adds twice as much."""
+"""The most that the slow node may add to the median of requests that need not wait for it.
+Waiting for it adds twice as much."""
 
 BUSY_MS: Final = 150.0
 """If requests for other keys take this long, the machine is too busy to tell."""
@@ -45,7 +46,7 @@ SLOW_S: Final = 9.0
 TOLERANCE_MS: Final = 80.0
 
 HINTED_SHARE_MAX: Final = 0.02
-"""Of writes; a replica may miss its deadline by chance now and then."""
+"""The share of writes that may leave a hint, since a replica misses a deadline now and then."""
 
 WAITS: Final = Rule(
     "a request for all three primaries waits for the slow one", "answer", needs_cases=True
@@ -58,7 +59,7 @@ _PRIMARY, _NO_PRIMARY, _COORDINATOR = _ROLES
 
 
 class _Sorted:
-    """The answered requests of a trial, by what the slow node is to their key."""
+    """The answered requests of a trial, by the slow node's role for their key."""
 
     def __init__(self, trial: Trial) -> None:
         [fault] = trial.head.faults
@@ -70,7 +71,7 @@ class _Sorted:
     def select(
         self, role: str, mode: ConsistencyMode, action: str, window: Window | None = None
     ) -> list[Operation]:
-        """The requests for which it has this role; while it was slow, or in another window."""
+        """The requests in which the slow node has this role; by default while it was slow."""
         return [
             op
             for op in (window or self.window).select(self.trial)

@@ -32,7 +32,8 @@ SMALL_BYTES: Final = 1000
 
 TTL_MS: Final = 500
 LIVE_BYTES_PER_S: Final = DISK_BYTES / 5
-"""Values keep their space for the TTL and a second, so they never need half of the disk."""
+"""The write rate. Values keep their space for the TTL and a second, so they never fill half of
+the disk."""
 
 WRITERS: Final = 8
 FILLERS: Final = 32
@@ -51,7 +52,7 @@ RECOVERS: Final = Rule("the space is free again without an operator")
 
 @conclude_each_trial
 def check_free_space(trial: Trial) -> Iterator[Finding]:
-    """What the writers have counted."""
+    """Check that no large write was refused for space, and that the space was freed afterwards."""
     figures = trial.head.figures
     refused, recovered_s = figures.get(REFUSED), figures.get(RECOVERED_S)
     unknown = "nothing was written" if refused is None else ""
@@ -137,7 +138,7 @@ class SmallDisks(Experiment):
         await (_repair(stage) if evicts else _recover(stage, writers))
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
-        """Hints are dropped for space, and reads across regions may be stale."""
+        """Fewer rules than usual: hints are dropped for space, and regions read stale values."""
         checks = (lost_writes.check, resurrection.check, convergence.check, health.check)
         return (*check_lab(trial), *(check(trial) for check in checks))
 
@@ -202,7 +203,10 @@ class _Writer:
 
 
 async def _repair(stage: TrialContext) -> None:
-    """Compare the disks, since a hash tree also has a repair that is about to fail for space."""
+    """Wait until the replicas are equal on disk.
+
+    Equal hash trees are not enough: a tree also includes a repair that is about to fail for space.
+    """
 
     async def is_stored() -> bool:
         return not await stage.count_differing()

@@ -39,7 +39,7 @@ RECOVERED: Final = Rule(
 CREW: Final = clients_for_sides({"all": NODES})
 
 _DATED: Final = 4
-_DATED_KEYS: Final = 12  # for each wrong clock; three in five have the node for a primary
+_DATED_KEYS: Final = 12  # for each wrong clock; that node is a primary of three in five
 
 _FOUND: Final[Mapping[str, tuple[str, ...]]] = {
     "hints stored": ("hints_stored_total",),

@@ -46,7 +46,7 @@ class _Work(NamedTuple):
 
     Attributes:
         weight: its share of the load; lower if a step has two requests, or objects grow.
-        keys: how many objects it may use, from and to.
+        keys: the least and the most keys that it may use.
     """
 
     workload: Callable[..., Workload]
@@ -95,7 +95,7 @@ FEATURES: Final[Mapping[str, tuple[LoadSpec, ...]]] = {
         keys=180,
     ),
 }
-"""Loads with modes of their own. They have few keys, so that requests meet."""
+"""Loads with modes of their own. They have few keys, so that requests conflict."""
 
 _NEED_RIGHT_CLOCKS: Final = ("leases", "expiry", "rival TTLs")
 """A node that is cut off from most clocks goes by its own, so TTLs are then not exact."""
@@ -131,11 +131,11 @@ class Round:
 
     Attributes:
         lasts_s: how long faults are drawn for.
-        load: what is asked.
+        load: what the clients request.
         node: settings of every node.
-        faults: by their beginning.
+        faults: the faults, sorted by their start.
         load_pauses_s: as in `TrialPlan`.
-        change: of the members, just before the faults.
+        change: a membership change, requested just before the faults.
     """
 
     lasts_s: float
@@ -210,7 +210,7 @@ def _some(rng: Random, options: Sequence[_T], *, fewest: int) -> list[_T]:
 def _load(
     rng: Random, lasts_s: float, features: Sequence[str], *, w_min: int
 ) -> tuple[LoadSpec, ...]:
-    """A sloppy mode, which makes siblings, a strict one, which a split can fail, and maybe more."""
+    """Draw the load: a sloppy mode (for siblings), a strict one (for refusals), and maybe more."""
     modes = [
         _mode(rng, Conflicts.SIBLINGS, w_min, sloppy=True),
         _mode(rng, Conflicts.SIBLINGS, 2, sloppy=False),
@@ -243,7 +243,7 @@ def _load(
 
 
 def _fitted(flow: LoadSpec, lasts_s: float, w_min: int) -> LoadSpec:
-    """With a W that the round's faults allow, and without values that expire after the load."""
+    """Fit a load to its round: raise W to `w_min`, and let no value expire after the load ends."""
     mode = structs.replace(flow.mode, w=max(flow.mode.w, w_min))
     ends = (
         {"lasts_s": lasts_s - 2 * TOUCHED_S}
@@ -277,7 +277,7 @@ def _settings(rng: Random) -> dict[str, object]:
 
 
 class _Slot(NamedTuple):
-    """The time for one kind of trouble."""
+    """A time span that is reserved for one kind of fault."""
 
     kind: str
     at_s: float

@@ -28,10 +28,10 @@ from chaos.workloads.set_add import SetAdd
 TURNS: Final = 9
 TURN_S: Final = 1.0
 AFTERWARDS_S: Final = 5.0
-_CHANGE_S: Final = 0.3  # for the proxies, between two turns
+_CHANGE_S: Final = 0.3  # the time that the proxies need between two turns of faults
 
 RECOVERED_S: Final = 3.0
-"""After the last turn nodes dial each other again, once a second at least."""
+"""The time to reconnect after the last fault. Nodes dial each other at least once a second."""
 
 ANSWERED_MIN: Final = 99.0
 
@@ -44,7 +44,7 @@ RECOVERS: Final = Rule("connections recover", "later request", needs_cases=True)
 CLOSED: Final = Rule("nodes close torn connections", "node")
 
 _BYTES: Final = (1, 10, 60, 200, 600, 2000, 6000)
-"""What a connection carries before it ends: part of a frame's head, of a handshake, and so on."""
+"""Bytes that a connection carries before it is torn, e.g. within a frame header or a handshake."""
 
 _OPTIONS: Final[Mapping[str, tuple[str, Sequence[int]]]] = {
     "tear": ("size_bytes", _BYTES),
@@ -186,7 +186,7 @@ async def _count_files(stage: TrialContext, label: str) -> None:
 
 
 def _closed(trial: Trial) -> Iterator[RuleOutcome]:
-    """Nothing if the system does not tell what a process has open."""
+    """Check that nodes leak no open files. Yields nothing if the system does not report them."""
     found = {
         node: (int(trial.head.figures[BEFORE + node]), int(trial.head.figures[AFTERWARDS + node]))
         for node in trial.head.nodes
@@ -235,4 +235,4 @@ _KINDS_OF_ERROR: Final[Mapping[str, str]] = {
     "payload is not completed": "connection ended within the body of the answer",
     "no answer from": "no answer in time",
 }
-"""By a part of the HTTP library's error message."""
+"""The kinds of error, by a part of the HTTP library's error message."""

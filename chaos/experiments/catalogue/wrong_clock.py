@@ -55,7 +55,7 @@ class LaterWrite(NamedTuple):
 
 @conclude_each_trial
 def measure_surviving_writes(trial: Trial) -> Iterator[Finding]:
-    """Whether the later of two writes stayed, by the clock of its node."""
+    """Measure how often the later of two writes won, through the slow clock and the right ones."""
     [_, cut] = trial.head.faults
     torn, seen = (
         _later(trial, LAST, certain_fault_span(cut)),
@@ -216,7 +216,7 @@ def _by(client: str, later: Sequence[LaterWrite]) -> list[LaterWrite]:
 
 
 def _ordered(trial: Trial, seen: Sequence[LaterWrite]) -> RuleOutcome:
-    """All primaries had the earlier write, so the node with the slow clock had it as well."""
+    """Check that writes through the slow clock replace an earlier write that all primaries had."""
     slow = _by(SLOW, seen)
     breaches = [
         Breach(f"{write.label} lost to the earlier {before.label}", (before.index, write.index))

@@ -1,4 +1,4 @@
-"""Measurements that several experiments share. Pure."""
+"""Measures availability and latency, for several experiments. Pure."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
@@ -68,7 +68,7 @@ def find_suspicions(trial: Trial, window: Window) -> tuple[int, list[Breach]]:
 
 
 def all_up_since_s(trial: Trial, from_s: float) -> float | None:
-    """The first sample after an instant from which all nodes always saw each other as up."""
+    """The time of the first sample since `from_s` from which on all nodes saw each other as up."""
     members, since_s = len(trial.head.nodes), None
     for sample in reversed([one for one in trial.samples if one.at_s >= from_s]):
         if sum(seen.get("up", 0) >= members for seen in sample.nodes.values()) < members:
@@ -81,7 +81,7 @@ def check_predicted_availability(
     trials: Sequence[Trial], *, tail_s: float = windows.TAIL_S
 ) -> Findings:
     """Compares the requests answered during a fault with what the keys' placement allows."""
-    # Another node than the one that is asked coordinates the reads of a consistent bucket.
+    # Leave out consistent buckets: the node that is asked need not coordinate their reads.
     trials = [select_conflicts(one, *{*Conflicts} - {Conflicts.CONSISTENT}) for one in trials]
     rows = measure_availability(trials, tail_s=tail_s)
     rules = [

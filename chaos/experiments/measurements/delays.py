@@ -19,11 +19,11 @@ Pair = tuple[str, str]
 """Coordinator and replica."""
 
 _FEWEST: Final = 5
-"""Samples that a link needs."""
+"""The fewest samples with which a link counts as measured."""
 
 
 class MeasuredDelays(NamedTuple):
-    """What was measured.
+    """The measured message delays; W, A, R and S are those of the WARS staleness model.
 
     Attributes:
         write_arrival_s: W, until a write is durable at a replica, by coordinator and replica.
@@ -65,7 +65,7 @@ class MeasuredDelays(NamedTuple):
         ]
 
     def write_delays(self, coordinator: str, primaries: Sequence[str], w: int) -> WriteDelays:
-        """How a write through this primary travels."""
+        """The delays of a write that this primary coordinates."""
         return WriteDelays(
             outward_s=[
                 self.write_arrival_s.get((coordinator, primary), NO_TIME) for primary in primaries
@@ -76,7 +76,7 @@ class MeasuredDelays(NamedTuple):
         )
 
     def read_delays(self, coordinator: str, primaries: Sequence[str], r: int) -> ReadDelays:
-        """How a read through this node travels."""
+        """The delays of a read that this node coordinates."""
         return ReadDelays(
             outward_s=[
                 self.read_arrival_s.get((coordinator, primary), NO_TIME) for primary in primaries
@@ -121,7 +121,7 @@ def _samples(operations: Iterable[Operation], back_s: float) -> dict[Pair, Secon
 
 
 def _outside(operations: Iterable[Operation]) -> Seconds:
-    """Half of what a request took beyond its slowest replica: the way from its client, or back."""
+    """One-way delays between client and coordinator: half the time beyond the slowest replica."""
     beyond = [
         max(op.returned_s - op.invoked_s - max(parse_replica_times_s(op.note).values()), 0.0) / 2
         for op in operations

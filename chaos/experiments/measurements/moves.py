@@ -70,7 +70,7 @@ def check_move(trial: Trial) -> Iterator[Finding]:
 
 @conclude_each_trial
 def check_all_answered(trial: Trial) -> Iterator[Finding]:
-    """No request fails once the members are changed, or else once the fault is there."""
+    """Check that no request fails from the membership change on, or without one from the fault."""
     since_s = trial.head.mark_s("ordered") or trial.head.mark_s("broken") or 0.0
     asked = _sent(Window(since_s, trial.head.duration_s).select(trial))
     yield ANSWERED.judge(

@@ -12,10 +12,10 @@ from chaos.workloads.scripted_deletes import FINAL_READ
 from chaos.workloads.workload import PRELOAD
 
 FORGOTTEN_S_MAX: Final = 60.0
-"""Until tombstones are collected, after the last fault; a third of it is usual."""
+"""How long tombstones may take to be collected after the last fault; a third of it is usual."""
 
 FORGOTTEN: Final = "forgotten"
-"""The moment at which no node held a tombstone any more."""
+"""The name of the trial event at which no node held a tombstone any more."""
 
 BURIED: Final = "deleted keys whose tombstone two nodes held while a primary was dead"
 MISSING: Final = "deleted keys whose tombstone fewer than two nodes held while a primary was dead"
@@ -71,7 +71,8 @@ def reads_after_deletion(trial: Trial) -> list[Operation]:
 def find_resurrections(trial: Trial) -> dict[int, Breach]:
     """Reads that showed a value deleted before they began, by their index.
 
-    Strict quorums with R + W > N never may. Others may until the tombstone has been collected.
+    With R + W > N in strict quorums, every such read counts. In other modes, only those after the
+    tombstones were collected do.
     """
     overlap = {mode.name for mode in trial.head.modes if mode.has_overlapping_quorums}
     forgotten_s = trial.head.mark_s(FORGOTTEN) or float("inf")

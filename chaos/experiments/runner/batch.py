@@ -91,7 +91,7 @@ def _conclude(
 
 
 def _require_possible(order: RunRequest) -> None:
-    """Refuse a store that cannot run, and to leave links out of a mesh that has no such links."""
+    """Raise `SettingError` if a store cannot run here, or a link to bypass does not exist."""
     for plan in order.plans():
         DEPLOYMENTS[plan.store].require_runnable(order.wiring)
         unknown = order.wiring.bypassed - all_links(plan.nodes, [one.name for one in plan.clients])

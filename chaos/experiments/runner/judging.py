@@ -92,7 +92,7 @@ def _is_as_meant(trial: Trial, experiment: Experiment) -> bool:
 
 
 def _tried(experiment: Experiment, recording: Recording) -> tuple[RuleOutcome, ...]:
-    """A trial without faults or writes keeps every rule and proves nothing."""
+    """Check that each trial had faults and writes. Without them it passes and proves nothing."""
     if not recording.trials:
         return (TRIED.judge(None, unknown="nothing was recorded"),)
     return tuple(_tried_in(trial, experiment) for trial in recording.trials)
@@ -149,7 +149,7 @@ def _notes(trial: Trial) -> Anomalies:
 
 
 def _predictions(findings: Findings) -> Iterator[RuleOutcome]:
-    """For each trial one rule for all that was predicted."""
+    """One outcome for each trial: whether all its measurements match their predictions."""
     compared = findings.comparisons
     for trial in dict.fromkeys(one.trial for one in compared):
         own = [one for one in compared if one.trial == trial]

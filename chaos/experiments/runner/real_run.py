@@ -1,4 +1,4 @@
-"""Runs an experiment: each trial with a cluster of its own, from the wiring to the recording."""
+"""Runs an experiment on real processes: starts a cluster for each trial, and records it."""
 
 import asyncio
 import platform
@@ -74,9 +74,9 @@ class RunRequest:
     """A run to perform.
 
     Attributes:
-        seed: of all that the lab draws. Timing is not drawn, so runs with one seed differ a little.
+        seed: for all of the lab's random choices. Timing varies, so equal seeds differ a little.
         cuts: the allowed ways to cut links.
-        command: what repeats the run.
+        command: the shell command that repeats the run.
         directory: for the recording; empty or missing.
         wiring: what the run changes about its clusters.
     """
@@ -282,7 +282,7 @@ async def _died(stage: TrialContext) -> list[str]:
     died = {n: cluster.describe_exit(n) for n in cluster.nodes if cluster.state_of(n) == "died"}
     if died:
         stage.say("; ".join(died.values()))
-        with suppress(ClusterError):  # then what they hold is not known, and that is said
+        with suppress(ClusterError):  # then the report says that their data is unknown
             await cluster.apply(also=died)
     return list(died.values())
 

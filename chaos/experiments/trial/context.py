@@ -57,7 +57,7 @@ class Traffic:
         rate_hz: workload steps started per second, by all its clients together.
         clients: the clients' names; by default all clients of the trial.
         at_random: steps start as a Poisson process, instead of evenly spaced.
-        seed: traffic with the same seed makes the same random choices; see `Flow`.
+        seed: traffic with the same seed makes the same random choices; see `LoadSpec`.
     """
 
     workload: Workload
@@ -71,10 +71,10 @@ class TrialContext(Nemesis):
     """One trial while it runs.
 
     Attributes:
-        plan: what it is made of.
-        clients: by name.
-        rng: of this trial, from the run's seed.
-        placements: where objects belong.
+        plan: its nodes, clients, load and faults.
+        clients: the lab's clients, by name.
+        rng: the trial's random generator, seeded from the run's seed.
+        placements: the primaries and stand-ins of each object.
         copies: what `count_copies` found.
     """
 
@@ -207,7 +207,7 @@ class TrialContext(Nemesis):
     async def count_copies(self, mode: ConsistencyMode, bucket: str, key: str) -> None:
         """Record which nodes have an object now.
 
-        Those without it are asked twice: a hint or a copy may have moved between two answers.
+        Nodes without it are asked twice: a hint or a copy may have moved between two answers.
         """
         from_s, observer, place = self.clock_s(), self.observer, (mode.bucket_type, bucket, key)
         found = await observer.find_key_holders(place, self.serving_nodes)
@@ -232,7 +232,7 @@ class TrialContext(Nemesis):
         return await self.observer.dump_replicas(self.serving_nodes, list(primaries), primaries)
 
     async def read_all_objects(self, timeout_s: float) -> tuple[Operation, ...]:
-        """Every object as every node that serves shows it now."""
+        """Read every object through every serving node, as a client would."""
         return await self.deployment.read_every_key(
             self._modes, self.serving_nodes, RequestLog(self.clock_s), timeout_s
         )
@@ -247,7 +247,7 @@ class TrialContext(Nemesis):
     # ---- waits
 
     async def wait_until_noticed(self) -> None:
-        """Wait until every node knows whom it reaches and whom not, and acts on it.
+        """Wait until all failure detectors match the faults, and requests are routed accordingly.
 
         Raises:
             ClusterError: they do not find out.

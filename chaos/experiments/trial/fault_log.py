@@ -12,8 +12,8 @@ class FaultLog:
 
     Attributes:
         faults: in the order in which they came about; those that last have no end yet.
-        marks: moments that have a name. The log itself adds `broken` where the first of several
-            faults that overlap was there, and `healed` where the last of them was over.
+        marks: the named events. The log itself adds `broken` when the first of several overlapping
+            faults has begun, and `healed` when the last of them has ended.
     """
 
     def __init__(self) -> None:
@@ -22,7 +22,7 @@ class FaultLog:
         self._lasting: set[int] = set()
 
     def record_event(self, name: str, at_s: float) -> None:
-        """Give a moment a name."""
+        """Record a named event at this time."""
         self.marks.append(TrialEvent(name=name, at_s=at_s))
 
     def begin(

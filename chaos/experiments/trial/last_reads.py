@@ -1,4 +1,4 @@
-"""Reads every key through every node at the end of a trial, past the proxies.
+"""Reads every key through every node at the end of a trial, bypassing the proxies.
 
 Correct replicas are not enough: a node may deny what it has, or ask the wrong nodes.
 """

@@ -1,11 +1,11 @@
-"""The load: streams of arrivals, each of them a client that takes steps of a workload.
+"""Generates the load: each client starts steps of a workload at scheduled times (arrivals).
 
 Arrivals keep to their plan whatever the cluster does (`arrivals.py`). A request's latency counts
 from when it was due, so waiting for the store counts; only what the lab itself was late does not.
 A stream is one of two kinds:
 
-*   concurrent: arrivals never wait. A client that still waits for answers takes further steps in
-    lanes, under names of their own, so that whoever has a name does one thing at a time.
+*   concurrent: arrivals never wait. A client that still waits for answers takes further steps as
+    numbered copies of itself (lanes), so that each name in the history does one thing at a time.
 *   sequential: a step waits for the one before, as whoever reads before it writes must.
 """
 
@@ -26,9 +26,9 @@ from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from chaos.workloads.workload import Workload
 
 UNDER_WAY_MAX: Final = 90
-"""Steps of one client at a time; it has at most 100 connections to a node."""
+"""The most concurrent steps of one client, which has at most 100 connections to a node."""
 
-_OVERTIME_S: Final = 0.25  # what requests take to end themselves when their time is up
+_OVERTIME_S: Final = 0.25  # how long requests take to return after their timeout
 
 _SEED_BITS: Final = 64
 
@@ -55,12 +55,12 @@ class RequestStream:
 
 
 class LoadGenerator:
-    """Streams that run side by side, once.
+    """Runs request streams concurrently. It can be run only once.
 
     Attributes:
         sent: steps begun.
         never_sent: arrivals that found too many steps of their client under way; with any of them
-            the trial is invalid (`arrivals.unlike_plan`).
+            the trial is invalid (`arrivals.describe_load_deviation`).
         overdue: steps that were due at the end, but whose client was busy with an earlier one.
         late_s_max: the most that the lab itself was behind its plan, also while the load paused.
     """
@@ -190,7 +190,7 @@ class LoadGenerator:
             async with asyncio.timeout(due_s - self._clock_s()):
                 await self._stopped.wait()
         except TimeoutError:
-            return not self._stopped.is_set()  # both may come in one turn of the loop
+            return not self._stopped.is_set()  # both may come in one event loop iteration
         return False
 
     def _give_up(self, stream: RequestStream, due_s: float) -> None:

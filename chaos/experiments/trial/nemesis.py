@@ -23,7 +23,7 @@ _TRIGGER_S_MAX: Final = 3.0
 """A kill whose trigger has not come by then happens anyway."""
 
 _CHECKPOINT_DELAYS_S: Final = (0.01, 0.02, 0.005, 0.04, 0.08)
-"""From the first write of a checkpoint to the kill; each kill takes the next."""
+"""Delays from the first write of a checkpoint to the kill; successive kills cycle through them."""
 
 _LIST_REFUSED: Final = "some keys may have been lost with the disk"
 _EXPECTED_ERRORS: Final = {
@@ -34,7 +34,7 @@ _EXPECTED_ERRORS: Final = {
 
 
 class _Injection(NamedTuple):
-    """Faults that are recorded as one, which has this number in the log once it has begun."""
+    """Faults that are recorded as one; `number` is the index in the `FaultLog`, once recorded."""
 
     faults: Sequence[Fault]
     keys: Sequence[object]
@@ -45,7 +45,7 @@ class Nemesis:
     """Breaks the cluster of a running trial.
 
     Attributes:
-        figures: what was measured; recorded as they are in the end.
+        figures: further measured numbers, by name. Their last values become `TrialHead.figures`.
         members: the nodes of dynamo that were not removed.
         history: what clients did.
         pauses: how many reasons the load has to pause now.
@@ -79,15 +79,15 @@ class Nemesis:
 
     @property
     def events(self) -> Sequence[TrialEvent]:
-        """Moments that have a name."""
+        """The named events so far, such as `broken` and `healed`."""
         return self._log.marks
 
     def record_event(self, name: str) -> None:
-        """Record a mark at the current time."""
+        """Record a named event at the current time."""
         self._log.record_event(name, self.clock_s())
 
     def add_to_figure(self, figure: str, more: float) -> None:
-        """Add to a figure."""
+        """Add `more` to one of the trial's measured numbers."""
         self.figures[figure] = self.figures.get(figure, 0) + more
 
     @property
@@ -97,7 +97,7 @@ class Nemesis:
 
     @contextmanager
     def pause_load(self) -> Iterator[None]:
-        """No request is sent during the block. That is recorded as the mark `idle`."""
+        """No request is sent during the block. That is recorded as the event `idle`."""
         self.record_event("idle")
         self.pauses += 1
         try:
@@ -182,7 +182,7 @@ class Nemesis:
         return number
 
     def _targets_of(self, faults: Sequence[Fault]) -> list[str]:
-        """Recordings name the directions of a cut, and the links of other faults of links."""
+        """The targets to record: directions for a cut, links for other network faults, or nodes."""
         nodes, clients = self.cluster.nodes, self.cluster.clients
         directions = {one for fault in faults for one in fault.directions(nodes, clients)}
         if faults[0].scope is FaultScope.TRAFFIC:
@@ -235,7 +235,7 @@ class Nemesis:
         self._dismiss(node, bounds)
 
     def operator_client(self, node: str) -> Client:
-        """A new client of one node, past the faults of links, with the usual timeout."""
+        """A new client of one node that bypasses the proxies, and has the usual timeout."""
         return Client([self.cluster.url(node)], **self.deployment.login)
 
     def _dismiss(self, node: str, bounds: TimeBounds) -> None:

@@ -27,11 +27,11 @@ NOTICED_S: Final = 2.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClientPlan:
-    """A client, and where it stands.
+    """A client, and the nodes that it asks.
 
     Attributes:
         side: the side of a cut it is on, or `roaming`.
-        nodes: whom it asks, drawn evenly.
+        nodes: the nodes that it asks, chosen uniformly at random.
     """
 
     name: str
@@ -47,8 +47,8 @@ class LoadSpec:
         workload: creates the `Workload` from the mode and the options, once for each trial.
         rate_hz: workload steps started per second, by all clients together.
         at_random: steps start as a Poisson process, instead of evenly spaced.
-        seed: flows with the same seed get keys in the same partitions, and make the same random
-            choices at the same times. If empty, the flow is independent of the others.
+        seed: loads with the same seed get keys in the same partitions, and make the same random
+            choices at the same times. If empty, this load is independent of the others.
     """
 
     workload: Callable[..., Workload]
@@ -73,9 +73,9 @@ class MembershipChange:
     Attributes:
         through: the node that is asked.
         join: new nodes.
-        replace: by lost node, the new one that takes its places.
+        replace: maps each lost node to the new node that takes over its partitions.
         leave: members that hand over their data and exit.
-        is_first: it is ordered just before the first fault, which then hits the move.
+        is_first: it is requested just before the first fault, which then hits the rebalancing.
     """
 
     through: str

@@ -18,7 +18,7 @@ Then = Callable[[Fault], Awaitable[None]]
 _COUNT_INTERVAL_S: Final = 0.5
 _NEWEST: Final = slice(-8, None)
 _OLDEST: Final = slice(24)
-"""Of the keys that are written once, these are followed through a move."""
+"""The write-once keys whose copies are counted during a rebalancing."""
 
 
 async def _nothing(_: Fault) -> None:

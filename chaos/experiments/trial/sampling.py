@@ -1,4 +1,4 @@
-"""Samples the figures of all nodes at a fixed interval."""
+"""Samples the metrics of all nodes at a fixed interval."""
 
 import asyncio
 from collections import Counter
@@ -22,7 +22,7 @@ _HINT_COUNTERS: Final = ("stored", "delivered", "superseded", "expired")
 
 
 class Sampler:
-    """Takes samples for as long as it is `run_in_background`.
+    """Samples the nodes' metrics and replicas during the block of `run_in_background`.
 
     A node's hint counters are on its disk and survive restarts. For a lost disk, the last sample of
     it counts.
@@ -104,7 +104,7 @@ class Sampler:
 
 
 def _telling(figures: Mapping[str, float]) -> dict[str, float]:
-    """The figures that concern faults and repair."""
+    """Keep only the metrics that concern faults and repair."""
     return {name: value for name, value in figures.items() if name in KEPT_FIGURES}
 
 

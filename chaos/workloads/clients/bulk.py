@@ -1,6 +1,6 @@
-"""Joins the requests that a lab client makes in one turn of the loop into bulk requests.
+"""Joins the requests that a lab client makes in one event loop iteration into bulk requests.
 
-So each key is recorded and judged as a request of its own.
+The client still makes one call for each key, so each is recorded and judged separately.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ _Send = Callable[..., Awaitable[Any]]
 
 
 class BulkBucket:
-    """`get`, `put` and `delete` of a `BucketClient`. A request has the options of its first key."""
+    """Sends `get`, `put` and `delete` in bulk requests, each with the options of its first key."""
 
     def __init__(self, bucket: BucketClient, owner: asyncio.TaskGroup) -> None:
         self._bucket, self._owner = bucket, owner
@@ -58,5 +58,5 @@ class BulkBucket:
             return await send(items, **options) or [None] * len(items)
         except BulkError as error:
             return error.results
-        except DynamoError as error:  # for the callers; raised, it would end the owner's group
+        except DynamoError as error:  # raising it here would cancel the owner's task group
             return [error] * len(items)

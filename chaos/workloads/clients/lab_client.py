@@ -74,7 +74,7 @@ class Reply:
     Attributes:
         index: of its operation in the history.
         shown: the values shown; None if it shows none, or did not succeed.
-        context: to base a write on; None if it gave none.
+        context: the causal context for a following write; None if the answer had none.
     """
 
     index: int
@@ -93,8 +93,8 @@ class RequestLog:
 
     Attributes:
         clock_s: seconds since the trial began.
-        lists: the lists of keys that were answered to their end.
-        acknowledged: set at each acknowledgement of a write; who waits for it clears it first.
+        lists: the key listings that were received completely.
+        acknowledged: an event that each acknowledged write sets; a waiter clears it first.
     """
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
@@ -196,10 +196,11 @@ class LabClient:
     Failures are recorded, not raised. Only an invalid request raises, which is a bug in the lab.
 
     Attributes:
-        name: who it is.
-        base: the client whose connections and memories it shares; itself, unless it is a lane.
-        side: where it stands in the experiment's cut.
-        nodes: whom it may ask.
+        name: its name in the history.
+        base: the name of the client whose connections and state it shares. That is its own name,
+            unless it is a copy from `copy_for_lane`.
+        side: its side of the experiment's network split.
+        nodes: the nodes that it may ask.
         timeout_s: how long it waits for an answer.
         redis: its client of the Redis protocol.
     """
@@ -317,7 +318,7 @@ class LabClient:
         note: str = "",
         on_receipt: OnReceipt | None = None,
     ) -> Reply:
-        """Write a value that names itself, in place of what `based_on` showed.
+        """Write a self-describing `TaggedValue`, in place of what `based_on` showed.
 
         `based_on` is the reply whose context is sent along; without one, or if it has no context,
         the write is blind. `payload` is what the value is about, `filler_bytes` how much longer it
@@ -394,7 +395,7 @@ class LabClient:
             )
 
     def _session(self, target: Target) -> Session | None:
-        """Each lane has one for each bucket, if the mode has tokens."""
+        """The session of this client name and bucket; None if the mode has no session tokens."""
         return self._sessions[self.name, target.bucket] if target.mode.token else None
 
     def _bucket(self, target: Target, on_receipt: OnReceipt | None = None) -> BucketClient:
@@ -463,7 +464,7 @@ def _status(error: DynamoError) -> int | None:
     """The status that an error came with; None if no answer came."""
     if isinstance(error, Refused | Unavailable):
         return error.status
-    # A deadline that the node reports has the node's words, one that passed here has the client's.
+    # Only a deadline that the node reported has the default message; the client's own has another.
     if isinstance(error, DeadlineExceeded):
         return 503 if str(error) == str(DeadlineExceeded()) else None
     if isinstance(error, OutOfSpace):

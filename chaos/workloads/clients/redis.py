@@ -48,7 +48,7 @@ class RedisServers:
         addresses: where it dials each node.
         sentinels: the nodes that it asks for the master, in this order.
         announced: the nodes, by the port under which Sentinels name them.
-        replicas_min: it follows each write with a WAIT for so many replicas.
+        replicas_min: the client follows each write with a WAIT for this many replicas; 0 for none.
         login: for a secure cluster.
     """
 

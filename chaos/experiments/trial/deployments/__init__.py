@@ -1,1 +1,1 @@
-"""What a trial can run against; `store.py` has the interface."""
+"""What a trial can run against; `deployment.py` has the interface."""

@@ -28,7 +28,7 @@ class ClusterOverrides:
 
     Attributes:
         node_command: the program that is a node, if not the store's own.
-        bypassed: links that lead past the mesh: a lab that is broken on purpose.
+        bypassed: links that skip the proxies, to break the lab on purpose.
         secure: nodes and clients use TLS, and clients log in.
     """
 
@@ -43,7 +43,7 @@ class Deployment(ABC):
     Attributes:
         cluster: all servers, to be broken.
         nodes: the names of those that are nodes of dynamo.
-        observer: sees into the `nodes`, past the faults of links.
+        observer: reads the state of the `nodes` directly, unaffected by network faults.
         login: the arguments with which clients log in.
         directory: has a directory with the log of each server.
     """
@@ -85,7 +85,7 @@ class Deployment(ABC):
         history: RequestLog,
         timeout_s: float,
     ) -> tuple[Operation, ...]:
-        """Read each object in its mode, past the faults of links. Returns failed attempts too."""
+        """Read each object in its mode, bypassing the proxies. Returns failed attempts too."""
         urls, once = {node: self.cluster.url(node) for node in nodes}, self._plan.light_sampling
         return await read_every_key(places, urls, history, timeout_s, self.login, once=once)
 
@@ -119,7 +119,7 @@ class ProxiedDeployment(Deployment):
 
     @classmethod
     def require_runnable(cls, wiring: ClusterOverrides) -> None:
-        """Raise `SettingError` if it cannot run here, or not with this wiring."""
+        """Raise `SettingError` if it cannot run on this machine, or not with these overrides."""
 
     async def _start_proxies(
         self, cleanup: AsyncExitStack, ports: Sequence[NodePorts], routes: Mapping[Link, LinkRoute]

@@ -1,4 +1,4 @@
-"""A cluster of this store: node processes on this machine, wired through the mesh."""
+"""A cluster of this store: node processes on this machine, connected through proxies."""
 
 import dataclasses
 from collections.abc import Mapping, Sequence
@@ -86,7 +86,7 @@ class DynamoNodes(ProxiedDeployment):
         )
 
     def _routes(self) -> Mapping[Link, LinkRoute]:
-        """The links that are unlike the others."""
+        """The links whose proxies need other addresses than the default ones."""
         return {}
 
     def _cluster(self, region: str, command: Sequence[str]) -> LocalCluster:
@@ -140,8 +140,8 @@ class DynamoNodes(ProxiedDeployment):
 
 def settings_of(plan: TrialPlan) -> Settings:
     """The settings that all nodes of a trial share. Raises `SettingError` if they are invalid."""
-    # Only where they are used: a type with one replica forbids replacing a dead node, and the
-    # older releases that `--node-command` may start have no consistent buckets.
+    # Create these bucket types only if the plan uses them: one with N=1 forbids replacing a dead
+    # node, and the older releases that `--node-command` may start have no consistent buckets.
     few = {m.bucket_type: {"allow_mult": True, "n_val": m.n} for m in plan.modes if m.n != N}
     few |= {m.bucket_type: {"consistent": True} for m in plan.modes if m == CONSISTENT}
     cluster = {**CLUSTER, "bucket_types": BUCKET_TYPES | few, **plan.cluster}

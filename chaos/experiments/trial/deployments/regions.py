@@ -1,6 +1,6 @@
 """Clusters of this store that are linked as regions, and share all that the load uses.
 
-A region's card names the proxies that lead to it, so the link can be cut like any other.
+Each region announces the addresses of proxies to the other, so the link can be cut like any other.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,17 +21,17 @@ from dynamo.errors import DynamoError
 from dynamo.local.regions import admin_client_of
 
 DELAY_MS: Final = 40
-"""Each way between regions, also for a client that turns to another region."""
+"""The one-way delay between regions, also for a client that asks a node of the other region."""
 
 _SHARED_S_MAX: Final = 30.0
 _WAIT_S: Final = 10.0
-"""Each wait needs a comparison of its own, which takes a second or more."""
+"""The timeout of a wait for the other region. Each wait runs a comparison of a second or more."""
 
 
 class LinkedRegions(DynamoNodes):
     """Two regions. A client is in the region of the first node that it asks.
 
-    The plan's parameter `claims` says which region decides those of Redis clients.
+    The plan's parameter `claims` says which region decides conditional writes such as SET NX.
     """
 
     def _routes(self) -> Mapping[Link, LinkRoute]:

@@ -35,7 +35,7 @@ SERVERS: Final = ("n1", "n2", "n3")
 SENTINELS: Final = ("s1", "s2", "s3")
 
 DOWN_AFTER_MS: Final = 1000
-"""Sentinel's default is 30 s. This is about when the lab's nodes take each other for down."""
+"""Sentinel's default is 30 s. This is about how long the lab's dynamo nodes take to suspect one."""
 
 _ANY: Final = "0.0.0.0"
 _ASK_S_MAX: Final = 1.0
@@ -54,7 +54,7 @@ def find_server_program() -> str:
 
 
 async def _ask(port: int, *words: Word) -> object:
-    """A server's reply, past the proxies; None if it gives none."""
+    """Send a command directly to a server, and return its reply; None if it gives none."""
     servers = RedisServers(addresses={"it": Address(HOST, port)})
     async with aclosing(RedisClient(servers, _ASK_S_MAX)) as client:
         with suppress(CommandError):
@@ -63,7 +63,7 @@ async def _ask(port: int, *words: Word) -> object:
 
 
 class _Server(ServerProcess):
-    """It rewrites its own settings in a failover, and keeps them over a restart."""
+    """A Redis server or Sentinel. A failover rewrites its settings, and a restart keeps them."""
 
     def __init__(self, name: str, directory: Path, port: int, lines: Sequence[str]) -> None:
         super().__init__(name, directory / "log")
@@ -96,7 +96,11 @@ class _Server(ServerProcess):
 
 
 class RedisWithSentinel(ProxiedDeployment):
-    """The plan's `node` has the servers' settings, and its parameter `wait` the clients' WAIT."""
+    """Redis servers and their Sentinels.
+
+    The plan's `node` has the servers' settings. Its parameter `wait` is the number of replicas for
+    which a client WAITs after each write.
+    """
 
     @classmethod
     def require_runnable(cls, wiring: ClusterOverrides) -> None:
