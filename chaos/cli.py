@@ -33,10 +33,10 @@ from chaos.faults.links import CutKind, Link
 from chaos.report.checked import show_history_verdict
 
 EXIT_STATUS: Final = {Verdict.PASS: 0, Verdict.FAIL: 1, Verdict.INVALID: 3}
-"""Exit status; 2 is what a wrong command line ends with, and a lab that cannot do its work."""
+"""The exit status of each verdict. Status 2 is for a wrong command line, or an error of the lab."""
 
 _SOAK_S_MAX: Final = 3600.0
-"""What is recorded is kept in memory until it is judged: 8 MB a minute."""
+"""The longest soak. Its recording stays in memory until it is judged, and grows 8 MB a minute."""
 
 
 class _CannotWork(click.ClickException):
@@ -124,7 +124,7 @@ _bypass = click.option(
 
 
 class _Options(TypedDict):
-    """Of every command that runs clusters."""
+    """The options of every command that runs clusters."""
 
     seed: int | None
     cuts: tuple[str, ...]
@@ -323,7 +323,7 @@ def _perform(
 
 
 async def _until_told(work: Coroutine[None, None, Verdict]) -> Verdict:
-    """Let SIGTERM cancel it like Ctrl-C, so that nodes and proxies are stopped."""
+    """Let SIGTERM cancel `work` like Ctrl-C, so that nodes and proxies are stopped."""
     main = asyncio.current_task()
     assert main is not None
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, main.cancel)

@@ -228,7 +228,7 @@ def search(
 
 
 class _ProgressLine:
-    """Says how far a search is: in one line of a terminal, and else in a line now and then."""
+    """Shows a search's progress: rewrites one line on a terminal, else prints one now and then."""
 
     def __init__(self) -> None:
         self._is_terminal = sys.stderr.isatty()

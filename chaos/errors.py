@@ -14,7 +14,7 @@ Only `NodeLost` says anything about the store: a run that ends with another has 
 
 
 class LabError(Exception):
-    """Root of the tree."""
+    """The base class of the lab's errors."""
 
 
 class ServerMissing(LabError):

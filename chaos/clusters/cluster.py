@@ -45,9 +45,9 @@ class Cluster(ABC):
     """Running nodes, and the faults that they suffer.
 
     Attributes:
-        faults: what is to be broken. Whoever changes it calls `apply`.
+        faults: the faults that should be in force. Whoever changes them calls `apply`.
         clients: the names of the clients whose links can be broken.
-        counts: what faults have done, by `FILES_ROLLED_BACK` and `OLD_DISKS_REFUSED`.
+        counts: counters of the faults' effects, under `FILES_ROLLED_BACK` and `OLD_DISKS_REFUSED`.
     """
 
     wait_s_max: ClassVar[float]
@@ -60,7 +60,7 @@ class Cluster(ABC):
         self._clock_s = clock_s
         self._applied: dict[str, NodeFaults] = {}
         self._requested: dict[str, NodeFaults] = {}
-        self._wiped = set[str]()  # and not seen to serve since
+        self._wiped = set[str]()  # nodes that were wiped, and not seen to serve since
         self._node_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
 
     def begin(self, fault: Fault, key: object = None) -> None:
@@ -148,7 +148,7 @@ class Cluster(ABC):
                 await asyncio.sleep(_DISK_RETRY_S)
 
     async def _try_old_disk(self, node: str) -> None:
-        """The node should exit on its snapshot. Then its disk is emptied, as the manual says."""
+        """Start the node on its snapshot; it should exit. Then wipe it, as the manual says."""
 
         async def has_exited() -> bool:
             return self.state_of(node) is ProcessState.DIED
@@ -164,14 +164,14 @@ class Cluster(ABC):
         self._wiped.add(node)
 
     def _can_serve(self, node: str) -> bool:
-        """A wiped node joins through a peer that has its disk, or founds the cluster with all."""
+        """A wiped node needs one peer that was not wiped, or all peers to found a new cluster."""
         if node not in self._wiped:
             return True
         peers = self._reachable_peers(node)
         return bool(peers - self._wiped) or len(peers) == len(self.nodes) - 1
 
     def _reachable_peers(self, node: str) -> set[str]:
-        """The other nodes that the active faults let answer it."""
+        """The other nodes whose answers reach `node` under the active faults."""
         unanswered = self.state().unanswered_pairs
         return {
             other
@@ -246,7 +246,7 @@ class Cluster(ABC):
 
     @abstractmethod
     def url(self, node: str) -> str:
-        """The node's own address, past any fault of links."""
+        """The node's direct HTTP address, which no link fault affects."""
 
     @abstractmethod
     def state_of(self, node: str) -> ProcessState:
@@ -282,7 +282,7 @@ class Cluster(ABC):
 
     @abstractmethod
     def _set_disk(self, node: str, faults: NodeFaults) -> None:
-        """Give the disk of a running node those of the faults that concern it, and no other."""
+        """Apply the disk faults among `faults` to a running node, and end its other disk faults."""
 
     @abstractmethod
     async def _wipe(self, node: str) -> None:
@@ -306,7 +306,7 @@ class Cluster(ABC):
 
     @abstractmethod
     async def _why_replicas_differ(self) -> str:
-        """A reason to wait; "" if all replicas are equal."""
+        """Why the replicas are not equal yet; "" if they are."""
 
 
 def _are_deadly(faults: NodeFaults) -> bool:

@@ -1,4 +1,4 @@
-"""The verbs of the demo, `exec` and `BreakableCluster`: a real `Cluster`, and words for users.
+"""Breaks and repairs a real cluster for the demo, `exec` and `BreakableCluster`, and reports it.
 
     async with ClusterControl(Path("data")) as control:
         print(await control.inject(Fault.parse("split n1,n2 n3,n4,n5")))
@@ -60,7 +60,7 @@ class ClusterControl:
 
     Attributes:
         history: the latest operations, each as its shell command and its result line.
-        observer: asks the nodes past the proxies, while they run.
+        observer: queries the running nodes directly, bypassing the proxies.
     """
 
     def __init__(
@@ -204,7 +204,8 @@ class ClusterControl:
         async with self._one_at_a_time():
             faults, state = self._cluster.faults, self.show()
             before = await self.observer.read_stats(state.serving_nodes)
-            # A refill counts as anti-entropy too, and a paused node cannot say what it has counted.
+            # Some nodes are left out of the count of repairs: a refill raises the anti-entropy
+            # counters too, and a paused node cannot report its counters.
             uncounted = {node for node, of in before.items() if of["refill_nodes_left"]} | {
                 node for node in self.nodes if faults.faults_of_node(node).keys() & _UNCOUNTED_KINDS
             }

@@ -1,4 +1,4 @@
-"""Reads a cluster's figures, key locations and replicas, past the proxies.
+"""Reads a cluster's statistics, key locations and replicas directly, bypassing the proxies.
 
 So the lab sees both sides of a split. `/admin/local` reads one node's disk and repairs nothing.
 """
@@ -46,7 +46,7 @@ class Observer:
         login: CredentialOptions = NO_LOGIN,
         timeout_s: float = _LOOK_S_MAX,
     ) -> None:
-        """Name the nodes and where each serves HTTP itself."""
+        """`urls` has each node's own HTTP address, not that of a proxy."""
         self._urls = dict(urls)
         self._login = login
         self._timeout_s = timeout_s
@@ -107,7 +107,7 @@ class Observer:
         return {kept.target: kept.hints for kept in held if kept.hints}
 
     async def read_primaries(self, node: str) -> list[Sequence[str]]:
-        """Like `read_replica_nodes`, but only as many as a bucket has by default."""
+        """Like `read_replica_nodes`, but only the first N of each partition, for the default N."""
         n_val = parse_report(await self.client(node).ring(), RingTable).n_val
         return [replicas[:n_val] for replicas in await self.read_replica_nodes(node)]
 
@@ -125,7 +125,7 @@ class Observer:
     async def locate_objects(
         self, places: Iterable[ObjectKey], *nodes: str
     ) -> tuple[Placement, ...]:
-        """Where objects belong, as the first of the nodes of each region sees it.
+        """The primaries and stand-ins of each object, asked of the first node of each region.
 
         Raises:
             ClusterError: one does not say.
@@ -196,7 +196,7 @@ class Observer:
         return [node for node, of in figures.items() if of.get("refill_nodes_left")]
 
     async def are_replicas_equal(self, nodes: Sequence[str]) -> bool:
-        """Whether no hint or orphan is kept, and the hash trees of all replicas are equal."""
+        """Whether no node holds hints or orphaned partitions, and all hash trees are equal."""
         figures = await self.read_stats(nodes)
         # `--node-command` may start a release that does not count orphans.
         is_left = any(of["hints_held"] or of.get("orphan_partitions") for of in figures.values())
@@ -241,7 +241,7 @@ class Observer:
     async def _of_each(
         self, nodes: Iterable[str], of: Callable[[str], Awaitable[_T]]
     ) -> dict[str, _T]:
-        """What `of` finds at each node that answers."""
+        """The result of `of(node)` for each node that answers."""
 
         async def one(node: str) -> tuple[str, _T] | None:
             with suppress(DynamoError):
@@ -257,7 +257,7 @@ def first_node_of_each_region(nodes: Sequence[str]) -> list[str]:
 
 
 def _names(asked: str, entries: object) -> tuple[str, ...]:
-    """The lab's names of the nodes that one of them has listed."""
+    """The lab's names, which include the region, for the nodes in a report from node `asked`."""
     listed = cast("Sequence[Mapping[str, object]]", entries)
     return tuple(name_in_region(region_of(asked), str(entry["node"])) for entry in listed)
 

@@ -33,7 +33,7 @@ def why_not_simulated(fault: Fault) -> str:
 
 
 class SimulatedCluster(Cluster):
-    """The nodes of a simulated world. It looks into them, which costs no requests."""
+    """The nodes of a simulated world. It reads their state directly, without sending requests."""
 
     wait_s_max = 120.0
 
@@ -128,7 +128,8 @@ class SimulatedCluster(Cluster):
 
     async def _wipe(self, node: str) -> None:
         self._world.wipe(node)
-        # As a real node, it asks all others. The first seeds alone could found a second cluster.
+        # Like a real node, it gets all nodes as seeds. The default seeds, the first few nodes,
+        # could found a second cluster among themselves.
         self._machine(node).seeds = {name: name for name in self._world.names}
 
     async def _take_snapshot(self, node: str) -> None:

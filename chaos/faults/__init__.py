@@ -1,1 +1,1 @@
-"""What can be broken, as plain data: the table of faults, schedules, drawing and shrinking."""
+"""Faults as plain data: the table of their kinds, their effects, schedules and random choice."""

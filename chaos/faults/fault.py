@@ -1,4 +1,4 @@
-"""A fault as a value, with its words, its parser and its sentence. `kinds.py` has the table.
+"""A fault as a value, which can be parsed, printed and described. `kinds.py` lists its kinds.
 
 fault = Fault.parse("split n1,n2").resolve_nodes(["n1", "n2", "n3", "n4", "n5"])
 str(fault)        # split n1,n2 n3,n4,n5
@@ -32,7 +32,7 @@ class Fault:
 
     Attributes:
         kind: a key of `KINDS`.
-        groups: the groups of nodes that follow it. An experiment may name its clients too.
+        groups: the groups of nodes that it applies to. An experiment may name its clients too.
         one_way: only what the first group sends is affected.
         only: only `requests` are affected, or only `replies`.
         how: what a cut does with the bytes (`CutKind`); by default it drops them.
@@ -123,7 +123,7 @@ class Fault:
 
     @property
     def scope(self) -> FaultScope:
-        """What it breaks."""
+        """What the fault breaks: links, processes, disks or clocks."""
         return KINDS[self.kind].scope
 
     @property
@@ -168,7 +168,7 @@ class Fault:
         return toxic and toxic(stream, **self.options)
 
     def for_each_node(self) -> list[Self]:
-        """The same fault of nodes, once for each of its nodes."""
+        """Split a fault of several nodes into one fault for each node."""
         return [replace(self, groups=((node,),)) for node in self.nodes]
 
     def resolve_nodes(self, nodes: Collection[str], clients: Collection[str] = ()) -> Self:
@@ -242,7 +242,7 @@ def _phrases(fault: Fault) -> dict[str, str]:
 
 
 def find_kind(name: str) -> FaultKind:
-    """The row of a kind of fault. Raises `SettingError` if there is none."""
+    """The entry of `KINDS` with this name. Raises `SettingError` if there is none."""
     if name not in KINDS:
         meant = probably_meant_name(name[:40], KINDS)
         hint = f"did you mean {meant!r}?" if meant else f"the faults are {', '.join(KINDS)}"

@@ -22,8 +22,8 @@ class FaultTarget(NamedTuple):
 
     Attributes:
         node: the node that gets the request.
-        primaries: those of the request's key.
-        asked: the nodes that get any request.
+        primaries: the primaries of the request's key.
+        asked: all nodes to which clients send requests.
     """
 
     rng: Random
@@ -34,7 +34,7 @@ class FaultTarget(NamedTuple):
 
     @classmethod
     def draw_at_random(cls, rng: Random, nodes: Sequence[str]) -> "FaultTarget":
-        """A target where no request is known: one node, drawn evenly."""
+        """A target for when no request is known: one node, chosen uniformly at random."""
         node = rng.choice(nodes)
         return cls(rng, nodes, node, [node], nodes)
 

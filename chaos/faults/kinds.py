@@ -23,7 +23,7 @@ class FaultOption(NamedTuple):
     """An option of faults, which is a field of `Fault`.
 
     Attributes:
-        flag: how it is written; "" for a value that simply stands last.
+        flag: its flag, such as `--ms`; "" for a value that is written last, without a flag.
         allows: whether a value is valid.
         rule: the valid values, in words.
     """

@@ -1,9 +1,9 @@
-"""Links, ways, cuts and toxics: what a broken network is, as plain data.
+"""A broken network as plain data: links, directions, cuts and toxics (Toxiproxy's faults).
 
 A *link* `n1>n2` is the proxy that n1 dials to reach n2. Its two streams are n1's requests
-(upstream) and n2's replies to them (downstream). A *way* from n1 to n2 is all the bytes that n1
-sends to n2: its requests on the link `n1>n2`, and its replies on the link `n2>n1`, since n2 dialled
-that. A network split is a set of ways. This module turns it into toxics on streams.
+(upstream) and n2's replies to them (downstream). A `Direction`, or *way*, from n1 to n2 is all the
+bytes that n1 sends to n2: its requests on the link `n1>n2`, and its replies on the link `n2>n1`,
+since n2 dialled that. A network split is a set of ways. This module turns it into toxics.
 
         n1>n2                     n2>n1
     n1 --requests--> n2       n2 --requests--> n1
@@ -26,12 +26,12 @@ from chaos.errors import SettingError
 _FOREVER: Final = 0
 
 STALL_MS: Final = 3_600_000
-"""A latency beyond any run's end. A bandwidth of 0 would hold bytes back as well, but the server
-(2.12) ends with a panic if it is raised just when the toxic wakes up, ten times a second."""
+"""The latency that implements a stall: longer than any run. A bandwidth of 0 would stall too, but
+Toxiproxy 2.12 panics if the rate is raised just when that toxic wakes up, ten times a second."""
 
 
 class Link(NamedTuple):
-    """What `source` dials to reach `target`."""
+    """The proxy that `source` connects to in order to reach `target`."""
 
     source: str
     target: str
@@ -61,7 +61,7 @@ class Stream(enum.StrEnum):
 
 
 class TrafficKind(enum.StrEnum):
-    """The part of a way that is meant: requests, replies or both."""
+    """Which traffic of a `Direction` is meant: requests, replies or both."""
 
     ALL = "all"
     REQUESTS = "requests"
@@ -84,7 +84,7 @@ class Direction(NamedTuple):
         """Parse the form that `str` gives.
 
         Raises:
-            ValueError: the text is no way.
+            ValueError: the text is not a direction.
         """
         arrow, _, carries = text.removesuffix(")").partition(" (")
         source, target = arrow.split("->")
@@ -139,8 +139,8 @@ class Toxic:
     """One toxic on one stream.
 
     Attributes:
-        attributes: all that the kind has, so that what the server says can be compared. Whole
-            numbers: it refuses others.
+        attributes: every attribute of this kind of toxic, so that it can be compared with the
+            server's report. They are whole numbers, since the server refuses others.
     """
 
     kind: ToxicKind
@@ -154,14 +154,14 @@ class Toxic:
 
 
 def latency(stream: Stream, latency_ms: int, jitter_ms: int = 0) -> Toxic:
-    """Bytes come `latency_ms` late, give or take an even draw of up to `jitter_ms`, in order."""
+    """Bytes come `latency_ms` late, in order, with a uniform jitter of up to `jitter_ms`."""
     if not 0 <= jitter_ms <= latency_ms:
         raise SettingError(f"a latency of {latency_ms} ms cannot vary by {jitter_ms} ms")
     return _toxic(ToxicKind.LATENCY, stream, latency=latency_ms, jitter=jitter_ms)
 
 
 def bandwidth(stream: Stream, kb_per_s: int) -> Toxic:
-    """No more than so many thousand bytes a second."""
+    """Limits the stream to `kb_per_s` thousand bytes a second."""
     if kb_per_s < 1:
         raise SettingError(f"a bandwidth of {kb_per_s} kB/s lets nothing through: cut the link")
     return _toxic(ToxicKind.BANDWIDTH, stream, rate=kb_per_s)
@@ -186,12 +186,12 @@ def limit_data(stream: Stream, bytes_max: int) -> Toxic:
 
 
 def reset_peer(stream: Stream, timeout_ms: int = 0) -> Toxic:
-    """A connection is closed at its next bytes; one opened under this toxic by a TCP reset."""
+    """Closes a connection at its next bytes; with a TCP reset if it was opened under this toxic."""
     return _toxic(ToxicKind.RESET_PEER, stream, timeout=timeout_ms)
 
 
 def timeout(stream: Stream, timeout_ms: int) -> Toxic:
-    """Bytes vanish, and the connection is closed after so long; 0: never."""
+    """Bytes vanish, and the connection is closed after `timeout_ms`; with 0 it stays open."""
     return _toxic(ToxicKind.TIMEOUT, stream, timeout=timeout_ms)
 
 
@@ -201,16 +201,16 @@ def _toxic(kind: ToxicKind, stream: Stream, **attributes: int) -> Toxic:
     return Toxic(kind=kind, stream=stream, attributes=attributes)
 
 
-# Splits: which ways a fault concerns.
+# Splits: which directions a fault cuts.
 
 
 def split(sides: Sequence[Collection[str]]) -> frozenset[Direction]:
-    """Nothing passes from one side to another."""
+    """The directions to cut so that nothing passes from one side to another."""
     return frozenset(way for a, b in permutations(sides, 2) for way in one_way(a, b))
 
 
 def majorities_ring(nodes: Sequence[str]) -> frozenset[Direction]:
-    """Each node reaches only its neighbours on a circle: a majority, and a different one each.
+    """The directions to cut so that each node reaches another majority: its neighbours on a ring.
 
     Raises:
         SettingError: there are fewer than four nodes.
@@ -218,7 +218,7 @@ def majorities_ring(nodes: Sequence[str]) -> frozenset[Direction]:
     if len(nodes) < 4:
         raise SettingError(f"a ring of majorities needs 4 nodes or more, not {len(nodes)}")
     majority = len(nodes) // 2 + 1
-    reach = majority // 2  # so many to each side: with itself it is a majority, or one more
+    reach = majority // 2  # neighbours on each side; with the node, a majority or one more
     far = (
         (a, b)
         for (i, a), (j, b) in combinations(enumerate(nodes), 2)
@@ -228,7 +228,7 @@ def majorities_ring(nodes: Sequence[str]) -> frozenset[Direction]:
 
 
 def one_way(sources: Iterable[str], targets: Collection[str]) -> frozenset[Direction]:
-    """Nothing passes from the sources to the targets. The other direction works."""
+    """The directions from the sources to the targets, without the reverse ones."""
     return frozenset(Direction(s, t) for s in sources for t in targets if s != t)
 
 
@@ -240,7 +240,7 @@ def narrow_to_traffic(
 
 
 def unanswered_pairs(ways: Iterable[Direction], kind: CutKind) -> frozenset[tuple[str, str]]:
-    """The pairs (caller, callee) that get no answers while these ways are cut.
+    """The pairs (caller, callee) that get no answers while these directions are cut.
 
     A refusal closes only the link that the source dials, so the source still replies to others.
     """
@@ -259,7 +259,7 @@ class LinkEffect:
     Attributes:
         refused: links that take no connections.
         toxics: for each link, its toxics by name. Two faults that give a toxic the same name mean
-            the same toxic: it goes with the last of them.
+            the same toxic, which is removed when the last of them ends.
     """
 
     refused: frozenset[Link] = frozenset()
@@ -285,13 +285,13 @@ class LinkState:
 
 
 def cut(ways: Collection[Direction], kind: CutKind, links: Collection[Link]) -> LinkEffect:
-    """What cutting these ways does to the links that there are.
+    """The effect of cutting these directions on the existing `links`.
 
-    Refusing is for links: a way is refused by closing the link that its source dials, so that it
-    cannot ask; what it replies on connections of the target's passes all the same.
+    Only whole links can be refused. A direction is refused by closing the link that its source
+    dials. So the source cannot send requests, but its replies to the target's requests still pass.
 
     Raises:
-        SettingError: replies alone cannot be refused, or one of the ways leads nowhere.
+        SettingError: replies alone cannot be refused, or one of the directions has no link.
     """
     toxics: dict[Link, dict[str, Toxic]] = {}
     for way in sorted(ways):
@@ -310,7 +310,7 @@ def _dialled(way: Direction, links: Collection[Link]) -> Link:
     link = Link(way.source, way.target)
     if way.carries is TrafficKind.REPLIES:
         raise SettingError(f"{way}: replies alone cannot be refused, only dropped or stalled")
-    # A node never dials a client: what it sends there is refused with the client's own link.
+    # A node never dials a client, so its traffic to one is refused by closing the client's link.
     return link if link in links else Link(way.target, way.source)
 
 
@@ -322,7 +322,7 @@ def uniform_toxics_effect(
 
 
 def toxics_effect(name: str, toxics: Mapping[Link, Collection[Toxic]]) -> LinkEffect:
-    """On each link its own toxics; `name`d as in `uniform_toxics_effect`."""
+    """Put each link's own toxics on it. `name` keeps them apart from those of other faults."""
     return LinkEffect(
         toxics={
             link: {f"{name}.{toxic.kind}_{toxic.stream}": toxic for toxic in toxics[link]}
@@ -344,13 +344,13 @@ def state(link: Link, effects: Iterable[LinkEffect]) -> LinkState:
 
 
 class EnableProxy(NamedTuple):
-    """Take connections, or close all and refuse new ones."""
+    """Make a proxy accept connections, or close all of them and refuse new ones."""
 
     enabled: bool
 
 
 class AddToxic(NamedTuple):
-    """Add at the end of the stream's chain."""
+    """Add a toxic at the end of its stream's chain of toxics."""
 
     name: str
     toxic: Toxic
@@ -364,7 +364,7 @@ class ChangeToxic(NamedTuple):
 
 
 class RemoveToxic(NamedTuple):
-    """Take out of the chain."""
+    """Remove a toxic from its stream's chain of toxics."""
 
     name: str
 
@@ -378,17 +378,17 @@ def steps_towards(actual: LinkState, wanted: LinkState) -> tuple[Step, ...]:
     """The next changes, in order, that bring a link closer to the wanted state.
 
     It may take another round after these, once the bytes that waited have had time to flow. The
-    order keeps clear of what was seen with Toxiproxy 2.12:
+    order avoids these problems of Toxiproxy 2.12:
 
-    * To add a toxic behind a stall lets some of what waits slip through. To change or remove one
-      before it blocks that proxy's part of the server for good. So a stall is the last of its
-      chain, and while it lasts nothing else on its stream is touched; it could not be seen anyway.
-    * To remove a stall delivers what waited before the server answers; where a connection was given
-      up meanwhile that takes 5 s for each chunk, in which the link is dead. So a stall is first
-      opened wide, which takes a millisecond, and removed in the next round.
-    * Replies are opened before requests, or they would stop those which the requests bring about.
-    * To remove what slices or cuts a stream takes 5 s for each connection whose bytes nobody takes
-      any more. So connections are closed before; many were torn anyway.
+    * Adding a toxic after a stall in the chain lets some stalled bytes through. Changing or
+      removing one before the stall blocks that proxy for good. So a stall is the last toxic of its
+      chain, and while it lasts nothing else on its stream is changed; that would not show anyway.
+    * Removing a stall delivers the stalled bytes before the server answers. On a connection that
+      was abandoned meanwhile that takes 5 s for each chunk, during which the link is dead. So the
+      stall's latency is first set to 0, which takes a millisecond, and the next round removes it.
+    * A stall of replies ends before one of requests, or it would hold back the replies to those.
+    * Removing a `slicer` or `limit_data` toxic takes 5 s for each connection whose bytes nobody
+      reads. So the connections are closed first; many were torn anyway.
     """
     found: list[Step] = []
     if actual.enabled and not wanted.enabled:
@@ -429,7 +429,7 @@ def _stalled_steps(
 ) -> list[Step]:
     if all(name in wanted for name in stalls):
         return []
-    # What waited and must not arrive is caught behind the stall before that is opened.
+    # If the stalled bytes must not arrive, add the toxic that drops them before the stall ends.
     found: list[Step] = [
         AddToxic(name, toxic)
         for name, toxic in wanted.items()
@@ -439,7 +439,8 @@ def _stalled_steps(
 
 
 def _can_become(a: Toxic, b: Toxic | None) -> bool:
-    # A stall that is cut again before its opened toxic went must be the last of its chain anew.
+    # A toxic never changes into a stall. If a stream stalls again before its old stall is removed,
+    # the stall is added anew, so that it is the last of its chain.
     return b is not None and a.kind is b.kind and a.stream is b.stream and not b.is_stall
 
 

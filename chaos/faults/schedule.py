@@ -11,7 +11,7 @@ STUTTER_PERIOD_S: Final = 1.3
 
 
 class KillTrigger(enum.StrEnum):
-    """What a kill waits for; the value is for legends."""
+    """The event that a kill waits for. The value is its wording in the legends of charts."""
 
     ANY = ""
     ACKNOWLEDGEMENT = " right after an acknowledgement"
@@ -44,12 +44,12 @@ class ScheduledFault:
 
 
 def schedule_after_detection(fault: Fault, lasts_s: float = 6.0) -> ScheduledFault:
-    """A fault that lasts so long once every node has noticed it."""
+    """A fault that lasts `lasts_s` from when every node has noticed it."""
     return ScheduledFault(fault, lasts_s, after_detection=True)
 
 
 def schedule_short_pauses(nodes: Sequence[str], at_s: float = 0.0) -> tuple[ScheduledFault, ...]:
-    """Pauses in turn: longer than a replica may take, and shorter than a client waits."""
+    """Pause each node in turn, for longer than a replica's timeout but less than a client's."""
     return tuple(
         ScheduledFault(Fault.of("pause", node), 0.7, at_s=at_s + turn * STUTTER_PERIOD_S)
         for turn, node in enumerate(nodes)

@@ -1,1 +1,1 @@
-"""What a run taught: a page, a verdict on the terminal, pictures, and files for programs."""
+"""Reports of a run: an HTML page, a verdict on the terminal, charts, and files for programs."""

@@ -1,4 +1,4 @@
-"""Everything that shows a run, written beside its recording.
+"""Writes all report files of a run, beside its recording.
 
 RUN/report.html     the page; nothing else is needed to read it
 RUN/summary.json    the Judgement, for programs
@@ -23,7 +23,9 @@ def build_report(
     directory: Path,
     notes: Mapping[str, Anomalies] | None = None,
 ) -> Path:
-    """Write these files into a run's directory, and return the page's path. `notes` are by trial.
+    """Write the report into a run's directory, and return the page's path.
+
+    `notes` has the stale reads and lost writes of each trial, by its name.
 
     Raises:
         RecordingError: the directory cannot be written to.

@@ -71,7 +71,7 @@ def quorum_of(dot: CapDot) -> str:
 
 
 def rank_quorums(dots: Sequence[CapDot]) -> list[str]:
-    """The least available first, over all faults; of equals, the least stale."""
+    """Order the quorums, the least available over all faults first; in a tie, the least stale."""
 
     def costs(quorum: str) -> tuple[int, float]:
         own = [dot for dot in dots if quorum_of(dot) == quorum]
@@ -87,7 +87,7 @@ def format_percent(percent: float | None) -> str:
 
 
 def describe_cap_map(dots: Sequence[CapDot]) -> str:
-    """The worst of each column, and whether siblings lost anything."""
+    """Name the worst mode for each cost, and say so if the modes with siblings lost nothing."""
     text = []
     for column in COLUMNS:
         costs = [column.percent_of(dot) or 0.0 for dot in dots]

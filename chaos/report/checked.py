@@ -1,4 +1,4 @@
-"""What a history proves about a store, on the terminal: the rules that decide, then the others."""
+"""Prints the verdict on a history of operations: the rules that decide it, then the others."""
 
 from typing import Final
 
@@ -17,7 +17,7 @@ _SIGNS: Final = {
     Verdict.FAIL: ("✘", "FAIL", "red"),
     Verdict.INVALID: ("?", "UNDECIDED", "yellow"),
 }
-"""The lab's own word for what a recording does not tell is INVALID, but here the file is valid."""
+"""`Verdict.INVALID` is shown as UNDECIDED, since the file is valid but does not tell enough."""
 
 
 def show_history_verdict(

@@ -1,4 +1,4 @@
-"""One breach of a rule, told with what the recording knows around it.
+"""Describes one violation (breach) of a rule, with its context from the recording.
 
 A rule names the requests, or the key and the node (`Breach`). This adds the key's history, the
 faults in force, and what each node held in the end. Together they point at a part of the store: a
@@ -22,7 +22,7 @@ from chaos.report.words import shorten
 from dynamo.core.reports.wording import pluralize
 
 _NEIGHBOURS: Final = 2
-"""Requests for the key that are shown before and after each one that the rule names."""
+"""How many requests for the key are shown before and after each one that the rule names."""
 
 _CHANGES_MAX: Final = 8
 _TOGETHER_S: Final = 0.25
@@ -62,7 +62,7 @@ class Counterexample:
 
 
 def find_counterexamples(recording: Recording, judgement: Judgement) -> list[Counterexample]:
-    """One for each rule that decides a FAIL and names a key or a request."""
+    """A counterexample for each rule that decides a FAIL and names a key or a request."""
     trials = {trial.name: trial for trial in recording.trials}
     found: dict[str, Counterexample] = {}
     for outcome in deciding_outcomes(judgement.findings.rules):
@@ -73,12 +73,13 @@ def find_counterexamples(recording: Recording, judgement: Judgement) -> list[Cou
 
 
 class _Case:
-    """The first of some breaches, in its trial.
+    """Builds the counterexample for the first of a rule's breaches in a trial.
 
     Attributes:
         named: the requests that the rule names, in the order in which they were sent.
         history: all requests for the key.
-        last: the request that shows the breach, if it was not found otherwise.
+        last: the request that shows the breach; None if the breach has a time of its own, or names
+            no request.
     """
 
     def __init__(self, trial: Trial, breaches: Sequence[Breach]) -> None:
@@ -139,7 +140,7 @@ class _Case:
             facts[f"the cluster at {'this request' if last else 'the breach'}"] = self._cluster(
                 then
             )
-        # What a write left behind shows only in the end.
+        # A write's effects show only at the end of the trial, so count the work up to there.
         until_s = end_s if last and last.is_write else then.until_s
         from_s = next((one.invoked_s for one in (*self.named, write) if one), 0.0)
         work = {

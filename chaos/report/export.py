@@ -31,7 +31,7 @@ def encode_summary(judgement: Judgement) -> bytes:
 
 
 def encode_junit(judgement: Judgement) -> bytes:
-    """A test case for the verdict, and one for each rule and each number held to a prediction.
+    """A test case for the verdict, and one for each rule and each comparison with a prediction.
 
     FAIL becomes a failure and INVALID an error. In a run that is invalid as a whole, numbers that
     are off are skipped: nothing may be concluded from them.

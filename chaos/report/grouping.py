@@ -14,7 +14,7 @@ _PAST: Final = {Verdict.INVALID: "Undecided", Verdict.FAIL: "Broken", Verdict.PA
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RuleSummary:
-    """A rule with its `outcomes`, the worst first; `verdict` and `description` are of that one."""
+    """A rule with its `outcomes`, the worst first. `verdict` and `description` are the worst's."""
 
     name: str
     verdict: Verdict

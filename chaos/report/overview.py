@@ -15,7 +15,7 @@ OVERVIEW: Final = "index.html"
 
 
 def build_overview(title: str, judgements: Sequence[Judgement], directory: Path) -> Path:
-    """Write it into the directory that has a folder for each experiment, and return its path.
+    """Write the overview into the directory with the experiments' folders, and return its path.
 
     Raises:
         RecordingError: the directory cannot be written to.

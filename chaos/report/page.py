@@ -43,7 +43,8 @@ _LABELS = {
     "keys that replicas held unlike before they were read": "keys that differed before the reads",
     "keys that they hold unlike afterwards": "keys that differed after the reads",
 }
-"""Labels for figures of a trial. Their names stay, so that older recordings can be judged."""
+"""Labels for the numbers in a trial's recording. The recorded names stay as they are, so that older
+recordings can be judged."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,7 +90,7 @@ def render_page(recording: Recording, judgement: Judgement, gallery: Gallery) ->
 
 
 def make_jinja_environment() -> jinja2.Environment:
-    """Templates of pages; whatever is put into one is escaped."""
+    """The Jinja environment for the pages' templates, which escapes every inserted value."""
     made = jinja2.Environment(
         loader=jinja2.PackageLoader("chaos.report", "."),
         autoescape=True,
@@ -107,7 +108,7 @@ def make_jinja_environment() -> jinja2.Environment:
 
 
 def _is_of_run(figure: Measurement, recording: Recording) -> bool:
-    """Whether a figure belongs at the top: it covers all trials, or there is only one."""
+    """Whether a measurement belongs at the top: it covers all trials, or there is only one."""
     return not figure.trial or len(recording.trials) <= 1
 
 

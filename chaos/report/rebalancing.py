@@ -1,7 +1,7 @@
-"""Modulo against the ring: the share of all replicas that move when a node is added or lost.
+"""Compares hash mod N with the ring: the share of replicas that move when a node joins or is lost.
 
-The ring is dealt by the store's own code. Hashes are uniform, so both figures are exact: the ring
-is counted partition by partition, and modulo for each remainder that a hash can leave.
+The store's own code assigns the ring's partitions. Hashes are uniform, so both shares are exact:
+the ring is counted partition by partition, and hash mod N for each possible remainder.
 """
 
 from collections import Counter
@@ -31,7 +31,7 @@ _CURVES: Final = (
 
 
 class MovedPercentages(NamedTuple):
-    """Percentages of all replicas.
+    """The percentage of all replicas that move: with hash mod N, with the ring, and at least.
 
     `least` is what a lost node held, or a new node's even share, rounded down to whole partitions.
     """

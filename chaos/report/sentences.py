@@ -12,7 +12,7 @@ from chaos.report.words import format_number, label_of, split_unit, unit_of
 from dynamo.core.reports.wording import pluralize
 
 CASES_MAX: Final = 3
-"""Breaches that a sentence spells out, and reasons why it is unknown. It counts the rest."""
+"""How many breaches, or reasons for an unknown outcome, a sentence lists. It counts the rest."""
 
 _SIDES_MAX: Final = 3
 
@@ -39,7 +39,7 @@ def _join_few(clauses: Sequence[str]) -> str:
 
 
 def describe_comparison(one: Measurement | Availability) -> tuple[str, str]:
-    """The name of a number that is held to a prediction, and how the two compare."""
+    """The name of a measurement that has a prediction, and a text that compares the two."""
     if isinstance(one, Measurement):
         name, unit, sample = label_of(one), unit_of(one), ""
     else:

@@ -67,7 +67,7 @@ FAULT_COLOURS: Final[dict[str, str]] = {
 ANSWERED = LinearSegmentedColormap.from_list(
     "answered", ["#a84500", "#d27d3c", "#e6aa7c", "#e9cfba", "#d9eaf6"]
 )
-"""For 0 to 100 percent answered; each step is lighter than the one before."""
+"""The colour map for 0 to 100 percent of requests answered, from dark to light."""
 
 
 Point = tuple[float, float]
@@ -116,7 +116,7 @@ _RULES: Final[dict[str, object]] = {
 
 @contextmanager
 def chart_style() -> Iterator[None]:
-    """Matplotlib's settings; draw and save every chart inside."""
+    """Apply the lab's Matplotlib settings. Draw and save every chart inside this block."""
     with mpl.rc_context(mpl.RcParams(_RULES)):
         yield
 
@@ -128,7 +128,7 @@ class Tooltips:
     by_gid: dict[str, str] = field(default_factory=dict)
 
     def attach(self, artist: Artist, text: str | Mapping[str, str]) -> None:
-        """Give a part a sentence, or its row of the chart's table."""
+        """Give a part of a chart a tooltip: a sentence, or its row of the chart's table."""
         if not isinstance(text, str):
             text = ", ".join(f"{column}: {cell}" for column, cell in text.items())
         gid = f"tip{len(self.by_gid)}"
@@ -217,7 +217,7 @@ def add_panel(
 def write_text(
     axes: Axes, text: str, at: Point, offset_pt: Point, relative: str = "", **looks: object
 ) -> None:
-    """Text near a point. `relative` names the coordinates, `x` or `y`, that go from 0 to 1."""
+    """Write text near a point. `relative` names the axes (`x`, `y`) where `at` is from 0 to 1."""
     x, y = ("axes fraction" if axis in relative else "data" for axis in "xy")
     note = axes.annotate(text, at, xycoords=(x, y), xytext=offset_pt, textcoords="offset points")
     note.set(**looks)

@@ -18,7 +18,7 @@ class TextTable(NamedTuple):
 def format_table(
     title: str, description: str, records: Iterable[Mapping[str, object]], pair_template: str = ""
 ) -> TextTable:
-    """Takes the fields of a `findings.Table`. A heading has the unit of its column's name."""
+    """Format the fields of a `findings.Table`. A unit suffix in a name goes into its heading."""
 
     def format_cell(value: object) -> str:
         if isinstance(value, tuple):

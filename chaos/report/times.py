@@ -41,7 +41,7 @@ def make_bins(duration_s: float, bins_max: int = _BINS_MAX) -> TimeBins:
 
 
 def trial_end_s(trial: Trial) -> float:
-    """The end of the trial, and of everything in it."""
+    """When the trial ended, or its last sample or request if that was later; at least 1 s."""
     ends = [trial.head.duration_s, *(sample.at_s for sample in trial.samples)]
     return max([*ends, *(operation.returned_s for operation in trial.operations), 1.0])
 
@@ -56,7 +56,7 @@ def chart_start_s(trial: Trial) -> float:
 
 
 def requests_under_load(trial: Trial) -> tuple[Operation, ...]:
-    """What clients asked under load, without preparations and the reads in the end."""
+    """The requests of the load, without the preloading before it and the final reads after it."""
     return tuple(one for one in trial.operations if one.note not in _PREPARATIONS)
 
 
@@ -78,7 +78,7 @@ class CountedWindows:
 
 
 def choose_windows(trial: Trial) -> CountedWindows:
-    """From the detection of a single fault until its end; else during all faults."""
+    """When answers count: from a single fault's detection to its end; else during all faults."""
     spans, known = fault_spans(trial), detected_window(trial)
     if not spans:
         return CountedWindows("under load", (Window(0, trial_end_s(trial)),))
@@ -90,7 +90,7 @@ def choose_windows(trial: Trial) -> CountedWindows:
 
 
 def sides_of(trial: Trial) -> tuple[str, ...]:
-    """Sides whose clients asked for something, in the order of the plan; "" for all as one."""
+    """The sides of a split whose clients sent requests, in order; `("",)` to show all as one."""
     seen = {operation.side for operation in requests_under_load(trial)}
     known = [side for side in trial.head.sides if side in seen]
     sides = (*known, *sorted(seen - set(known)))

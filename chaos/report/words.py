@@ -37,7 +37,7 @@ def explain_verdict(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
 
 
 def make_printable(text: str) -> str:
-    """The text on one line, without what cannot be printed: it may come from a broken network."""
+    """The text on one line, with unprintable characters replaced, since it may be corrupted."""
     spaced = " ".join(text.split())
     return "".join(letter if letter.isprintable() else "·" for letter in spaced)
 
@@ -56,7 +56,7 @@ def format_number(value: float | None, unit: str = "") -> str:
 
 
 def percent(part: int, whole: int) -> float | None:
-    """None if the whole is 0."""
+    """`part` as a percentage of `whole`; None if `whole` is 0."""
     return 100 * part / whole if whole else None
 
 

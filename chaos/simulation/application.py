@@ -197,7 +197,7 @@ class Application:
     # -- replacements for the functions that bypass the loop -------------------------------------
 
     def socket_handlers(self) -> dict[InterceptedFunction, Handler]:
-        """What redirects sockets and resolvers to the simulation."""
+        """The handlers that redirect sockets and resolvers to the simulation, by function."""
 
         def bind(_: object, sock: socket.socket, address: tuple[Any, ...]) -> None:
             self._addresses[sock] = Address(_LOOPBACK, self._free_port(address[1]))

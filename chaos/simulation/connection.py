@@ -1,8 +1,8 @@
 """One TCP connection in memory: two ends, each an asyncio transport, and a pipe either way.
 
-Bytes arrive in order, in other pieces than they were written in. A pipe knows what the kernel
-would: bytes under way, the end of the stream, a reset. Its events belong to no process, so they go
-on while the sender is frozen or dead; what an end tells its protocol happens in its own process.
+Bytes arrive in order, but not in the pieces that they were written in. A pipe plays the kernel's
+part: it carries bytes, the end of the stream, or a reset. Its events belong to no process, so they
+go on while the sender is paused or dead. An endpoint calls its protocol in its own process.
 """
 
 import asyncio
@@ -20,14 +20,14 @@ from chaos.simulation.trace import Trace
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import ProtocolFactory
 
-# What the kernels of both sides hold; a transport's own buffer begins behind it.
+# The socket buffers of both kernels together. Bytes beyond it count as the transport's own buffer.
 KERNEL_BYTES_MAX = 256 * 1024
 
 DEFAULT_HIGH_BYTES = 64 * 1024
 
 
 class PipeSignal:
-    """What travels in a pipe besides bytes."""
+    """The end of the stream (`FINISH`), or a TCP reset (`RESET`), on its way through a pipe."""
 
 
 FINISH = PipeSignal()
@@ -70,7 +70,7 @@ class Host:
         self._ports_used = 49151
 
     def next_port(self) -> int:
-        """For a connection that this host dials."""
+        """A new local port, for a connection that this host opens."""
         self._ports_used += 1
         return self._ports_used
 
@@ -106,7 +106,7 @@ class Pipe:
             self._wait()
 
     def send(self, item: Travelling) -> None:
-        """Put bytes or a mark on the way; what was sent before it arrives before it."""
+        """Send bytes or a `PipeSignal`. Items arrive in the order in which they were sent."""
         if isinstance(item, bytes):
             self.bytes_under_way += len(item)
         if self.link.bottleneck is None or item is RESET:
@@ -130,7 +130,7 @@ class Pipe:
             self._wait()
 
     def stop(self) -> None:
-        """What is under way is lost, and what follows as well: a stream with a gap is over.
+        """Drop the bytes in flight and all later ones, since TCP delivers nothing after a gap.
 
         A reset still gets through.
         """
@@ -144,7 +144,7 @@ class Pipe:
         self._loop.call_at(self._queue[0][0], self._arrive, context=_OF_NO_PROCESS)
 
     def _arrive(self) -> None:
-        """The first in the queue is due."""
+        """Deliver the queued items that are due, unless the pipe is held, cut or reset."""
         self._waiting = False
         if not self._queue or self.is_held:
             return
@@ -305,11 +305,11 @@ class Endpoint(asyncio.Transport):
     # -- what the network calls --------------------------------------------------------------------
 
     def receive(self, item: Travelling) -> None:
-        """The kernel got this."""
+        """Take bytes or a signal from the pipe, as this host's kernel would."""
         if not self._host.powered:
             return
         if self.gone:
-            # Nobody has this connection here any more: the kernel says so.
+            # This end is closed, so the kernel answers bytes with a reset.
             if isinstance(item, bytes):
                 self._out.send(RESET)
         elif isinstance(item, bytes):
@@ -334,7 +334,7 @@ class Endpoint(asyncio.Transport):
             end.on_kernel_reset(ConnectionResetError("connection reset by peer"))
 
     def end_with_process(self, *, silent: bool) -> None:
-        """The process is dead, and with it, unless `silent`, its side of the connection is over."""
+        """Close this end because its process has died. With `silent`, the peer is not told."""
         if not self.gone:
             self.gone = True
             if silent:
@@ -353,7 +353,7 @@ class Endpoint(asyncio.Transport):
             self._in_process(self._pump)
 
     def _pump(self) -> None:
-        """Hand over what has arrived, or a part of it."""
+        """Pass the received bytes to the protocol, all of them or a random first part."""
         self._pumping = False
         if not self._reading or self._closing:
             return
@@ -383,7 +383,7 @@ class Endpoint(asyncio.Transport):
             return True
 
     def note_bytes_read(self) -> None:
-        """Some of what was under way has been read."""
+        """The peer has read some of this end's bytes, so finish closing or resume writing."""
         if self._closing and self.get_write_buffer_size() == 0 and not self.gone:
             self._finish()
         elif self._writing_paused and self.get_write_buffer_size() <= self._low_bytes:

@@ -1,10 +1,10 @@
-"""The seal round a simulation: real time, real rng, threads and sockets raise inside it.
+"""Guards a simulation: using real clocks, randomness, threads or sockets inside it raises.
 
-A simulation is worth something only if its seed decides everything. What is asked of the real world
-by mistake would work, and show up months later as a failure that does not replay. So the module
-functions that lead out are replaced while a simulation runs, for its thread only, and each call
-raises `RealIoError` with the caller's name. A product that swallows the error is found anyway:
-the seal remembers, and `IoGuard.check` raises at the end.
+A simulation is worth something only if its seed decides everything. Accidental real IO would work,
+and show up months later as a failure that does not replay. So the standard library's functions for
+it are replaced while a simulation runs, for its thread only, and each call raises `RealIoError`
+with the caller's name. Code that swallows the error is found anyway: the guard (`loop.seal`)
+records it, and `IoGuard.check` raises it at the end.
 
 Not seen: a function that was imported by name before (`from time import monotonic`), and what C
 code asks for by itself (`datetime.now`). Lint rules and the comparison of traces cover those.
@@ -26,10 +26,10 @@ from typing import Any
 from chaos.simulation import interception
 from chaos.simulation.interception import Handler, InterceptedFunction, intercept_functions
 
-# These may ask: a log record carries a time of its own, and Hypothesis measures the collector.
+# These packages are exempt: a log record has a real time, and Hypothesis times garbage collection.
 _TRUSTED = frozenset({"logging", "hypothesis"})
 
-# These only pass on what others asked of them, so the caller named is the one behind them.
+# These packages only act for their callers, so an error names the code that called them.
 _CARRIERS = frozenset(
     {"random", "secrets", "uuid", "tempfile", "threading", "socket", "subprocess", "concurrent"}
 )
@@ -47,7 +47,7 @@ _CLOCK_NAMES = (
 )
 
 SHARED_GENERATOR_METHODS = tuple(name for name in random.__all__ if name.islower())
-"""The functions of `random`: methods of one hidden generator, which anybody may have moved."""
+"""The functions of `random`: methods of one hidden generator, which any code may have advanced."""
 
 GUARDED_SITES = (
     *(InterceptedFunction(time, name, f"time.{name}") for name in _CLOCK_NAMES),
@@ -80,19 +80,19 @@ class RealIoError(Exception):
 
 
 class IoGuard:
-    """What one simulation was refused."""
+    """Refuses real IO in one simulation, and records each attempt in `escapes`."""
 
     def __init__(self) -> None:
         self.escapes: list[RealIoError] = []
 
     def refuse(self, what: str) -> RealIoError:
-        """Remember and return the error to raise."""
+        """Record an attempt to use `what`, and return the error to raise."""
         escape = RealIoError(what, _asker())
         self.escapes.append(escape)
         return escape
 
     def check(self) -> None:
-        """Raise the first escape, if there was one."""
+        """Raise the error of the first attempt at real IO, if there was one."""
         if self.escapes:
             raise self.escapes[0]
 
@@ -125,7 +125,7 @@ def forbid_real_io() -> Iterator[IoGuard]:
 
 
 def _asker() -> FrameType:
-    """The innermost frame that belongs neither to the seal nor to a carrier."""
+    """The innermost frame that is neither in the guard's own files nor in one of `_CARRIERS`."""
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
         if frame.f_code.co_filename not in _OWN_FILES and _package(frame) not in _CARRIERS:

@@ -1,4 +1,4 @@
-"""The weather between hosts: how long bytes take on each directed link, and how a link is cut."""
+"""The simulated links between hosts: the latency of each direction, and how it can be cut."""
 
 import enum
 import math
@@ -17,7 +17,7 @@ class Cut(enum.Enum):
     """What becomes of the bytes that one host sends towards another.
 
     Attributes:
-        REFUSE: the loud cut: connections between the two are reset, new ones refused.
+        REFUSE: connections between the two are reset, and new ones refused, so both notice.
         DROP: silence. What arrives during the cut is lost, and the connection with it: TCP does not
             deliver what comes after a gap. Nobody is told, not even after the heal.
         STALL: held back, and delivered after the heal, in order.
@@ -30,14 +30,14 @@ class Cut(enum.Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LatencyProfile:
-    """What latencies are drawn from.
+    """The distribution of the links' latencies.
 
     Attributes:
-        base_s: a link's own latency lies between these.
-        jitter_s: mean of what each piece of bytes takes on top (exponential).
-        spike_share: how many pieces out of 1 are delayed by a spike.
+        base_s: the range from which each link's base latency is drawn.
+        jitter_s: the mean extra delay of each piece of bytes, exponentially distributed.
+        spike_share: the fraction of pieces that are delayed by a spike.
         spike_s: how long a spike is at most.
-        split_share: how many pieces out of 1 arrive in two parts.
+        split_share: the fraction of pieces that arrive in two parts.
     """
 
     base_s: tuple[float, float] = (0.0002, 0.002)
@@ -66,7 +66,7 @@ class Stream:
 
 
 class Bottleneck:
-    """A thin line that links share. Connections take turns packet by packet, as TCP's about do."""
+    """A bandwidth limit that links share. Connections alternate by packet, roughly as in TCP."""
 
     def __init__(self, loop: VirtualLoop, bytes_per_s: float) -> None:
         self._loop = loop
@@ -106,7 +106,7 @@ class Link:
         cut: how it is cut, None if it is open.
         changed_s: when it was last cut, healed or reset.
         bottleneck: limits its rate, if it has one.
-        stalled: to be called in this order when the link is open again.
+        stalled: the deliveries that a stall holds back; called in order when the link reopens.
     """
 
     def __init__(
@@ -123,7 +123,7 @@ class Link:
         self.base_s = rng.uniform(*weather.base_s)
 
     def latency_s(self) -> float:
-        """How long the next piece takes."""
+        """Draw the latency of the next piece of bytes."""
         rng, weather = self._rng, self._weather
         latency_s = self.base_s + rng.expovariate(1.0) * weather.jitter_s
         if rng.random() < weather.spike_share:

@@ -36,11 +36,11 @@ from chaos.simulation.process import (
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
-# A protocol step is a handful of callbacks; this many without a moment passing is an endless loop.
+# A protocol step takes a handful of callbacks. This many at one virtual instant is an endless loop.
 CALLBACKS_PER_INSTANT_MAX = 1_000_000
-# Garbage in cycles is collected by count, hence at the same place in every run.
+# The garbage collector runs after this many callbacks, hence at the same point in every run.
 CALLBACKS_PER_COLLECTION = 500_000
-# How long what is cancelled at the end may take, in virtual time.
+# How much virtual time the tasks that are cancelled at the end may take to finish.
 BURIAL_S_MAX = 600.0
 
 _CREATE_TASK_SIGNATURE = inspect.signature(asyncio.BaseEventLoop.create_task)
@@ -51,12 +51,12 @@ class SimulationStuck(Exception):
 
 
 class VirtualLoop(ProcessLoop):
-    """The loop.
+    """A deterministic event loop whose clock jumps to the next timer when nothing is ready.
 
     Attributes:
         errors: what reached the loop's exception handler; a simulation with any of these failed.
-        application_processes: those that run an application's code, and not a node.
-        seal: tells what was refused.
+        application_processes: the simulated processes that run an application, and not a node.
+        seal: the guard that refuses real IO, and records each attempt.
         limit_s: the time after which the simulation counts as stuck.
     """
 
@@ -95,7 +95,7 @@ class VirtualLoop(ProcessLoop):
 
     @property
     def callbacks_run(self) -> int:
-        """How many have run: the cost of a simulation."""
+        """How many callbacks have run, which measures the cost of a simulation."""
         return self._callbacks
 
     def call_at(
@@ -135,7 +135,7 @@ class VirtualLoop(ProcessLoop):
         *args: *Ts,
         context: Context | None = None,
     ) -> asyncio.Handle:
-        """As asyncio's, in one call."""
+        """Like asyncio's `call_soon`, with its helper calls inlined."""
         if self._debug:
             self._check_callback(callback, "call_soon")
         handle = asyncio.Handle(callback, args, self, context)
@@ -170,7 +170,7 @@ class VirtualLoop(ProcessLoop):
                 gc.collect()
 
     def _jump(self) -> None:
-        """Move the clock to the next timer, unless that is due."""
+        """Move the clock to the next timer, unless that timer is due already."""
         timers = self._timers
         while timers and timers[0][2]._cancelled:
             heapq.heappop(timers)
@@ -201,7 +201,7 @@ class VirtualLoop(ProcessLoop):
         **options: Any,  # noqa: ANN401  those of `asyncio.Task` in the running Python
     ) -> asyncio.Task[T]:
         """As asyncio's, but a task factory does not reach the nodes, which are other processes."""
-        if "eager_start" in options:  # a `Task` took it before `create_task` did
+        if "eager_start" in options:  # some Pythons accept it in `Task`, but not in `create_task`
             _CREATE_TASK_SIGNATURE.bind(self, coro, **options)
         if self._task_factory is not None:
             process = process_in(options.get("context"))
@@ -230,7 +230,7 @@ class VirtualLoop(ProcessLoop):
         *args: *Ts,
         context: Context | None = None,
     ) -> asyncio.Handle:
-        """Another thread has no business here; the own one may call it as `call_soon`.
+        """The same as `call_soon` in the loop's own thread. Other threads are refused.
 
         Raises:
             RealIoError: from another thread.
@@ -245,7 +245,7 @@ class VirtualLoop(ProcessLoop):
     # -- the end ---------------------------------------------------------------------------------
 
     def cancel_remaining_tasks(self) -> None:
-        """Cancel what still runs and wait for it; nothing that happens now counts.
+        """Cancel the remaining tasks and wait for them. Their errors are ignored.
 
         Killed processes run again, to end their tasks. So they may find their disks closed.
         """
@@ -266,7 +266,7 @@ class VirtualLoop(ProcessLoop):
         self.run_until_complete(self.shutdown_asyncgens())
 
     def check(self) -> None:
-        """Raise if something went wrong that nobody heard of.
+        """Raise if an error has reached the loop's exception handler.
 
         Raises:
             AssertionError: an exception that no one retrieved, or a callback that failed.
@@ -284,15 +284,15 @@ def simulate(
     :param limit_s: virtual time after which the simulation counts as stuck.
 
     Raises:
-        SimulationStuck: all wait for nothing, or the limit passed.
-        RealIoError: something inside reached for the real world.
+        SimulationStuck: all tasks wait and no timer is set, or the limit passed.
+        RealIoError: the simulated code tried to use a real clock, socket or other resource.
         AssertionError: an exception inside that nobody retrieved.
     """
     with disable_garbage_collector(), forbid_real_io() as seal:
         loop = VirtualLoop(seal, limit_s=limit_s)
         try:
             result = loop.run_until_complete(main(loop))
-            gc.collect()  # a task that failed unheard says so when it is collected
+            gc.collect()  # a task reports an unretrieved exception when it is collected
         finally:
             shut_down(loop)
     seal.check()
@@ -312,8 +312,8 @@ def shut_down(loop: VirtualLoop) -> None:
 
 
 THAW_EVERY = 500
-"""After so many simulations the collector looks at everything again. In a process that has
-collected all tests this takes most of a second."""
+"""After this many simulations, `gc.unfreeze` lets the collector scan all objects again. In a
+process in which pytest has loaded all tests, that takes most of a second."""
 
 _simulations = count(1)
 
@@ -325,7 +325,7 @@ def disable_garbage_collector() -> Iterator[None]:
     gc.disable()
     if next(_simulations) % THAW_EVERY == 0:
         gc.unfreeze()
-    gc.collect()  # else the world before this one, garbage by now, would be frozen with the rest
+    gc.collect()  # else the garbage of the previous simulation would be frozen with the rest
     gc.freeze()  # what exists already need not be looked at again and again
     try:
         yield

@@ -4,8 +4,8 @@ What is cut is a directed link, "bytes from host a to host b", whoever dialled: 
 connections of its own, and replies of a on connections that b dialled. A connection attempt needs
 both directions and is repeated every second until it gets through or the caller tires of it.
 
-A host can be killed loudly (its kernel closes what the process had open) or lose its power (silence
-until it is on again; then its kernel resets what it does not know).
+If a host's process is killed, its kernel closes the connections. If the host loses power, it is
+silent until it is on again, and then its kernel resets the connections that it does not know.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from chaos.simulation.trace import Trace
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import ListeningPort, ProtocolFactory
 
-# Linux sends the first packet of a connection this long (six times in fact) before it gives up.
+# Linux repeats the SYN of a new connection for this long (six times in fact) before it gives up.
 DIAL_S_MAX = 127.0
 DIAL_AGAIN_S = 1.0
 
@@ -72,11 +72,11 @@ class Network:
             link.bottleneck = Bottleneck(self.loop, self._bytes_per_s)
 
     def links_among(self, names: Container[str]) -> list[Link]:
-        """Those between these hosts that have been used or cut."""
+        """The links between these hosts that have been used or cut."""
         return [link for (a, b), link in self._links.items() if a in names and b in names]
 
     def boot(self, process: Process) -> "HostWire":
-        """Give a process the network of the machine that has its name."""
+        """Attach a process to the host of the same name, and return its `Wire`."""
         host = self.host(process.name)
         assert host.process is None, f"{host.name} runs already"
         host.process = process
@@ -84,7 +84,7 @@ class Network:
         return HostWire(self, host, process)
 
     def kill(self, name: str, *, silent: bool = False) -> None:
-        """The process is gone; `silent`: the machine lost its power."""
+        """Detach a host's dead process. With `silent` the host lost power, so no peer is told."""
         host = self.host(name)
         host.process = None
         host.powered = not silent
@@ -108,7 +108,7 @@ class Network:
         self._reopen(self.link(source, target))
 
     def heal_all(self) -> None:
-        """Open everything."""
+        """End the cuts of all links."""
         for link in self._links.values():
             self._reopen(link)
 
@@ -200,7 +200,7 @@ class Network:
 
 
 class HostWire:
-    """The network as one process sees it. After its death it leads nowhere."""
+    """The network as one process sees it. Once the process is dead, its calls raise `OSError`."""
 
     def __init__(self, network: Network, host: Host, process: Process) -> None:
         self._network = network

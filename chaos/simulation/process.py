@@ -1,9 +1,9 @@
-"""A node's process in a simulation: it can be frozen, thawed and killed as the kernel would do it.
+"""A node's process in a simulation: it can be paused, resumed and killed as by the kernel.
 
-All tasks, callbacks and timers of a node carry its process in their context. Freezing parks what
-becomes due there, as SIGSTOP does; time passes meanwhile. Killing parks it for ever: nothing of a
-killed node runs again, no `finally` and no farewell, as after SIGKILL. What is parked is run down
-at the very end, when the trace is closed, so that Python can tidy up.
+All tasks, callbacks and timers of a node carry its process in their context. A pause holds back its
+callbacks, as SIGSTOP does; time passes meanwhile. A kill holds them back for ever: as after
+SIGKILL, no `finally` runs and no last message is sent. The held callbacks run only at the very end,
+when the trace is closed, so that Python can tidy up.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ class ProcessLoop(asyncio.BaseEventLoop):
         self._ready.extend(handles)  # type: ignore[attr-defined]
 
     def postpone(self, timer: asyncio.TimerHandle, by_s: float) -> None:
-        """Set a timer again that was due, and has not run."""
+        """Reschedule a timer that was due but has not run, for `by_s` after its old time."""
         raise NotImplementedError
 
 
@@ -63,7 +63,7 @@ class Process:
         self._dead: list[asyncio.Task[Any]] = []
 
     def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """A task of this process."""
+        """Start a task that belongs to this process."""
         return self._loop.create_task(work, context=self.context.copy())
 
     @contextmanager
@@ -126,7 +126,7 @@ class Process:
         self._callers.clear()
 
     def defer_callback(self, handle: asyncio.Handle) -> None:
-        """Keep what became due while nothing may run."""
+        """Hold back a callback that became due while this process is paused or dead."""
         self._parked.append(handle)
 
     def _answer(self, task: asyncio.Task[Any]) -> None:
@@ -147,8 +147,8 @@ class Process:
 class NumberedTask(asyncio.Task[Any]):
     """A task that knows its process, and hashes by its age.
 
-    So a set of tasks has the same order in every run, be it asyncio's own (`asyncio.wait`,
-    `TaskGroup`).
+    So a set of tasks has the same order in every run, including the sets inside asyncio
+    (`asyncio.wait`, `TaskGroup`).
     """
 
     __slots__ = ("number", "process")
@@ -183,5 +183,5 @@ def process_of(task: asyncio.Task[Any]) -> Process | None:
 
 
 def process_in(context: Context | None) -> Process | None:
-    """The process that a context belongs to; None means the running one."""
+    """The process that a context belongs to. With `context` None, the process that runs now."""
     return _current.get() if context is None else context.get(_current)

@@ -26,20 +26,20 @@ class Trace:
         self._hash = hashlib.blake2b(digest_size=16)
 
     def note(self, text: str) -> None:
-        """Something to be read."""
+        """Record an event as readable text, and add it to the digest."""
         now_s = self._now_s()
         self.events.append((now_s, text))
         self._hash.update(f"{now_s!r} {text}\n".encode())
 
     def mark(self, text: str) -> None:
-        """Something that has to be the same in every run and is too much to be kept."""
+        """Add a frequent event to the digest. Its text is kept only with `keep_all`."""
         if self._keep_all:
             self.note(text)
         else:
             self._hash.update(_TIME.pack(self._now_s()) + text.encode())
 
     def digest(self) -> str:
-        """Of all events up to now."""
+        """The hash of all events so far."""
         return self._hash.hexdigest()
 
     def __str__(self) -> str:

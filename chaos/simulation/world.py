@@ -5,8 +5,9 @@ The nodes run the production code; only the event loop, randomness, network, dis
 replaced. Each component has its own random generator, so that a change in one component does not
 alter the random numbers of the others.
 
-    world.start("n1"), stop, crash, pause, resume, set_clock, add_twin    machines
-    world.wipe("n1"), lie, corrupt                                       their disks
+    world.start("n1"), stop, crash, pause, resume, set_clock             machines
+    world.add_duplicate_node("n1")                                       a machine with its id
+    world.wipe("n1"), make_disk_lie, corrupt                             their disks
     world.network.cut, heal_all, reset                                   links
     world.ask("n1", lambda api: api.objects.get(...))                    a client of that node
     world.call("n1", lambda node: node.coordinator.get(...))             the same, below `api/`
@@ -50,31 +51,32 @@ T = TypeVar("T")
 RPC_PORT = 9098
 
 SUPERVISED_S = 1.0
-"""How soon a node that gave up is started again."""
+"""How soon a node that has exited with an error is restarted, as by a supervisor."""
 
 EPOCH_MS = 1_700_000_000_000
-"""What the clocks on the walls show at the beginning."""
+"""The wall-clock time at the start of a simulation."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """What a world is like.
+    """The configuration of a simulated cluster.
 
     Attributes:
         nodes: how many; they are called n1, n2, ...
-        prefix: instead of that "n".
+        prefix: what the nodes' names begin with.
         seeds: how many of them, from the first on, are seeds.
-        shared: if not 0, the nodes say in turn that they are on m1, m2, ... up to so many machines.
+        shared: if not 0, the nodes' setting `machine` cycles through this many names: m1, m2, ...
         planning_s: how long it takes to compute a placement.
         partitions: of the cluster.
-        commit_s: a commit takes between these.
-        read_s: if given, the stores are cold, and a read off the loop takes between these.
-        clocks_ms: how far the clocks on the walls are apart at most.
+        commit_s: the least and the most time that a commit to disk takes.
+        read_s: if given, the stores act as if their data were not cached in memory, and this is the
+            least and the most time that a read from disk takes.
+        clocks_ms: the largest skew between the machines' wall clocks.
         weather: latencies between machines.
-        cluster: what else all nodes have in common.
-        settings: of each node, but for its name, addresses and seeds.
+        cluster: the cluster-wide settings, apart from `partitions`.
+        settings: each node's own settings, except for its name, addresses and seeds.
         frame_bytes_max: of one message between nodes.
-        keep_all: keep every event of the trace as text, to find where two runs part.
+        keep_all: keep every event of the trace as text, to find where two runs diverge.
     """
 
     nodes: int = 3
@@ -96,7 +98,7 @@ class Options:
 
 
 def with_slow_heartbeats(options: Options) -> Options:
-    """With fewer heartbeats and less gossip, which is most of what an idle minute costs."""
+    """The options with rarer heartbeats and gossip, which take most of an idle cluster's CPU."""
     settings = replace(options.settings, heartbeat_interval_s=2.0, gossip_interval_s=2.0)
     return replace(options, settings=settings)
 
@@ -222,15 +224,15 @@ class World:
         self.cluster = replace(options.cluster, partitions=options.partitions)
 
     def rng(self, label: str) -> random.Random:
-        """Dice that depend on the seed and the label alone."""
+        """A random generator that depends only on the world's seed and `label`."""
         return random.Random(f"{self._seed}/{label}")
 
     def true_time_s(self) -> float:
-        """The time that has really passed."""
+        """The virtual time since the start, including the time that all machines were suspended."""
         return self.loop.time() + self.slept_s
 
     def note_fault(self, name: str, text: str) -> None:
-        """A fault of a machine begins or ends."""
+        """Record in the trace and in `changed_s` that a fault of a machine begins or ends."""
         self.trace.note(text)
         machine = self.machines[NodeId(name)]
         machine.changed_s = max(machine.changed_s, self.loop.time())
@@ -241,7 +243,7 @@ class World:
 
     @property
     def names(self) -> list[NodeId]:
-        """Of all machines that are not retired."""
+        """The names of all machines that are not retired."""
         return [name for name, machine in self.machines.items() if not machine.is_retired]
 
     # -- life and death of nodes -------------------------------------------------------------------
@@ -313,7 +315,7 @@ class World:
             self.trace.note(f"{machine.name} uses epoch {placement.epoch}: {moving} move, {seats}")
 
     async def _serve(self, machine: Machine) -> None:
-        """What the program does with a node that has started."""
+        """Wait until the node has joined and is removed, as `dynamo serve` does; note a failure."""
         node = machine.node
         assert node is not None
         try:
@@ -323,7 +325,7 @@ class World:
             machine.gave_up = str(error)
 
     async def supervise(self) -> None:
-        """Start every node anew that wants to be stopped, as its machine's supervisor would."""
+        """Restart the nodes that gave up, as a supervisor would, and retire the removed ones."""
         for machine in list(self.machines.values()):
             if machine.node is not None and machine.node.view.is_removed(machine.node_id):
                 self.retire(machine.name)
@@ -343,7 +345,7 @@ class World:
         await asyncio.gather(*(self.start(machine.name) for machine in stopped))
 
     async def wait_until_healthy(self, *, within_s: float = 30.0) -> None:
-        """Wait until every running node serves, and all think and know the same of each other.
+        """Wait until every running node serves, sees the others as up, and agrees with them.
 
         Raises:
             TimeoutError: they do not.
@@ -407,14 +409,14 @@ class World:
         machine.lost_s = self.loop.time()
 
     def make_disk_lie(self, name: str) -> None:
-        """From now on the machine's next power cut takes away all that was stored meanwhile."""
+        """Make the disk ignore syncs: the next power cut loses all that is stored from now on."""
         machine = self.machines[NodeId(name)]
         self.trace.note(f"the disk of {name} lies")
         machine.disk.start_losing_fsyncs()
         machine.lies = True
 
     def lose_unsynced_commits(self, name: str) -> None:
-        """Take away what a disk that lies has stored since it began to."""
+        """Drop all that the machine's disk has stored since `make_disk_lie`."""
         machine = self.machines[NodeId(name)]
         self.trace.note(f"{machine.name} loses the tail of its disk")
         machine.disk.lose_unsynced_commits()
@@ -444,12 +446,12 @@ class World:
         machine.process.resume()
 
     def set_clock(self, name: str, skew_ms: int) -> None:
-        """Let the clock on the wall of a machine jump."""
+        """Set a machine's wall clock `skew_ms` ahead of the true time."""
         self.note_fault(name, f"the clock of {name} is {skew_ms} ms fast")
         self.machines[NodeId(name)].skew_ms = skew_ms
 
     def suspend_all(self, for_s: float) -> None:
-        """All machines sleep, as on a laptop: only their clocks on the walls go on."""
+        """Suspend all machines, as a laptop does: only their wall clocks advance."""
         self.trace.note(f"all machines are suspended for {for_s:.1f} s")
         self.slept_s += for_s
         for machine in self.machines.values():
@@ -469,7 +471,7 @@ class World:
             machine.disk.full = machine.disk.exhausted = False
             if machine.is_paused:
                 self.resume(machine.name)
-        await asyncio.sleep(SUPERVISED_S)  # what still fails for a full disk has failed by then
+        await asyncio.sleep(SUPERVISED_S)  # by then, all failures due to a full disk have happened
         await self.supervise()
         await self._start_stopped()
 
@@ -477,8 +479,8 @@ class World:
         """Another machine, given the node_id of the machine `of`; returns its host name.
 
         Args:
-            of: the one.
-            copied: whether the other has a copy of its disk.
+            of: the machine whose node_id is duplicated.
+            copied: whether the new machine also gets a copy of that machine's disk.
         """
         name = NodeId(f"{of}-twin")
         self.machines[name] = machine = Machine(name, NodeId(of))
@@ -553,7 +555,7 @@ class World:
         return self.node(name).links.heartbeats.peer_status(NodeId(of))
 
     def disagreements(self) -> list[str]:
-        """What nodes think and know of each other that is not so."""
+        """Describe wrong suspicions among running nodes, differing gossip, and unfinished moves."""
         running = [node.view.me for node in self.running_nodes()]
         found = [
             f"{node.view.me} thinks that {name} is {opinion}"
@@ -587,7 +589,7 @@ class World:
         return found
 
     def view_hashes(self) -> set[bytes]:
-        """The hashes of what the running nodes know; one, if they all know the same."""
+        """The distinct hashes of the running nodes' gossiped facts; one if they all agree."""
         return {node.view.facts.hash for node in self.running_nodes()}
 
 

@@ -1,4 +1,4 @@
-"""Searches a program in any language: its commands are a blocking test behind real ports."""
+"""The fault search for a program in any language, run as a blocking test behind real ports."""
 
 import os
 import secrets
@@ -131,7 +131,7 @@ def search_commands(
     format_command: Callable[[str], str],
     show_progress: Callable[[Coverage], None],
 ) -> CommandVerdict:
-    """Search, or only run `replay`. `format_command` makes the command for a replay string.
+    """Run the fault search, or only `replay`. `format_command` makes a replay's command line.
 
     Raises:
         LabError: the commands cannot be searched.

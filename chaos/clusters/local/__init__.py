@@ -1,1 +1,1 @@
-"""The machine that runs the lab: ports, files, packages, waiting."""
+"""Helpers for the machine that runs the lab: free ports, files, installed packages, polling."""

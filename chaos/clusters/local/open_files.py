@@ -4,7 +4,7 @@ from pathlib import Path
 
 
 def count_open_files(pid: int) -> int | None:
-    """The number; None if the system does not tell, or the process has ended."""
+    """The number of open descriptors; None without /proc, or if the process has ended."""
     try:
         return sum(1 for _ in Path(f"/proc/{pid}/fd").iterdir())
     except OSError:

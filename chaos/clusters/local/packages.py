@@ -9,11 +9,11 @@ EXTRA_MODULES: Final = {
     "numpy": "numpy",
     "redis": "redis",
 }
-"""Package, and what is imported of it."""
+"""For each package of the extra, the name under which it is imported."""
 
 
 def missing_packages() -> list[str]:
-    """Which of them are not installed."""
+    """The packages of the extra `chaos` that are not installed."""
     return [package for package, module in EXTRA_MODULES.items() if find_spec(module) is None]
 
 

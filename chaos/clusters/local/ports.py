@@ -32,7 +32,7 @@ _NODE_BLOCKS_MAX: Final = 18
 
 
 class _Reservations:
-    """The blocks that this process reserved last. Older ones belong to clusters long gone."""
+    """Holds this process's newest port blocks. It releases older ones, whose clusters are gone."""
 
     def __init__(self, blocks_max: int) -> None:
         self._blocks_max = blocks_max
@@ -55,7 +55,7 @@ _of_links: Final = _Reservations(_LINK_BLOCKS_MAX)
 _of_nodes: Final = _Reservations(_NODE_BLOCKS_MAX)
 
 _unused: Final[deque[int]] = deque()
-"""What is left of the last block for links."""
+"""The ports of the newest block for links that have not been handed out yet."""
 
 
 def _link_ports() -> Iterator[int]:
@@ -100,7 +100,7 @@ def free_base_port(nodes: int) -> int:
 
 
 def is_port_free(port: int) -> bool:
-    """Whether a server could listen on it now."""
+    """Whether a server could listen on this port now."""
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:

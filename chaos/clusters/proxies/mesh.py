@@ -48,7 +48,7 @@ class NodePorts(NamedTuple):
 
 
 class LinkRoute(NamedTuple):
-    """A link that leads to another `port` of its target, or is dialled at a given address."""
+    """Overrides a link's target `port`, and optionally the address at which its proxy listens."""
 
     port: int
     listen: Address | None = None
@@ -141,7 +141,7 @@ class Mesh:
         return {other: self.address_of(Link(node, other)) for other in self._ports if other != node}
 
     def address_of(self, link: Link) -> Address:
-        """The address at which a link begins."""
+        """The address that a link's source dials: its proxy's, or the node's if it is bypassed."""
         spec = self._specs[link]
         return spec.upstream if link in self.bypassed else spec.listen
 
@@ -152,7 +152,7 @@ class Mesh:
 
         Raises:
             SettingError: it is about links that do not exist.
-            MeshError: it did not come about.
+            MeshError: the proxies did not reach the wanted state.
         """
         self._require_links(effect.links)
         return await self._change(lambda: self._effects.update({name: effect}))
@@ -176,7 +176,7 @@ class Mesh:
     async def _round(
         self, actual: Mapping[Link, LinkState], wanted: Mapping[Link, LinkState]
     ) -> tuple[TimeBounds, dict[Link, LinkState]]:
-        """Apply the next steps to all links at once. Returns the time and the new states."""
+        """Make the next changes to all proxies at once. Returns when, and the links' new states."""
         plan = _plan(actual, wanted)
         from_s = self._clock_s()
         async with task_group() as group:
@@ -217,8 +217,8 @@ class Mesh:
     async def count_bytes_by_link(self) -> dict[str, int]:
         """For each link, the bytes of replies that reached its source since the start.
 
-        A link on which this stands still carries no answers, however much is sent into it. Where
-        the system does not tell of open connections, only those count that have ended.
+        If this count stops growing, the link carries no answers, however much is sent into it.
+        Where the system does not report open connections, only closed connections are counted.
 
         Raises:
             MeshError: the server cannot be asked.

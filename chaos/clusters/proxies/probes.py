@@ -24,7 +24,7 @@ from dynamo.core.ids import Address, NodeId
 ECHO_FRAME: Final = b"8 bytes."
 
 ANSWER_S_MAX: Final = 0.3
-"""A request without an answer after this long has none; without a fault it takes 1 ms."""
+"""After this long a request counts as unanswered. Without a fault, an answer takes 1 ms."""
 
 RETRY_TIMEOUTS_S: Final = (3.0, 6.0)
 """Timeouts of two retries. A busy machine can delay an expected event, but cannot cause a leak."""
@@ -47,13 +47,13 @@ class ProbeAnswer(enum.StrEnum):
 
     OK = "ok"
     SILENCE = "silence"
-    """Nothing within the time."""
+    """Nothing arrived before the timeout."""
 
     CLOSED = "closed"
     """The connection ended before the answer."""
 
     RESET = "reset"
-    """It was reset."""
+    """The connection was reset."""
 
     TORN = "torn"
     """A part of the answer came, then the end."""
@@ -71,13 +71,13 @@ class ProbeResult:
     """What one fault looked like. The defaults are those of a link that drops all bytes.
 
     Attributes:
-        busy: of a request on a connection that was there before.
-        idle: what somebody who only listened heard.
-        connecting: of a new connection.
-        fresh: of a request on that.
+        busy: the result of a request on a connection that was opened before the fault.
+        idle: what arrived on such a connection that sent no request.
+        connecting: the result of opening a new connection.
+        fresh: the result of a request on that new connection.
         done: requests carried out by the server while the fault lasted.
         done_later: requests of that time that it carried out once the fault was over.
-        healed: of a request on the old connection, once the fault was over.
+        healed: the result of a request on the old connection, once the fault was over.
     """
 
     busy: ProbeAnswer = _SILENCE
@@ -99,7 +99,7 @@ class ProbeResult:
 class LinkPrimitive(NamedTuple):
     """One way to break a link, and what must be seen then.
 
-    With `may_reset`, a request may see a reset where an end is expected.
+    With `may_reset`, a request may see a reset where an orderly close is expected.
     """
 
     name: str
@@ -110,9 +110,9 @@ class LinkPrimitive(NamedTuple):
     def matches(self, seen: ProbeResult) -> bool:
         """Whether the observation is the expected one.
 
-        Linux ends a connection by a reset if bytes came that were not read when it was closed. A
-        server that closes by its clock does so to a request that comes in that very moment: seldom,
-        but in one of three tries if it was held up in between.
+        Linux resets a connection that is closed with unread bytes. So a server that closes on a
+        timer resets a request that arrives at that very moment. That is rare, but happens in one of
+        three tries if the server was held up in between.
         """
         if self.may_reset:
             seen = replace(
@@ -261,7 +261,7 @@ class ProbeConnection:
             self._writer.write(ECHO_FRAME)
             await self._writer.drain()
         except ConnectionError:
-            return _CLOSED  # it ended before: that it did so by a reset is no news
+            return _CLOSED  # it had ended before this request, whether by a reset or not
         answer = await self.receive(len(ECHO_FRAME) * self._unanswered, timeout_s)
         if answer is _OK:
             self._unanswered = 0
@@ -293,7 +293,7 @@ class EchoServer:
     """A server that sends back what it gets, behind a mesh of one link.
 
     Attributes:
-        done: whole frames that it has got.
+        done: how many whole frames it has received.
     """
 
     def __init__(self) -> None:
@@ -339,7 +339,7 @@ async def observe_fault(echo: EchoServer, effect: LinkEffect, timeout_s: float) 
             raise MeshError(f"a request through an open proxy had the answer: {answer}")
     before = echo.done
     await echo.set_link_fault(effect)
-    # The listener also hears what comes of waiting: a fault may take its time.
+    # The idle connection listens a little longer, since a fault may take effect late.
     of_busy, of_idle, (connecting, fresh) = await asyncio.gather(
         busy.ask(timeout_s),
         idle.receive(1, timeout_s + _LISTEN_S),
@@ -348,7 +348,7 @@ async def observe_fault(echo: EchoServer, effect: LinkEffect, timeout_s: float) 
     during = echo.done
     await echo.set_link_fault(LinkEffect())
     healed = await busy.ask(_OPEN_S_MAX)
-    # The last is the one that has just been asked.
+    # The request that was sent just now, after the fault, does not count.
     later = echo.done - during - (healed is _OK)
     return ProbeResult(
         busy=of_busy,

@@ -22,7 +22,7 @@ from dynamo.local.server_process import ProcessState, ServerProcess
 
 
 class RealCluster(Cluster):
-    """Servers on this machine. Those of another store suffer no faults of disks and clocks."""
+    """Server processes on this machine. Disk and clock faults work only on this store's nodes."""
 
     wait_s_max = 30.0  # two seconds is usual
 

@@ -13,10 +13,10 @@ from chaos.clusters.real import faulty_disk
 from dynamo.local.node_process import NodeProcess, ProcessState
 
 NODE_COMMAND: Final = module_command(faulty_disk.__name__)
-"""What runs a node whose disk `set_faults` can break."""
+"""The command that runs a node whose disk `set_faults` can break."""
 
 _LOG_ROOM_BYTES: Final = 2**16
-"""The limit also holds for the file of the node's output, which must still take some lines."""
+"""Room for a few more log lines, since the limit on file sizes also applies to the node's log."""
 
 _POLL_S: Final = 0.001
 
@@ -74,7 +74,7 @@ async def wait_for_store_write(process: NodeProcess, within_s: float) -> bool:
     before_ns = store.stat().st_mtime_ns
     with suppress(TimeoutError):
         async with asyncio.timeout(within_s):
-            while store.stat().st_mtime_ns == before_ns:  # noqa: ASYNC110  of another process
+            while store.stat().st_mtime_ns == before_ns:  # noqa: ASYNC110  another process writes
                 await asyncio.sleep(_POLL_S)
             return True
     return False

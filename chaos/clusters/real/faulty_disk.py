@@ -18,7 +18,7 @@ from typing import Any, Final
 import lmdb
 
 FILE_NAME: Final = "disk-faults"
-"""Beside the node's settings."""
+"""The file in which the lab sets the disk's faults. It lies beside the node's settings file."""
 
 LAYOUT: Final = struct.Struct("<?H")
 """Whether the disk is full, and how many milliseconds each write takes longer."""

@@ -1,12 +1,12 @@
-"""Starts a process so that its power can be cut, and takes from its files what it did not sync.
+"""Simulates a power cut: tracks a process's syncs, and rolls back the writes it did not sync.
 
-    command = watched(COMMAND, data_dir, copies)
+    command = command_with_sync_tracking(COMMAND, data_dir, copies)
     ...  # a process runs by this command, and is killed
     lost = roll_back(data_dir, copies)
 
 `power_cut.c` is loaded into the process. It keeps a copy of what is on the disk for each file that
-the process writes, and has the argument why the copies are right. Processes may share a directory
-of copies, and a later life of a process goes on with it.
+the process writes, and explains why the copies are right. Processes may share a directory of
+copies, and a restarted process goes on using it.
 
 Everything that was not synced is lost. A real power cut may spare any part of it. Not rolled back:
 
@@ -41,7 +41,7 @@ _OPTIONS: Final = ("-shared", "-fPIC", "-O2", "-pthread", "-U_FORTIFY_SOURCE")
 _BUILD_S_MAX: Final = 60.0  # 0.2 s is usual
 
 _COPY: Final = re.compile(r"\d+-\d+")  # device and inode number of the file
-_UNFINISHED: Final = re.compile(r"\d+-\d+\.new")  # a copy that the process was killed in
+_UNFINISHED: Final = re.compile(r"\d+-\d+\.new")  # the process was killed while copying
 
 
 def command_with_sync_tracking(
@@ -116,9 +116,9 @@ def _compile(target: Path) -> Path:
 
 
 def roll_back(data_dir: Path, copies: Path) -> list[Path]:
-    """Give the files of a dead process the content that they have on the disk.
+    """Reset the files of a dead process to their last synced content.
 
-    To do it again changes nothing. The copies stay, for the next life of the process.
+    Calling it again changes nothing. The copies stay, for the next start of the process.
 
     Args:
         data_dir: the directory that was watched, or the part of it that belongs to the process.
@@ -157,7 +157,7 @@ def _name(path: Path) -> str:
 
 
 def _replaced(path: Path, content: bytes) -> bool:
-    """Whether the file had to be changed. It stays the same inode."""
+    """Give the file this content, keeping its inode. Returns whether it had to be changed."""
     if path.read_bytes() == content:
         return False
     path.write_bytes(content)

@@ -54,7 +54,7 @@ _ASK_S_MAX: Final = 5.0
 
 
 class ProxiedCluster(NamedTuple):
-    """Running nodes, their proxies, and an observer that knows the nodes to come too."""
+    """Running nodes, their proxies, and an observer that also knows the nodes that may be added."""
 
     local: LocalCluster
     mesh: Mesh

@@ -103,7 +103,7 @@ class LoadClients:
             # The context may be outdated. Read first, or each write adds a sibling or fails.
             if not error.definite or isinstance(error, ConditionFailed):
                 self._must_read.add((side, key))
-            if not isinstance(error, ConditionFailed):  # that is an answer
+            if not isinstance(error, ConditionFailed):  # a failed condition counts as answered
                 raise
         else:
             history.record(self._finish(write, side, found))

@@ -15,8 +15,8 @@ OPERATIONS_KEPT: Final = 32
 class KeyHistory:
     """The latest operations on one key, in which the lab's checker finds stale reads.
 
-    A write is replaced through operations that end after it was sent. So a read is judged only by
-    the writes that were sent after the end of every operation that has been dropped.
+    Old operations are dropped, and one that ended after a write was sent may show that the write
+    was replaced. So a read is judged only by writes sent after every dropped operation had ended.
     """
 
     def __init__(self) -> None:

@@ -18,11 +18,11 @@ _GAP_IN = 0.25
 _COLUMN_IN = 0.70
 _DARK_PERCENT = 15.0
 _SEEN = 0.05
-"""Percentage points; a smaller difference is lost in rounding."""
+"""The least difference from a prediction, in percentage points, that shows after rounding."""
 
 
 def draw_availability(found: Sequence[Availability]) -> Chart | None:
-    """None if nothing was measured; trials stand side by side, as far as there is room."""
+    """Draw the trials side by side, as far as there is room. None if nothing was measured."""
     if not found:
         return None
     trials = tuple(dict.fromkeys(one.trial for one in found))
@@ -75,7 +75,7 @@ def _columns(cells: Sequence[Availability]) -> tuple[tuple[str, str], ...]:
 
 
 def _width_in(found: Sequence[Availability], trial: str) -> float:
-    """Of a trial's cells and the gap beside them."""
+    """The width of a trial's cells and the gap beside them, in inches."""
     return _COLUMN_IN * len(_columns([one for one in found if one.trial == trial])) + _GAP_IN
 
 

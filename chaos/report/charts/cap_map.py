@@ -40,14 +40,14 @@ _COLUMN_IN = 2.98
 _GAP_IN = 0.2
 _NAME_LEFT_PT = -73
 _PERCENT_MAX = 125
-"""Leaves room for the figure beside a mark at 100 %."""
+"""The end of the axis, which leaves room for the number beside a mark at 100 %."""
 
 _BAR_PT = 6.5
 _BAR_ALPHA = 0.2
 
 
 class _Mark(NamedTuple):
-    """Stands for what a bucket does with conflicts; `shift` from the middle, in rows."""
+    """The marker for one way to handle conflicts. `shift` is from the row's middle, in rows."""
 
     description: str
     shape: str
@@ -61,7 +61,7 @@ _ORDERED: Final = _Mark("lets one win (consistent)", "s", style.INK, 0)
 
 
 def draw_cap_map(dots: Sequence[CapDot]) -> Chart | None:
-    """None without dots."""
+    """Draw the CAP map; None if there are no results."""
     if not dots:
         return None
     quiet = {dot.mode: dot for dot in dots if dot.fault == QUIET}
@@ -139,7 +139,7 @@ def _name(axes: Axes, fault: str) -> None:
 
 
 def _explain_marks(axes: Axes, rows: int, used: set[_Mark], *, has_calm: bool) -> None:
-    """A key right above the axes, beside the name of the fault."""
+    """Draw the legend of the marks right above the axes, beside the name of the fault."""
     marks = [
         (one.description, one.shape, one.colour, one.colour)
         for one in (_SIBLINGS, _LAST_WRITE, _ORDERED)

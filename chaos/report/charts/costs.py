@@ -1,4 +1,4 @@
-"""Ways to replicate side by side: what each fault cost the clients."""
+"""The chart that compares replicated stores by what each fault cost their clients."""
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -54,7 +54,7 @@ _COLUMNS: Final = (
 
 
 def draw_costs(found: Sequence[FaultCost]) -> Chart | None:
-    """A group of rows for each fault; a column has one scale. None if nothing was measured."""
+    """Draw a group of rows for each fault, with one scale per column. None without results."""
     if not found:
         return None
     faults = tuple(dict.fromkeys(cost.fault for cost in found))
@@ -117,7 +117,7 @@ def draw_costs(found: Sequence[FaultCost]) -> Chart | None:
 
 
 def _explain(figure: Figure, top_in: float, notes: Mapping[str, str]) -> None:
-    """A line for each name, so that the picture can stand alone."""
+    """Write a line that explains each term, so that the chart can stand alone."""
     height_in, width_in = _NOTE_IN * len(notes), style.WIDTH_IN - _NAMES_IN
     axes = style.add_panel(
         figure, top_in=top_in, height_in=height_in, left_in=_NAMES_IN, width_in=width_in

@@ -1,7 +1,7 @@
-"""A few operations that prove something: a lane for each client, a bar for each operation.
+"""A diagram of a few selected operations: a lane for each client, a bar for each operation.
 
-What matters is what was over before what began, so time is stretched where much happens and
-shortened where nothing does: the order is exact, and every label has room.
+What matters is which operation ended before which began. So time is stretched where much happens
+and shortened where nothing does: the order is exact, and every label has room.
 """
 
 from collections.abc import Sequence
@@ -33,7 +33,7 @@ _GAP_SHARES = (0.4, 3.0)
 
 @dataclass(frozen=True, slots=True)
 class _Clock:
-    """Maps instants to rising places between 0 and 1."""
+    """Maps times to positions on the x axis, from 0 to 1, keeping their order."""
 
     instants_s: tuple[float, ...]
     places: tuple[float, ...]
@@ -44,7 +44,7 @@ class _Clock:
 
 @dataclass(frozen=True, slots=True)
 class _Bar:
-    """An operation and where it stands: in which lane, and on which level of it."""
+    """An operation's bar: its client's lane, and its row (`level`) within that lane."""
 
     operation: Operation
     label: str
@@ -53,7 +53,7 @@ class _Bar:
 
 
 def draw_lanes(trial: Trial, shown: RequestDiagram, number: int) -> Chart | None:
-    """None if the operations are not in the trial."""
+    """Draw the operations that `shown` selects; None if they are not in the trial."""
     wanted = set(shown.operations) | set(shown.highlight)
     operations = sorted(
         (one for one in trial.operations if one.index in wanted), key=lambda one: one.invoked_s
@@ -95,7 +95,7 @@ def _clock_of(operations: Sequence[Operation]) -> _Clock:
 def _placed(
     operations: Sequence[Operation], clock: _Clock, width_in: float
 ) -> tuple[list[_Bar], dict[int, int]]:
-    """Bars, and for each lane how many levels its bars and labels need."""
+    """Lay out the bars. Also returns how many rows each lane needs for its bars and labels."""
     clients = sorted({(one.side, one.client) for one in operations})
     lane_of = {client: lane for lane, (_, client) in enumerate(clients)}
     used_in: dict[int, list[float]] = {lane: [] for lane in range(len(clients))}
@@ -225,7 +225,7 @@ def _in_full(operation: Operation) -> str:
 
 
 def _draw_contexts(axes: Axes, bars: Sequence[_Bar], tops: Sequence[int], clock: _Clock) -> None:
-    """An arrow from the answer whose context a write sent along."""
+    """Draw an arrow to each write from the operation whose context it sent."""
     places = {bar.operation.index: bar for bar in bars}
     for bar in bars:
         source = places.get(bar.operation.based_on if bar.operation.based_on is not None else -1)

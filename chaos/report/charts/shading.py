@@ -1,4 +1,4 @@
-"""Faults and moments on an axis of time, the same in every picture."""
+"""Draws a trial's faults and events on a time axis, in the same way for every chart."""
 
 from typing import Final
 
@@ -17,7 +17,7 @@ _SHOWN_MARKS: Final[dict[str, str]] = {
     "healed": "fault over",
     "converged": "all equal",
 }
-"""The marks that get a line, and their labels."""
+"""The recorded events of a trial that get a vertical line, and their labels."""
 
 _LANES_MAX = 7
 _LANE_IN = 0.23
@@ -27,7 +27,7 @@ _MOMENT_PT = 11.0
 
 
 def shade_faults(axes: Axes, trial: Trial) -> None:
-    """A tint where anything was broken, darker at its edges, and lines at the moments."""
+    """Tint the times with a fault, darker at their edges, and draw a line at each shown event."""
     tint_faults(axes, trial)
     for name in _SHOWN_MARKS:
         at_s = trial.head.mark_s(name)
@@ -36,7 +36,7 @@ def shade_faults(axes: Axes, trial: Trial) -> None:
 
 
 def tint_faults(axes: Axes, trial: Trial) -> None:
-    """Only the tint and its edges."""
+    """Tint the times with a fault, darker while it began or ended. Draws no lines for events."""
     for span in fault_spans(trial):
         axes.axvspan(span.from_s, span.until_s, facecolor=style.SHADE, edgecolor="none", zorder=-10)
     for fault in trial.head.faults:
@@ -46,7 +46,7 @@ def tint_faults(axes: Axes, trial: Trial) -> None:
 
 
 def make_fault_row(trial: Trial, tips: Tooltips) -> PanelRow | None:
-    """A lane for each thing that was broken, and above it the names of the moments."""
+    """A panel with a lane for each fault, below the labels of the events. None without faults."""
     lanes = _lanes(trial.head.faults)
     if not lanes:
         return None

@@ -1,4 +1,7 @@
-"""How soon a write is seen by whoever reads it, beside what the PBS model says (VLDB 2012)."""
+"""How soon reads see a write, beside what Probabilistically Bounded Staleness (PBS) predicts.
+
+The model is from VLDB 2012.
+"""
 
 from collections.abc import Sequence
 from itertools import cycle
@@ -17,7 +20,7 @@ _HEIGHT_IN = 3.0
 
 
 def draw_staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
-    """None without points."""
+    """Draw the measured and the predicted curves; None if no curve has points."""
     curves = [curve for curve in curves if curve.points]
     if not curves:
         return None

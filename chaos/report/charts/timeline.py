@@ -32,7 +32,7 @@ _CURVE_IN = 0.62
 
 
 def draw_timeline(trial: Trial, notes: Anomalies) -> Chart | None:
-    """None if the trial has neither requests nor samples."""
+    """Draw a trial's timeline; None if it has neither requests nor samples."""
     tips = Tooltips()
     sides = times.sides_of(trial) if times.requests_under_load(trial) else ()
     measured = [
@@ -187,7 +187,7 @@ def _answered_row(trial: Trial, side: str) -> PanelRow:
 
 
 def _silence_row(trial: Trial) -> PanelRow | None:
-    """The links between nodes that carried no reply between two samples; None if all always did."""
+    """A panel of the links that carried no reply between two samples; None if there are none."""
     samples = [
         one for one in trial.samples if one.link_bytes and one.at_s >= times.chart_start_s(trial)
     ]
@@ -219,7 +219,7 @@ def _silence_row(trial: Trial) -> PanelRow | None:
 def _strips(
     axes: Axes, edges_s: Sequence[float], shares: Mapping[str, Sequence[float | None]]
 ) -> None:
-    """A named strip for each series of percentages, which lie between these instants."""
+    """Draw a labelled colour strip for each series of percentages, in cells between `edges_s`."""
     cells, rows = np.array([*shares.values()], dtype=float), np.arange(len(shares) + 1)
     axes.pcolormesh(
         edges_s, rows, cells, cmap=style.ANSWERED, clim=(0, 100), zorder=-7, rasterized=True
@@ -267,7 +267,7 @@ def _sampled_row(
 def _rate_row(
     trial: Trial, title: str, indexes: frozenset[int] | None, colour: str
 ) -> PanelRow | None:
-    """When these requests were sent; None if nobody looked for them."""
+    """A panel of the rate at which these requests were sent; None if they were not checked for."""
     if indexes is None or not times.requests_under_load(trial):
         return None
     bins = times.make_bins(times.trial_end_s(trial))

@@ -2,7 +2,7 @@
 
 This runs in a test's process, which may freeze its clock, replace `socket`, `subprocess` or
 `threading`, and fork. So it uses only the C modules below those, keeps no thread, and leaves
-deadlines to the kernel. No message is the end of a pipe, since a forked child would keep that open.
+deadlines to the kernel. Closing a pipe is never a signal, since a fork would keep the pipe open.
 
 A request is one datagram: a JSON list of words, with a socket for its replies attached. So threads
 and forked children can send requests without a lock, and each reads only its own replies.

@@ -50,7 +50,7 @@ class CallerFault(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class PlacedFault:
-    """A fault, with its place in the work. It ends at the latest when `under_faults` returns.
+    """A fault, with the request at which it begins. It ends when `under_faults` returns or sooner.
 
     Attributes:
         at_request: the request that it begins with, counted from 1. With 0 it begins before the
@@ -110,8 +110,8 @@ class FaultInterval:
     """The time during which a fault was active.
 
     Attributes:
-        placed: its place in the case; None if the test itself injected it.
-        connection: that of the request at which it began.
+        placed: the fault as the `Case` has it; None if the test itself injected it.
+        connection: the number of the connection of the request at which it began.
         line: the application's line that sent that request; "" if it is not known.
     """
 

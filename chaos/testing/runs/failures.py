@@ -26,7 +26,7 @@ _LOOP_CODE: Final = asyncio.BaseEventLoop.run_forever.__code__
 
 
 class Hang(BaseException):
-    """The test did not end in time. No `Exception`, since a loop of retries would swallow that."""
+    """The test did not end in time. A `BaseException`, so that retry loops cannot swallow it."""
 
 
 class Crash(Exception):

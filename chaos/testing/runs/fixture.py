@@ -16,7 +16,7 @@ from dynamo.client.sync_client import SyncClient
 from dynamo.credentials import NO_LOGIN
 
 Order = Callable[..., Wait | None]
-"""A method of `FaultInjector`."""
+"""A method of `FaultInjector`, which the fixture asks the run's injector to call."""
 
 _USAGE: Final = (
     "under_faults takes coroutines, as in `await under_faults(shop())`, or plain functions, as in"
@@ -166,7 +166,7 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
 
     @abstractmethod
     def require_blocking(self, what: str) -> None:
-        """Move the test to real ports, unless it is there. `what` is the reason."""
+        """Have the test rerun behind real ports, unless it runs there. `what` needs to block."""
 
     @abstractmethod
     def _call_functions(self, work: Sequence[Callable[[], Any]]) -> list[Any]: ...

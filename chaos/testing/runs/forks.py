@@ -26,7 +26,8 @@ _TEARDOWN_S_MAX: Final = 5.0
 """How long an interrupted child may take to tear its fixtures down, before it is killed."""
 
 _EXIT_POLL_S: Final = 0.2
-"""A crash does not close the pipe if a fork of the child has it. conda's Python has no pidfd."""
+"""How often to check whether a child has exited. A crash does not close its pipe if a fork of the
+child holds that too, and conda's Python has no pidfd."""
 
 _PR_SET_CHILD_SUBREAPER: Final = 36  # sys/prctl.h
 
@@ -37,7 +38,7 @@ def read_real_clock_s() -> float:
 
 
 def is_readable(connection: Connection, within_s: float) -> bool:
-    """As `Connection.poll`, which never times out on a frozen clock."""
+    """Like `Connection.poll`, but it also times out while a test has frozen the clock."""
     return _poll([connection], within_s)
 
 
@@ -65,8 +66,8 @@ class Fork(Generic[T]):
     """A child that calls a function. It and its descendants end with the block, or this process.
 
     Attributes:
-        pid: the child's, which also leads a session of its own.
-        results: brings what the function has returned or raised.
+        pid: the child's process id. The child leads a session of its own.
+        results: the pipe that carries what the function has returned or raised.
     """
 
     def __init__(self, work: Callable[[], T]) -> None:
@@ -103,7 +104,7 @@ class Fork(Generic[T]):
 
         Raises:
             ClusterError: the `server`, which it needs, has ended before it.
-            Hang: it does not react to that either.
+            Hang: the function has not ended in time, even after `Hang` was raised inside it.
             Crash: the child has ended without a result.
         """
         _wait_for_first([self, server or self], timeout_s)
@@ -166,7 +167,10 @@ class Fork(Generic[T]):
 
 
 def _is_pool_worker(thread: threading.Thread) -> bool:
-    """A fork has no other thread. A `ThreadPoolExecutor` would not notice, and wait for ever."""
+    """Whether a thread is a `ThreadPoolExecutor`'s worker, which a fork must start anew.
+
+    A fork inherits no other threads. The executor would not notice that, and wait for ever.
+    """
     return (
         getattr(getattr(thread, "_target", None), "__module__", "") == "concurrent.futures.thread"
     )

@@ -34,17 +34,17 @@ from dynamo.core.ids import NodeId
 
 FIND_LINE: Final = "find the line"
 KILL_CALLERS: Final = "kill the callers"
-"""The two questions of the gateway to the application's process."""
+"""The two requests that the gateway sends to the application's process; see `injector.Callers`."""
 
 _TICK_S: Final = 0.01
-"""Virtual time follows the real one in such steps, and a little ahead of it."""
+"""While virtual time follows real time, it advances in steps of this size, slightly ahead."""
 
 _INSTANT_S: Final = 1e-6
 """What arrives at one instant is passed on in one piece, as loopback would."""
 
 _RACE_STEP_S: Final = 0.25
 _RACE_S_MAX: Final = 80.0
-"""A connection that has been silent for so long will not be answered sooner by racing."""
+"""Virtual time does not race ahead for a connection that has been silent for this long."""
 
 _BUSY_S_MAX: Final = 2.0
 """An application that computes for longer than this counts as sleeping, since it may be polling."""
@@ -57,11 +57,11 @@ _TIME_CHECK_S: Final = 2.5
 
 _SILENCE_S: Final = 0.25
 _SILENCE_TRIES: Final = 4
-"""A paused caller resumes after a silence of the others, or after this many waits for one."""
+"""A paused caller resumes once the others send nothing for `_SILENCE_S`, or after so many waits."""
 
 
 class Gateway:
-    """The process of the nodes in one run. It is also the `injector.Callers` of that run."""
+    """Serves one run's simulated nodes on real ports. It is also that run's `injector.Callers`."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class Gateway:
         questions: Connection,
         lead: ClockLead,
     ) -> None:
-        """`orders` brings calls from the test, and `questions` leads to a thread beside it."""
+        """`orders` carries the test's calls; `questions` goes to a thread in the test's process."""
         self._cluster, self._world, self._listeners = cluster, cluster.world, listeners
         self._pid, self._orders, self._questions = application_pid, orders, questions
         self._lead = lead
@@ -100,7 +100,7 @@ class Gateway:
         return replace(self._injector.record_run(), began_s=began_s)
 
     async def _catch_up_with_date(self) -> None:
-        """To the nodes, all their machines have been suspended until the application's date."""
+        """Advance the nodes' wall clocks to the real date, as if their machines were suspended."""
         world = self._world
         world.suspend_all(-self._measure_lead_s() - _TIME_CHECK_S)
         await asyncio.sleep(_TIME_CHECK_S)
@@ -139,7 +139,7 @@ class Gateway:
         return followed_s + await self._run_nodes(_TICK_S * (1 + (now_s - followed_s) // _TICK_S))
 
     def _wait_until_asleep(self) -> float:
-        """Returns how long that took."""
+        """Wait until the application is idle, at most `_BUSY_S_MAX`. Returns the time taken."""
         began_s = now_s = read_real_clock_s()
         wait_s = _BUSY_POLL_S[0]
         while not is_asleep(self._pid):
@@ -152,7 +152,10 @@ class Gateway:
         return now_s - began_s
 
     def _is_racing(self) -> bool:
-        """A paused node holds its requests on real time, so that the clients' timeouts fire."""
+        """Whether virtual time should race ahead of real time.
+
+        A request to a paused node waits on real time, so that the client's timeout fires.
+        """
         since_s, machines = self._world.loop.time() - _RACE_S_MAX, self._world.machines
         return bool(self._tasks or self._paused_count) or any(
             one.awaits_node and one.active_s > since_s and not machines[NodeId(one.node)].is_paused
@@ -181,7 +184,7 @@ class Gateway:
         return {descriptor for descriptor, _ in poller.poll(within_s * 1000)}
 
     def _take_input(self) -> bool:
-        """Returns whether there was any."""
+        """Take the application's connections, bytes and calls. Returns whether there were any."""
         self._relays = [relay for relay in self._relays if not relay.is_closed]
         ready = self._poll(0)
         for listener in self._listeners:
@@ -209,7 +212,7 @@ class Gateway:
         return accepted
 
     def _on_output(self) -> None:
-        # These must hold before the application reacts.
+        # The open ports and the date must be up to date before the application reacts.
         self._open_ports_of_running_nodes()
         self._lead.raise_to(self._measure_lead_s())
         self._has_output.set()
@@ -245,10 +248,10 @@ class Gateway:
             self._orders.send((result, error))
 
     def take_turn(self) -> None:
-        """An order without an effect. It is answered once the application's other threads wait."""
+        """Do nothing. The test's call returns once the application's other threads wait."""
 
     def listen_beside(self, node: str) -> NodePorts:
-        """An order: open further ports, whose clients are on this node's side of any split."""
+        """For the test: open further ports, whose clients are on this node's side of any split."""
         ports = NodePorts.choose_free(self._world.names)
         self._listeners += [Listener(port, target, node) for port, target in ports.targets.items()]
         return ports
@@ -262,7 +265,10 @@ class Gateway:
         return bool(self._ask(KILL_CALLERS))
 
     def pause(self) -> Callable[[], Awaitable[None]]:
-        """The request is held while time races, so that locks expire. Then the others go on."""
+        """Let virtual time race while the caller's request is held, so that locks expire.
+
+        Returns the function that ends the pause, which lets the other callers go on first.
+        """
         self._paused_count += 1
 
         async def resume() -> None:

@@ -42,7 +42,7 @@ class Callers(Protocol):
 
 
 class FaultInjector:
-    """The faults of one run. A method that returns a `Wait` has made its change already."""
+    """The faults of one run. A method that returns a `Wait` has changed their set already."""
 
     def __init__(self, world: World, case: Case, callers: Callers) -> None:
         self.log = RequestLog(world)
@@ -109,7 +109,7 @@ class FaultInjector:
     # -- the work --------------------------------------------------------------------------------
 
     async def begin_work(self) -> None:
-        """From now on, requests are counted and begin the faults of the case."""
+        """Begin `under_faults`, whose requests are counted and trigger the case's faults."""
         if self._is_working:
             raise SettingError("under_faults runs already; give all the work to one call of it")
         self._is_working = True
@@ -200,7 +200,7 @@ class FaultInjector:
         self, each: PlacedFault, end: Callable[[], None], request: SeenRequest | None
     ) -> None:
         self._endings[each] = (end, None if each.lasts_s else request)
-        # Also a fault of one request ends by itself, since that request may wait for its end.
+        # Even a fault that ends with its request gets a timer, since the request may wait for it.
         lasts_s = each.lasts_s or _LAST_REQUEST_S_MAX
         self._world.loop.call_later(lasts_s, self._end, each, context=Context())
 
@@ -234,7 +234,7 @@ class FaultInjector:
                 interval.until_s = min(interval.until_s, self._now_s())
 
     def _spawn(self, work: Wait) -> None:
-        """The task belongs to no caller, so it goes on if that is paused or killed."""
+        """Start a task that belongs to no caller, so that it goes on if one is paused or killed."""
         task = self._world.loop.create_task(work, context=Context())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard, context=Context())

@@ -101,7 +101,7 @@ def listen_on(ports: NodePorts) -> Iterator[list[Listener]]:
 
 
 def _wait_for_turn(lock: socket.socket, port: int) -> None:
-    """Only one socket can have a name, and the kernel frees it when its process exits."""
+    """Wait for the lock on this port: an abstract socket name, freed when its process exits."""
     for _ in range(int(_TURN_S_MAX / _TURN_POLL_S)):
         with suppress(OSError):
             return lock.bind(f"\0dynamo-search-{port}")

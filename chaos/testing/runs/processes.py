@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 _BUSY_STATES: Final = b"RD"
-"""A thread runs, waits for a core, or waits for the disk."""
+"""The states in /proc of a thread that runs, waits for a core, or waits for the disk."""
 
 
 def list_children(pid: int) -> list[int]:
@@ -59,7 +59,7 @@ def _list_tasks(pid: int) -> list[str]:
 
 
 def _read(path: str) -> bytes:
-    """Empty if the thread has ended."""
+    """The content of a thread's file in /proc; empty if the thread has ended."""
     with suppress(OSError), open(path, "rb", buffering=0) as file:
         return file.read()
     return b""

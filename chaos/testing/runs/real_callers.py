@@ -1,7 +1,7 @@
 """Runs the work of `under_faults` on real threads and tasks, and kills it where a case says so.
 
-Python cannot end a thread, and cancelling a task runs its `finally`. So a killed caller is never
-let run again: a thread blocks in its profile function, and the loop drops the steps of a task.
+Python cannot end a thread, and cancelling a task runs its `finally`. So a killed caller is kept
+from running again: a thread blocks in its profile function, and the loop drops a task's callbacks.
 """
 
 import asyncio
@@ -24,14 +24,14 @@ _OTHERS_S_MAX: Final = 10.0
 """How long an error of one function waits for the others to end."""
 
 _death: Final[ContextVar[threading.Event | None]] = ContextVar("death", default=None)
-"""In the tasks of the work: set when they are killed."""
+"""In the tasks of `under_faults`: the event that is set when they are killed."""
 
 
 class KillableLoop(asyncio.SelectorEventLoop):
     """An ordinary event loop, except that killed tasks do not run.
 
     Attributes:
-        dropped: their steps. Without a reference, the collector would run their `finally`.
+        dropped: the killed tasks' callbacks, kept so that the collector cannot run their `finally`.
     """
 
     def __init__(self) -> None:
@@ -58,7 +58,7 @@ class RealCallers:
     """
 
     def __init__(self, *, are_mortal: bool) -> None:
-        """Mortal work never runs in the test's own thread or task, even in a run without a kill."""
+        """`are_mortal`: the work may be killed, so it never runs in the test's thread or task."""
         self.has_killed = False
         self._are_mortal = are_mortal
         self._coroutines: Sequence[Awaitable[Any]] = ()

@@ -19,14 +19,14 @@ from chaos.testing.runs.stage import AsyncTest, Stage, TaskWatcher, cancel_tasks
 
 
 class _Done:
-    """What an order returns, so that an async test can await it."""
+    """An awaitable that is done already, so that an async test can await a blocking call."""
 
     def __await__(self) -> Generator[Any, None, None]:
         yield from ()
 
 
 class RealPortsFixture(SimulationFixture):
-    """The fixture of a test on real time. Its methods block until the gateway has obeyed."""
+    """The fixture of a test on real time. Its methods block until the `Gateway` has run them."""
 
     def __init__(self, ports: NodePorts, orders: Connection, callers: RealCallers) -> None:
         super().__init__([*ports.http])
@@ -75,7 +75,7 @@ class RealPortsFixture(SimulationFixture):
     def _call_gateway(self, order: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401
         __tracebackhide__ = True
         with self._lock:
-            if self._is_broken:  # by an interruption, so the next answer would be an earlier one
+            if self._is_broken:  # a call was interrupted, so the next answer would belong to that
                 return None
             self._is_broken = True
             try:

@@ -42,7 +42,7 @@ class Relay(asyncio.Protocol):
 
     @property
     def awaits_node(self) -> bool:
-        """Whether the application waits here for something that only takes the nodes' time."""
+        """Whether the application waits on this connection for something only the nodes delay."""
         if self._end is None:
             return self._dial is not None
         assert isinstance(self._end.tap, RequestTap)

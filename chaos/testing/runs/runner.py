@@ -28,7 +28,9 @@ _REAL_S_MIN: Final = 120.0
 
 
 class Runner:
-    """Runs on virtual time until `use_real_ports` is called. Its block owns nodes and ports.
+    """Runs a test's cases, on virtual time until `use_real_ports` is called.
+
+    Leaving its `with` block stops the nodes and closes the ports.
 
     Attributes:
         why_real_ports: why the test runs behind real ports; "" while it does not.
@@ -53,7 +55,7 @@ class Runner:
             self._close_cluster()
 
     def use_real_ports(self, reason: str) -> None:
-        """Raises `SettingError` if fixed ports are in use."""
+        """Put further runs behind real ports. Raises `SettingError` if fixed ports are taken."""
         self._close_cluster()
         self._ports = self._ports or NodePorts.choose_free(self._nodes)
         self._listeners = self._resources.enter_context(listen_on(self._ports))

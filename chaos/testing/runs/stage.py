@@ -1,4 +1,4 @@
-"""What a test is run on, and what the two kinds of stage have in common."""
+"""The `Stage` on which a test runs, and helpers for both kinds: virtual time and real ports."""
 
 import asyncio
 import threading
@@ -60,7 +60,7 @@ class TaskWatcher:
 
     @contextmanager
     def watch(self, loop: asyncio.AbstractEventLoop) -> Iterator[None]:
-        """Collect inside the block."""
+        """Collect the loop's new tasks and its callbacks' errors inside the block."""
         create, report = loop.create_task, loop.call_exception_handler
 
         def create_task(*arguments: Any, **options: Any) -> asyncio.Task[Any]:  # noqa: ANN401
@@ -90,7 +90,7 @@ class TaskWatcher:
             yield
 
     def raise_unretrieved_error(self) -> None:
-        """Raise the first error that nobody has retrieved, unless it is only of libraries."""
+        """Raise the first error that nobody has retrieved, unless only libraries took part."""
         __tracebackhide__ = True
         unretrieved = [task.exception() for task in self.tasks if task._log_traceback]
         for error in (*self._errors, *unretrieved):
@@ -111,7 +111,7 @@ async def cancel_tasks(tasks: Sequence[asyncio.Task[Any]]) -> None:
 async def gather_callers(
     callers: Sequence[tuple[asyncio.Task[Any], asyncio.Future[None]]],
 ) -> list[Any]:
-    """The result of each task, or None if the future beside it reports its death first.
+    """The result of each task, or None if it was killed, which the future paired with it reports.
 
     If one raises, the others are cancelled.
     """

@@ -41,7 +41,7 @@ class StartedCluster:
         self.run(self.world.start_all(), limit_s=_START_S_MAX)
 
     def run(self, main: Coroutine[Any, Any, T], *, limit_s: float, is_sealed: bool = True) -> T:
-        """Let the nodes run until `main` returns. Afterwards `world.loop.seal` has its escapes.
+        """Let the nodes run until `main` returns. `world.loop.seal` records attempts at real IO.
 
         Raises:
             SimulationStuck: `main` takes more than `limit_s` of virtual time.

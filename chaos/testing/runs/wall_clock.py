@@ -24,7 +24,7 @@ class ClockLead:
         self._memory = mmap.mmap(-1, _NANOSECONDS.size)
 
     def raise_to(self, lead_s: float) -> None:
-        """It never falls, since the application's clock must not go back."""
+        """Raise the lead to `lead_s`. It never falls, or the application's clock would go back."""
         _NANOSECONDS.pack_into(self._memory, 0, max(int(lead_s * 1e9), self._read_ns()))
 
     @contextmanager

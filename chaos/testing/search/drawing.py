@@ -1,4 +1,4 @@
-"""Draws the case of a seed: faults that aim at the requests of the run without faults. No IO."""
+"""Draws a seed's random faults, aimed at the requests of the fault-free run. No IO."""
 
 from collections.abc import Collection, Sequence
 from random import Random

@@ -20,15 +20,16 @@ SEARCHED_KINDS: Final = (*DEFAULT_KINDS, CallerFault.LOSE_REQUEST.kind, CallerFa
 """What a search tries unless it is told otherwise."""
 
 Placement = tuple[PlacedFault, ...]
-"""What counts as a single fault. A split brings a pause of the caller, for the nodes to notice."""
+"""What the search counts as a single fault. It may have two parts: a split, for example, comes with
+a pause of the caller, so that the nodes have time to notice it."""
 
 _NOTICE_S: Final = 4.5
 _LONG_S: Final = 5.0
-"""Every fault ends by itself, since an application may retry until it succeeds."""
+"""The usual duration. Every fault ends by itself, since an application may retry until success."""
 
 _PAUSE_S: Final = 15.0
 _PAUSE_S_MAX: Final = 70.0
-"""A pause outlasts the locks taken so far, but not the time after which nodes close connections."""
+"""A caller's pause outlasts the locks taken so far, but ends before the nodes close connections."""
 
 _STALL_S: Final = 6.0
 _REAL_READ_STALL_S: Final = 3.0
@@ -87,12 +88,12 @@ class _Target:
 
 
 def describe_shape(request: SeenRequest) -> tuple[str, ...]:
-    """What requests share that one line sends: node, command, and key without numbers or ids."""
+    """What requests from one line of code share: node, command, and key without numbers or ids."""
     return request.node, request.text.partition(" ")[0], _VARIABLE_PARTS.sub("*", request.key)
 
 
 class Planner:
-    """Lists the placements of these kinds of fault, in a cluster of these nodes."""
+    """Lists which faults of these kinds to try at which requests, in a cluster of these nodes."""
 
     def __init__(self, nodes: Sequence[str], kinds: Collection[str]) -> None:
         self._nodes, self._kinds = tuple(nodes), frozenset(kinds)
@@ -100,8 +101,8 @@ class Planner:
     def list_single_faults(self, run: Run) -> list[Placement]:
         """Each fault at each request of a run, and before its work.
 
-        The first request of each shape comes before the others, and the likeliest faults come
-        first. So a search that its budget cuts short has tried the most different things.
+        Of similar requests (`describe_shape`), the first comes before the others, and the likeliest
+        faults come first. So a search that its budget cuts short has tried the widest variety.
         """
         ranked: list[tuple[tuple[int, int, int], Placement]] = []
         seen = set[object]()
@@ -211,6 +212,9 @@ def _other_kinds(kinds: frozenset[str]) -> list[str]:
 
 
 def _aim_other_kind(kind: str, target: _Target) -> Fault:
-    """One full or slow disk does not show to a client, and several wiped ones lose its data."""
+    """Aim `ring` and full or slow disks at all nodes, and any other fault at the coordinator.
+
+    One full or slow disk does not show to a client, and several wiped ones lose its data.
+    """
     is_everywhere = kind in ("ring", "fill-disk", "slow-disk")
     return Fault.of(kind, target.nodes if is_everywhere else target.coordinator)

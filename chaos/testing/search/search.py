@@ -32,7 +32,7 @@ _REAL_EXTRA_S: Final = 45.0
 _SHRINKING_S_MAX: Final = 30.0
 _INEXACT_REPLAYS: Final = 3
 _SAMPLE_REQUESTS_MAX: Final = 20_000
-"""Pairs are taken from the runs of single faults that fit in so many requests, to bound memory."""
+"""Pairs are taken from single-fault runs with up to this many requests in all, to bound memory."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,7 +56,7 @@ class Finding:
 
 @dataclass(slots=True)
 class Progress:
-    """How many of the `planned` runs of one step are `done`.
+    """How many of the `planned` runs in one phase of the search are `done`.
 
     A run is `missed`, and not done, if its fault never began, or for a seed, affected no request.
     """
@@ -71,10 +71,10 @@ class Coverage:
     """What a search has tried.
 
     Attributes:
-        requests: how many the work sends without faults.
-        reached: the numbers of those at which a single fault was tried.
+        requests: how many requests the work of `under_faults` sends without faults.
+        reached: the numbers of the requests at which a single fault was tried.
         failed: how many runs failed.
-        is_cut_short: the budget has ended a step.
+        is_cut_short: the time budget ran out before a phase of the search was done.
     """
 
     requests: int = 0
@@ -125,7 +125,7 @@ class Search:
         return self._run_with_timeout(case, math.ceil(timeout_s))
 
     def find_failure(self) -> Run | None:
-        """Search. Returns the first failing run, or None."""
+        """Run the test repeatedly under faults. Returns the first failing run, or None."""
         first = None
         for run in self._list_runs():
             self.coverage.runs += 1
@@ -175,8 +175,8 @@ class Search:
     ) -> tuple[list[Placement], list[Placement]]:
         """The faults at requests that the baseline lacks, and all other pairs in a random order.
 
-        A new request is followed under the first fault that brings it about, and again under the
-        first that leaves a write in doubt, since then the stored data differs.
+        Faults at a new request are tried after the first fault that brings it about, and again
+        after the first that leaves a write in doubt, since then the stored data differs.
         """
         known = {*map(describe_shape, baseline.work)}
         followed: set[object] = set()

@@ -57,7 +57,7 @@ _RULES: Final[Mapping[str, tuple[Callable[[Any], bool], str]]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SearchSettings:
-    """How a test is searched.
+    """The settings of the fault search for one test.
 
     Attributes:
         faults: the kinds of fault to try.

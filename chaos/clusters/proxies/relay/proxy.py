@@ -47,7 +47,7 @@ class Proxy:
         self._toxics.announce_change()
 
     async def remove_toxic(self, name: str) -> None:
-        """Remove a toxic. If it dropped bytes, no connection goes on behind that gap."""
+        """Remove a toxic. If it dropped bytes, close all connections, since they have a gap."""
         toxic = self._toxics.by_name.pop(name)
         self._toxics.announce_change()
         if toxic.kind is ToxicKind.TIMEOUT:

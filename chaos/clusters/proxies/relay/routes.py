@@ -1,4 +1,4 @@
-"""The part of Toxiproxy's HTTP API that the lab calls, with Toxiproxy's refusals."""
+"""The part of Toxiproxy's HTTP API that the lab calls, with Toxiproxy's error responses."""
 
 import asyncio
 from typing import Final, TypeVar
@@ -107,7 +107,7 @@ class Relay:
         return web.Response()
 
     def _find_proxy(self, request: web.Request) -> Proxy:
-        """The proxy that the path names. If the path names a toxic too, the proxy has it."""
+        """The proxy that the path names. Raises a 404 if it, or a toxic in the path, is missing."""
         proxy = self._proxies.get(request.match_info["proxy"])
         if proxy is None:
             raise web.HTTPNotFound(text="proxy not found")

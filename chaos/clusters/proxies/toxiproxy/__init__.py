@@ -1,1 +1,1 @@
-"""The Toxiproxy server: found or got, started, and spoken to."""
+"""Finds or installs the Toxiproxy server, starts it, and calls its API."""

@@ -27,9 +27,9 @@ CALL_S_MAX: Final = 15.0
 
 _THREADS_MAX: Final = 8
 
-_NAME: Final = re.compile(r"[a-z0-9._~-]+")  # they become parts of paths, and are not quoted there
+_NAME: Final = re.compile(r"[a-z0-9._~-]+")  # names go into URL paths without being quoted
 
-# The counters are of connections that have ended: there is nothing yet of those that are open.
+# These byte counters cover only connections that have ended, not those that are open.
 _SENT: Final = re.compile(
     r'^toxiproxy_proxy_sent_bytes_total\{direction="downstream",.*?proxy="([^"]+)".*?\} (\S+)$',
     re.MULTILINE,
@@ -70,7 +70,7 @@ class ToxiproxyClient:
         return _decode(await self._call("GET", "/version"), VersionJson).version
 
     async def proxies(self) -> dict[str, ProxyJson]:
-        """All proxies, of others as well, with their toxics."""
+        """All proxies with their toxics, including those that other clients of the server made."""
         return _decode(await self._call("GET", "/proxies"), dict[str, ProxyJson])
 
     async def populate(self, specs: Collection[ProxySpec]) -> None:
@@ -84,7 +84,7 @@ class ToxiproxyClient:
         try:
             await self._call("POST", "/populate", proxies)
         except MeshError:
-            # It stops at the first that fails, and keeps those before.
+            # The server stops at the first proxy that fails, and keeps those before it.
             await self.delete({spec.name for spec in specs} & (await self.proxies()).keys())
             raise
 
@@ -99,7 +99,7 @@ class ToxiproxyClient:
             await self._call("DELETE", f"/proxies/{name}")
 
     async def apply(self, proxy: str, step: Step) -> None:
-        """Change one thing of a proxy."""
+        """Enable or disable a proxy, or add, change or remove one of its toxics."""
         home = f"/proxies/{proxy}"
         match step:
             case EnableProxy(enabled):
@@ -143,7 +143,7 @@ class ToxiproxyClient:
             raise MeshError(f"{message}: {_error_message(error)}") from None
         except TimeoutError:
             raise MeshError(f"{message}: no answer in {self._call_s_max:g} s") from None
-        except OSError as error:  # all errors of `requests` are
+        except OSError as error:  # all errors of the `requests` library derive from it
             raise MeshError(f"{message}: {_reason(error)}") from None
         if not 200 <= response.status_code < 300:
             raise MeshError(f"{message}: {response.status_code}, {response.text.strip()}")
@@ -151,7 +151,7 @@ class ToxiproxyClient:
 
 
 class _NotFound(MeshError):
-    """404."""
+    """The server answered with status 404."""
 
 
 @asynccontextmanager

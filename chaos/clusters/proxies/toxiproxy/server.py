@@ -18,7 +18,7 @@ from chaos.errors import MeshError
 from dynamo.core.ids import Address
 
 VERSION: Final = "2.12.0"
-"""What the lab was made and measured with."""
+"""The Toxiproxy version with which the lab was developed and measured."""
 
 READY_S_MAX: Final = 30.0  # Toxiproxy usually takes 10 ms, and the relay 0.5 s
 
@@ -56,7 +56,7 @@ class ProxyServer:
 
     @property
     def pid(self) -> int | None:
-        """The process; None if there is none."""
+        """The server's process id; None if it does not run."""
         process = self._process
         return None if process is None or process.returncode is not None else process.pid
 
@@ -142,7 +142,7 @@ class ToxiproxyServer(ProxyServer):
 
     async def __aenter__(self) -> Self:
         await super().__aenter__()
-        if self.version == "git":  # as `go install` leaves it
+        if self.version == "git":  # what a binary from `go install` reports
             self.version = embedded_version(self.binary) or self.version
         return self
 

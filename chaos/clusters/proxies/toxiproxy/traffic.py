@@ -1,8 +1,8 @@
-"""How much each link has carried: what ended connections did, and what open ones have so far.
+"""Counts the bytes that each link has carried, on both ended and open connections.
 
-Toxiproxy counts a connection's bytes when it ends, and nodes keep theirs for hours. The bytes of
-open connections are the kernel's to tell: Linux does, on a netlink socket (`sock_diag(7)`, what
-`ss --info` shows), to anybody. Elsewhere there is only Toxiproxy's count.
+Toxiproxy counts a connection's bytes when it ends, and nodes keep theirs for hours. Only the kernel
+knows the bytes of open connections. Linux reports them to any user on a netlink socket
+(`sock_diag(7)`, what `ss --info` shows). Elsewhere there is only Toxiproxy's count.
 """
 
 import socket
@@ -73,7 +73,7 @@ class ByteCounter:
 
 
 def open_connections(ports: Collection[int]) -> tuple[ConnectionTraffic, ...]:
-    """Connections that came in on these ports of this machine; () where nobody can tell."""
+    """Connections that came in on these ports of this machine; () if the system cannot tell."""
     if sys.platform != "linux":
         return ()
     with (
