@@ -130,7 +130,7 @@ class Commands(click.Group):
                 error_lines += connection_advice(error_lines[0])
             raise click.ClickException(with_connection_options("\n".join(error_lines))) from error
 
-    def main(self, *args: Any, **extra: Any) -> Any:  # noqa: ANN401  as click has it
+    def main(self, *args: Any, **extra: Any) -> Any:  # noqa: ANN401  click's signature
         escape_terminal_output()
         warnings.formatwarning = _warning_line
         try:
@@ -174,7 +174,7 @@ def _discard_output() -> None:
 
 
 def _examples(*lines: str) -> str:
-    """The examples below a command's help. The first character keeps click from joining lines."""
+    """The examples below a command's help. The leading backspace stops click joining lines."""
     return "\b\n" + "\n  ".join(["Examples:" if len(lines) > 1 else "Example:", *lines])
 
 

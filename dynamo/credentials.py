@@ -54,11 +54,11 @@ NO_LOGIN: Final[CredentialOptions] = {"user": ""}
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """A login, and the authority of the nodes' certificates.
+    """A login, and the certificate authority (CA) to trust for the nodes' certificates.
 
     Attributes:
-        headers: those that log in; empty without a login.
-        tls: trusts the CA file alone; None for the authorities of the system.
+        headers: the HTTP headers that carry the login; empty without a login.
+        tls: a context that trusts only the CA file; None to trust the system's CAs.
     """
 
     headers: dict[str, str] = field(default_factory=dict, repr=False)
@@ -141,8 +141,8 @@ def read_login(path: File) -> tuple[str, str]:
     """The user and the password in a login file.
 
     Raises:
-        ConfigError: it cannot be read, others may read it, or it has something else.
-        NotReady: it is that of a node's `local-admin`, which the node has not written yet.
+        ConfigError: the file cannot be read, others may read it, or it has no `user:password` line.
+        NotReady: it is the login file of a node's `local-admin`, and is not written yet.
     """
     try:
         with open(path, "rb") as file:

@@ -1,4 +1,4 @@
-"""All errors of the store. `definite` tells that a failed request certainly had no effect.
+"""All errors of the store. `definite` means that a failed request certainly had no effect.
 
     DynamoError
     |-- ConfigError              a setting is wrong
@@ -11,7 +11,7 @@
     |   `-- HandshakeRefused     one side refused the other (definite)
     |-- StorageError             the disk failed or refused
     |   |-- CommitFailed         a batch is not on disk
-    |   |   `-- NoRoom           it did not fit
+    |   |   `-- NoDiskSpace      the disk had no space for it
     |   |-- HintsFull            no room for another hint (definite)
     |   `-- Corrupted            a record does not match its checksum
     `-- RequestError             a client's request was not done
@@ -24,12 +24,12 @@
         |-- AccessRefused        the caller may not ask this, or not now (definite)
         |   |-- InsecureConnection, NotLoggedIn, PermissionDenied
         |   `-- TooManyRequests  `retry_after_s`
-        |-- LevelTooLow          it needs a higher level of the cluster (definite)
+        |-- LevelTooLow          it needs a higher feature level than the cluster has (definite)
         |-- NotReady             this node does not serve yet (definite)
         |   `-- ChunksMissing    it lacks a part of a large collection
-        |-- PlacementPassed      a replica knows a newer placement of the key (definite)
-        |-- PlacementAhead       a replica does not know the placement yet (definite)
-        |-- Outranked            another node has begun to coordinate the key (definite)
+        |-- StaleEpoch           a replica knows a newer placement of the key (definite)
+        |-- UnknownEpoch         a replica does not know the request's placement yet (definite)
+        |-- BallotTooLow         another node has begun to coordinate the key (definite)
         |-- Overloaded           a limit was reached, nothing was tried (definite)
         |-- QuorumError          too few replicas answered: `needed`, `got`
         |   `-- OutOfSpace       too few had free space; to repeat the write does not help
@@ -109,8 +109,8 @@ class HandshakeRefused(PeerError):
         incompatible: settings, version or data differ, so trying again is pointless.
         name_taken_at: the address of another process with this node's id; "" if that is not the
             reason.
-        outdated: the peer knows a start of this node that is not recorded in its data directory. So
-            the directory is a copy, or an older state, of the one that the cluster knows.
+        outdated: the peer remembers a startup of this node that this node's data directory does not
+            record. So the directory is a copy, or an older state, of the one the cluster knows.
     """
 
     definite = True
@@ -140,7 +140,8 @@ class CommitFailed(StorageError):
 class NoDiskSpace(CommitFailed):
     """A batch exceeded the free disk space, a quota or LMDB's map size. Later batches may fit.
 
-    Only the store that made the batch knows whether its content went anywhere else (`if_unused`).
+    It is not `definite` by default: the batch's data may have been read and passed on before the
+    commit failed. The store that made the batch knows, and calls `if_unused` if it was not.
 
     Attributes:
         may_be_logged: the disk filled while the batch was written to the log, so a restart may
@@ -151,10 +152,10 @@ class NoDiskSpace(CommitFailed):
 
 
 def if_unused(error: StorageError | None) -> StorageError | None:
-    """The outcome of a commit whose content nothing else has used: lack of space is definite."""
+    """The error of a commit whose data nobody has read yet, with lack of space made `definite`."""
     if type(error) is not NoDiskSpace or error.may_be_logged:
         return error
-    refusal = NoDiskSpace(*error.args)  # the batches of a group share their error
+    refusal = NoDiskSpace(*error.args)  # a copy, since a group commit shares one error
     refusal.definite = True
     return refusal
 
@@ -204,9 +205,9 @@ class ConditionFailed(BadRequest):
     """The condition of a put or delete does not hold.
 
     Attributes:
-        is_modified: the part that fails is `Condition.if_not_modified`.
-        is_from_stand_ins: no primary has answered, so the object may be another one.
-        is_consistent: the bucket is consistent, where a write has a condition without naming one.
+        is_modified: the check that failed is `Condition.if_not_modified`.
+        is_from_stand_ins: no primary has answered, so the primaries may hold a different value.
+        is_consistent: it is a consistent bucket, where a write can have an implicit condition.
     """
 
     def __init__(

@@ -75,7 +75,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
         path: the settings file.
         stop_on_eof: also stop when standard input ends, so that the node does not outlive its
             parent process.
-        process: which one this is, if a supervisor has started it (`local/supervisor.py`).
+        process: this process's number on its machine, if `local/supervisor.py` has started it.
 
     Returns:
         Whether it has stopped because the node has left its cluster.
@@ -128,7 +128,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
 
 
 def serve_supervised(path: Path, number: int, processes: int) -> int:
-    """`serve` as one of the processes of a supervisor. Returns the exit status."""
+    """Run `serve` as child process `number` of a supervisor. Returns the exit status."""
     try:
         has_left = serve(path, stop_on_eof=True, process=MachineProcess(number, processes))
     except NodeRemoved:
@@ -240,7 +240,7 @@ def _client_budget() -> ClientFileBudget:
 async def _serving(
     settings: Settings, directory: DataDirectory, certificates: Certificates | None
 ) -> AsyncIterator[Node]:
-    """A serving node, which is shut down at the end of the context."""
+    """Start a node, yield it once it has joined its cluster, and shut it down on exit."""
     config = settings.node
     clients = _client_budget()
     wire = TcpWire(certificates if config.certs_dir else None, dials_tls=config.dials_with_tls)

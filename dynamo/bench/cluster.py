@@ -26,7 +26,7 @@ class NodeProcesses:
 
     Attributes:
         pids: the process ids of all nodes; empty if any of them is unknown.
-        unknown: why one is unknown; "" if all are known.
+        unknown: why a process id is unknown; "" if all are known.
     """
 
     pids: tuple[int, ...] = ()
@@ -63,7 +63,7 @@ async def set_n_val(plan: BenchPlan, n_val: int) -> None:
 
 
 async def _set_properties(plan: BenchPlan, body: str, headers: dict[str, str]) -> str:
-    """The answer of the last node that refused; "" if a node accepted."""
+    """PUT the properties to each node in turn. Returns "" on success, else the last failure."""
     message = "no node given"
     async with _session(plan) as session:
         for node in plan.nodes:
@@ -84,7 +84,7 @@ async def keys_by_primary(plan: BenchPlan, keys: list[bytes]) -> dict[NodeAddres
     """The keys by the address of their first primary.
 
     Raises:
-        ConfigError: no node tells the placement, or there are fewer connections than primaries.
+        ConfigError: no node reports the placement, or there are fewer connections than primaries.
     """
     table = await _fetch_placement(plan)
     try:

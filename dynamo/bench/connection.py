@@ -21,7 +21,7 @@ _REFUSAL_BYTES_MAX = 300
 
 @dataclass(slots=True, kw_only=True)
 class PhaseState:
-    """The state that all connections share during one phase of a run.
+    """The state that connections share during one phase of a run: the preload or the load.
 
     Attributes:
         keys: the names of the keys.

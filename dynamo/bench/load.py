@@ -43,8 +43,8 @@ REST_S_MAX = 2.0
 class NodeSelector:
     """Decides which node a connection dials: `home` if that works, else another.
 
-    A connection that stayed with a dead node would measure nothing. One that never came back would
-    put no load on a node that has returned.
+    A connection that stayed with a dead node would measure nothing. One that never went back to
+    `home`, its first choice, would put no load on that node after it has recovered.
     """
 
     def __init__(self, *, nodes: int, home: int) -> None:
@@ -54,17 +54,17 @@ class NodeSelector:
         self._pause_s = [REST_S_MIN] * nodes
 
     def pick(self, now_s: float) -> tuple[int, float]:
-        """The node to dial next, and the time to wait before; 0 unless all nodes are pausing."""
+        """The node to dial next, and the seconds to wait first: 0 unless all are in backoff."""
         node = min(self._order, key=lambda node: max(0.0, self._paused_until_s[node] - now_s))
         return node, max(0.0, self._paused_until_s[node] - now_s)
 
     def record_failure(self, node: int, now_s: float) -> None:
-        """Pause a node that failed."""
+        """Back off from a node that failed, and double its next backoff."""
         self._paused_until_s[node] = now_s + self._pause_s[node]
         self._pause_s[node] = min(REST_S_MAX, self._pause_s[node] * 2)
 
     def record_success(self, node: int) -> None:
-        """Reset the pause of a node that answered."""
+        """Reset the backoff of a node that answered."""
         self._pause_s[node] = REST_S_MIN
 
     def should_return_home(self, node: int, now_s: float) -> bool:
@@ -73,7 +73,7 @@ class NodeSelector:
 
 
 class LoadPhase:
-    """The connections during one phase of a run."""
+    """Runs all connections during one phase of a run: the preload or the load."""
 
     def __init__(
         self, plan: BenchPlan, phases: Sequence[PhaseState], kind: type[BenchConnection]

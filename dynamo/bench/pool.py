@@ -1,7 +1,7 @@
 """Decides which idle connection gets the next request. Pure.
 
-Nodes take turns. Of a node's connections the one that was used last is taken, as in the pools of
-HTTP clients: it is still in the caches of the CPU.
+Nodes are chosen round-robin. Within a node, the most recently used connection is taken, as in the
+pools of HTTP clients: its data is still in the CPU's caches.
 """
 
 from collections import deque

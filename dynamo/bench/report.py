@@ -49,7 +49,7 @@ def to_json(plan: BenchPlan, summary: BenchSummary) -> str:
 
 
 def to_table(summary: BenchSummary) -> Group:
-    """The result as a table, followed by lines with the other figures."""
+    """The result as a table, followed by lines with totals, failures, CPU and memory."""
     table = Table(box=None, pad_edge=False, header_style="bold")
     table.add_column("")
     for title in ("ok", "failed", "ok/s"):

@@ -38,11 +38,11 @@ class BenchRequests:
         return self._read + key + self._read_end
 
     def write(self, key: bytes) -> bytes:
-        """A blind PUT of `key`."""
+        """A PUT of `key` without a causal context."""
         return self._write + key + self._write_end
 
     def write_with_context(self, key: bytes, context: bytes) -> bytes:
-        """A PUT of `key` that replaces what `context` covers."""
+        """A PUT of `key` that replaces the versions seen by the read that gave `context`."""
         return b"%b%b%b%b%b" % (self._write, key, self._context, context, self._context_end)
 
 

@@ -48,7 +48,7 @@ class BenchEnvironment:
 
 
 async def run(plan: BenchPlan, env: BenchEnvironment, pids: tuple[int, ...]) -> BenchSummary:
-    """Do the run.
+    """Run the benchmark, and return its result.
 
     Args:
         plan: its parameters.

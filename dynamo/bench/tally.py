@@ -88,7 +88,7 @@ class BenchResults:
             self.failed_by_second[int(now_s - self.start_s)] += 1
 
     def fold_samples(self) -> None:
-        """Limit the memory used. Must be called regularly."""
+        """Merge large arrays of latency samples into histograms. Call regularly to bound memory."""
         for operation in self._operations:
             if len(operation.latencies_us) > _FOLD_AT:
                 operation.fold_samples()

@@ -82,7 +82,7 @@ def server_error(answer: Answer, *, read: bool) -> ClientError | RequestError | 
         error = QuorumError(
             what, needed=int(needed), got=int(got), definite=definite, acks=acks or 0
         )
-        # The line "stored by ..." only repeats the headers in words.
+        # The body's line "stored by ..." is dropped, since the headers say the same.
         error.reason = "\n".join(line for line in more if not line.startswith("stored by"))
         if answer.status == 507:
             return out_of_space(error, error.reason)
@@ -154,7 +154,7 @@ def is_not_found(answer: Answer) -> bool:
 
 
 def has_reached_primary(answer: Answer) -> bool:
-    """False if only stand-ins answered."""
+    """Whether a primary of the key took part; False if only stand-in (fallback) nodes did."""
     return answer.headers.get(PRIMARIES) != "0"
 
 

@@ -31,7 +31,7 @@ _CHECKED_MAX = 1000
 
 
 class BucketAdmin:
-    """The part of `BucketClient` that needs no codec, and the warnings given once for a bucket."""
+    """Base of `BucketClient`: listings, queries, properties, and once-per-bucket warnings."""
 
     def __init__(self, requests: BucketRequests) -> None:
         self._requests = requests
@@ -71,10 +71,10 @@ class BucketAdmin:
     def query(
         self, field: str, first: Term, last: Term | None = None, *, timeout_s: float | None = None
     ) -> AsyncIterator[str]:
-        """The keys with the term `first` in an index, or with one from `first` to `last`.
+        """The keys whose indexed value (term) in `field` is `first`, or from `first` to `last`.
 
-        They come in the order of terms and keys, once for each term that matches. The field `$key`
-        has the keys themselves as its terms. `timeout_s` holds for each page.
+        They are sorted by term and then by key, and come once for each term that matches. The field
+        `$key` has the keys themselves as its terms. `timeout_s` applies to each page.
         """
         return Query(self._client_parts, self._path, field, first, last).keys(timeout_s)
 
@@ -153,14 +153,14 @@ class BucketAdmin:
             return False
 
     async def _is_consistent(self) -> bool:
-        """Whether the bucket is consistent; False if its properties cannot be read in time."""
+        """Whether the bucket has the property `consistent`; False if that is not read in time."""
         try:
             return (await self.properties(timeout_s=_CHECK_S)).get("consistent") is True
         except DynamoError:
             return False
 
     async def _check_resolver(self, timeout_s: float | None) -> None:
-        """Warn, once for a client and bucket, if a resolver will never see siblings."""
+        """Warn, once per client and bucket, if the bucket keeps no siblings for its resolver."""
         bucket, checked = self._requests.bucket, self._client_parts.checked
         if bucket in checked or len(checked) >= _CHECKED_MAX:
             return

@@ -19,7 +19,7 @@ from dynamo.core.receipts import Receipt, decode_receipt
 from dynamo.errors import CodecError, DynamoError
 
 OnReceipt = Callable[[Receipt], None]
-"""Called with the receipt of a request, before the request returns or raises."""
+"""Gets a request's receipt, a trace of what each replica did, before it returns or raises."""
 
 LISTING_S = 300.0
 """The default timeout of a listing, which reads every key of the bucket or of the type."""
@@ -33,7 +33,7 @@ class SharedClientState:
         timeout_s: the default limit of a request.
         endpoints: the number of endpoints.
         checked: the buckets whose resolver was checked against their properties.
-        warned: the buckets in which an update has dropped an expiry.
+        warned: the buckets for which the client has warned that `update` removed a TTL.
     """
 
     connections: Connections

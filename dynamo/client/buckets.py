@@ -1,4 +1,4 @@
-"""The client for one bucket. `single_keys.py` and `bucket_admin.py` have its plain requests."""
+"""The client for one bucket. It inherits from `single_keys.py` and `bucket_admin.py`."""
 
 import inspect
 import time
@@ -48,7 +48,7 @@ class BucketClient(SingleKeyRequests[T]):
     ) -> list[Found[T]]:
         """`get` for any number of keys, up to 1,000 a request. Returns the results in order.
 
-        `timeout_s` holds for each request. There are no sessions, request ids or receipts.
+        `timeout_s` applies to each request. Sessions, request ids and receipts are not supported.
 
         Raises:
             BulkError: some keys failed; it has the results of the others.
@@ -118,12 +118,12 @@ class BucketClient(SingleKeyRequests[T]):
                 is written if that time has passed; `ttl_s` then counts only if there is no current
                 value. Otherwise the expiry is set anew, as by `put`. If that drops an expiry, the
                 client warns once for each bucket, unless this is False or `ttl_s` is given.
-                A kept expiry moves by the time that the request takes.
-            indexes: new terms for these fields. The other entries stay, unless `change` returns a
-                `Value`.
+                A kept expiry shifts by as much as the request's latency.
+            indexes: new secondary index terms, by field. The entries of other fields stay, unless
+                `change` returns a `Value`.
             conditional: write only if the key is still as it was read, as `put` with `if_match`.
             retry_s: no new attempt begins after this time.
-            **options: for the read and for the write, each.
+            **options: apply to the read and to the write separately.
 
         Returns:
             The written value; None if nothing was written.
@@ -206,7 +206,7 @@ class BucketClient(SingleKeyRequests[T]):
         """The value of `key`; if it has none, store and return what `load()` returns.
 
         In one client, one caller at a time loads a key. The others wait up to `timeout_s` for its
-        result or its error. Other processes load for themselves, so siblings are no conflict here:
+        result or its error. Other processes may load it too, so siblings raise no `Conflict`:
         the newest is returned. The loaded value is not stored if only stand-ins answered and the
         bucket keeps no siblings, since it could hide a value that the primaries have.
         """
@@ -259,7 +259,7 @@ class BucketClient(SingleKeyRequests[T]):
         return HllKey(self._requests, key)
 
     async def _could_hide_value(self, seen: Found[T], options: UpdateOptions) -> bool:
-        """Whether a write could hide an existing value, which only stand-ins reported absent."""
+        """Whether only stand-ins said "not found", and a write could overwrite an unseen value."""
         is_unsure = not (seen.exists or seen.reached_primary)
         return is_unsure and not await self._keeps_siblings(options.get("timeout_s"))
 

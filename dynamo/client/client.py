@@ -78,9 +78,9 @@ class Client:
                 addresses that they advertise. They get the login too.
             user: for a cluster with logins. By default from the environment; "" for no login.
             password: the user's; by default DYNAMO_PASSWORD.
-            login_file: a file with `user:password` that only its owner may read, instead of both.
-            ca_file: the authority of the nodes' certificates; by default DYNAMO_CA_FILE, or those
-                of the system.
+            login_file: replaces `user` and `password`: a private file with `user:password`.
+            ca_file: the CA certificate to trust for the nodes; by default DYNAMO_CA_FILE, or else
+                the system's CAs.
 
         Raises:
             ConfigError: an endpoint is not such a URL, or there is none; `all_members` is
@@ -222,7 +222,7 @@ class Client:
         return await self._get_report("/admin/health")
 
     async def hidden_writes(self) -> JsonObject:
-        """The buckets without siblings that have hidden concurrent writes, and the remedies."""
+        """The buckets in which last-write-wins has hidden concurrent writes, and the remedies."""
         return await self._get_report("/admin/hidden-writes")
 
     async def cluster(self) -> JsonObject:
@@ -246,7 +246,7 @@ class Client:
         return await self._post("/admin/cluster/commit", {"plan": plan})
 
     async def abort_move(self) -> JsonObject:
-        """Cancel the unfinished moves. Returns the same as `cluster`.
+        """Cancel the unfinished partition moves of a rebalancing. Returns the same as `cluster`.
 
         Raises:
             Refused: nothing moves, or no majority of the members answers.
@@ -258,7 +258,7 @@ class Client:
         return await self._get_report("/admin/cluster/upgrade")
 
     async def upgrade(self) -> JsonObject:
-        """Raise the cluster's level. After that, no node can go back to an older release.
+        """Raise the cluster's feature level. After that, no node can run an older release.
 
         Raises:
             Refused: a member runs an older release, or does not answer.

@@ -18,7 +18,8 @@ def condition_headers(
 ) -> dict[str, str]:
     """The headers that say what a write replaces, and when it may be made.
 
-    A read's result brings its own context. If it found no value, the key must still have none.
+    If `if_match` is a read's result, that read's context is the default for `context`. If the read
+    found no value, the condition is that the key still has none.
 
     Raises:
         BadRequest: `if_match` names no version, or is combined with `if_none_match`.

@@ -1,6 +1,6 @@
 """Conversion between values and HTTP headers. Pure.
 
-Header names are lower case here. Texts are the sent bytes, decoded with `surrogateescape`.
+Header names are lower case here. Header values are the raw bytes, decoded with `surrogateescape`.
 """
 
 import re

@@ -31,7 +31,7 @@ class Page(NamedTuple):
     """One page of a query, in the order of terms and keys.
 
     Attributes:
-        keys: a key is there once for each of its terms that match.
+        keys: the matching keys. A key appears once for each of its terms that match.
         terms: the matching term of each key.
         continuation: asks for the next page, which may be empty; None after the last.
     """
@@ -45,7 +45,7 @@ def with_indexes(value: Value, indexes: Indexes | None) -> Value:
     """The value with these index entries, which replace its entries for the same fields.
 
     Raises:
-        BadRequest: a field has no known type, or a term would not be found again.
+        BadRequest: a field lacks `_bin` or `_int`, or a term would not survive in an HTTP header.
     """
     if indexes is None:
         return value
@@ -91,7 +91,7 @@ def _term_text(field: str, term: object) -> str:
 
 
 class Query:
-    """A query of one bucket, whose path is `bucket`."""
+    """A secondary index query of one bucket. `bucket` is the bucket's URL path."""
 
     def __init__(
         self, shared: SharedClientState, bucket: str, field: str, first: Term, last: Term | None

@@ -11,7 +11,7 @@ _OBJECT_CHARACTERS_MAX = 64 * 1024 * 1024
 
 
 class NameStream:
-    """Collects chunks and returns names as soon as they are complete.
+    """Parses a listing chunk by chunk, and yields each key or bucket name once it is complete.
 
     Attributes:
         finished: the listing is complete; it ends with an empty list.

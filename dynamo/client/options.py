@@ -13,7 +13,7 @@ class KeyOptions(TypedDict, total=False):
     """What every request for a key takes. Without an option, the bucket's property applies.
 
     Attributes:
-        sloppy_quorum: whether stand-ins count.
+        sloppy_quorum: whether stand-in (fallback) nodes count towards the quorum.
         timeout_s: the limit for all attempts together; by default the client's.
         session: a read shows at least what this session has written or read before.
         request_id: the nodes log the request under this id.
@@ -73,11 +73,11 @@ _NO_PARAMETERS = frozenset({"timeout_s", "session", "request_id"})
 
 
 def check_options(options: KeyOptions, kind: type[KeyOptions]) -> None:
-    """Check that all `options` are of this `kind`.
+    """Check that the TypedDict `kind` declares each of the `options`.
 
     Raises:
-        TypeError: one is not, as for any unknown keyword argument.
-        BadRequest: `session` is no `Session`.
+        TypeError: an option is unknown, as for any unknown keyword argument.
+        BadRequest: `session` is not a `Session`.
     """
     known = kind.__annotations__.keys()
     for name in options.keys() - known:

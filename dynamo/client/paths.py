@@ -67,7 +67,7 @@ def query_path(bucket: str, field: bytes, first: bytes, last: bytes) -> str:
     """The path of an index query. `bucket` is the bucket's path.
 
     Raises:
-        BadRequest: the last term is empty, which no path can say.
+        BadRequest: the last term is empty, which a URL path cannot express.
     """
     if not last:
         raise BadRequest("the term of a query cannot be empty")

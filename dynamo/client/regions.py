@@ -21,15 +21,15 @@ _T = TypeVar("_T")
 class RegionAdmin:
     """The regions of a cluster; this is `Client.regions`.
 
-    Each change is made in the region that is asked, and returns the status afterwards. It raises
-    `Refused` for a mistake, and changes nothing then.
+    Each method changes only the region that this client connects to, and returns the new status. An
+    invalid change raises `Refused`, and has no effect.
     """
 
     def __init__(self, shared: SharedClientState) -> None:
         self._client_parts = shared
 
     async def status(self) -> Regions:
-        """How far the other regions are behind, and what is shared with them."""
+        """The replication lag of each other region, and the buckets and channels shared with it."""
         return await self._ask(ClientRequest(method="GET", path="/admin/regions"), Regions)
 
     async def card(self, name: str, addresses: Sequence[str] = ()) -> Card:
@@ -62,8 +62,9 @@ class RegionAdmin:
         """Share a bucket type or one bucket among regions. An empty `among` ends the sharing.
 
         With `deletes="win"`, a delete in this region also removes concurrent updates of what it
-        deletes; None keeps the current setting. `even_if_paused` takes over the conditional writes
-        (`claims`) although a paused region may still decide them.
+        deletes; None keeps the current setting. `claims` names the region that decides conditional
+        writes, or is "each". `even_if_paused` lets this region take that role over although a
+        paused region may still decide them.
 
         Ending the sharing or leaving a region out can be irreversible. The `warning` of the status
         says so.

@@ -29,7 +29,7 @@ _T = TypeVar("_T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestLoad:
-    """The client requests of a node, from `/stats`.
+    """The numbers of recent client requests at a node, from `/stats`.
 
     Attributes:
         node_gets: reads that it coordinated in the last minute.
@@ -45,7 +45,7 @@ class HintUsage:
     """The space for hints on a node, from `/stats`.
 
     Attributes:
-        hints_bytes: used.
+        hints_bytes: the bytes that hints take now.
         hints_bytes_max: the limit.
         hints_refused_total: hints refused for lack of space since the node started.
     """

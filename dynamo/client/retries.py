@@ -1,12 +1,12 @@
 """The retries of one `update`, which never apply its change twice.
 
 A write whose condition has failed had no effect, so the update may read and change the key again.
-A write whose outcome is unknown may take effect at any later time, so the update must not. But in a
-consistent bucket the *same* write may be sent again: both name the version that was read, and only
-one write can replace a version. If the second succeeds, the first never will. If the second fails,
-it may have met the first, and the outcome stays unknown.
+A write whose outcome is unknown may take effect at any later time, so the update must not start
+over. But in a consistent bucket the *same* write may be sent again: both copies name the version
+that was read, and only one write can replace a version. If the second succeeds, the first never
+will. If the second fails, the first may have been the cause, and the outcome stays unknown.
 
-A write that creates its key is not sent again, since a delete between the two would let both hold.
+A write that creates its key is not sent again: with a delete in between, both copies could succeed.
 """
 
 import random
@@ -52,12 +52,13 @@ class UpdateRetries:
     async def retry_until_condition_holds(
         self, attempt: Callable[[], Awaitable[_R | ConditionFailed]]
     ) -> _R:
-        """The result of the first attempt that has not lost to another write.
+        """Repeat `attempt` until its write's condition holds, and return that attempt's result.
 
-        An attempt returns its loss. One that it raises is from the application's own function.
+        An attempt that loses to another write returns `ConditionFailed`. If it raises that error
+        instead, the error came from the application's own function, and is not retried.
 
         Raises:
-            ConditionFailed: all attempts until the deadline have lost.
+            ConditionFailed: all attempts until the deadline have lost to other writes.
         """
         while isinstance(result := await attempt(), ConditionFailed):
             if not await self._pause():
@@ -73,7 +74,7 @@ class UpdateRetries:
         send: Callable[[], Awaitable[Answer]],
         may_resend: Callable[[], Awaitable[bool]] | None,
     ) -> Answer | ConditionFailed:
-        """The answer to a write that is stored, or the loss of one that certainly had no effect.
+        """Send a write. Returns its answer, or `ConditionFailed` if it lost to another write.
 
         Raises:
             DynamoError: the write failed otherwise. Unless `definite`, it may take effect.
@@ -92,7 +93,7 @@ class UpdateRetries:
         return answer
 
     async def _resend(self, send: Callable[[], Awaitable[Answer]]) -> Answer | None:
-        """The answer if the write succeeds now. No failure tells what became of the first one."""
+        """Resend a write. Returns its answer on success, or None: the outcome is still unknown."""
         while await self._pause():
             try:
                 answer = await send()
@@ -102,7 +103,7 @@ class UpdateRetries:
         return None
 
     async def _pause(self) -> bool:
-        """Wait for a random time, so that rivals spread out. False if the deadline comes first."""
+        """Back off with jitter to spread out competing updates. False if the deadline is first."""
         self._pause_s = next_pause_s(self._pause_s, _PAUSE_S_MIN, _PAUSE_S_MAX)
         pause_s = random.uniform(0, self._pause_s)
         if time.monotonic() + pause_s >= self._deadline_s:

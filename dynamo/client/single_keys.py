@@ -72,8 +72,8 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
 
         With `if_none_match`, the key must have no value. With `if_match`, it must be as that read
         found it, or have that ETag. Of racing writes one succeeds, but outside a consistent bucket
-        a split, or a node that fails or stalls, can give two winners. In a consistent bucket
-        `context` is a condition too, and a write that names no version only creates.
+        two can, if the network is partitioned or a node fails or stalls. In a consistent bucket
+        `context` is a condition too, and a write that names no version only creates a missing key.
 
         Raises:
             ConditionFailed: the key is not as expected, and stays as it is.

@@ -9,10 +9,10 @@ from dynamo.core.buckets.property_rules import known_names
 from dynamo.core.support.typos import probably_meant_name
 
 UNDELETED: Final = "an older value may outlive the delete"
-"""What it means if a delete has reached no primary."""
+"""The warning for a delete that has reached no primary."""
 
 UNREPLACED: Final = "the write is stored, but is concurrent with any older value"
-"""The same for a put."""
+"""The warning for a put that has reached no primary."""
 
 
 class UsageWarning(UserWarning):
@@ -48,7 +48,7 @@ def why_no_siblings(properties: Mapping[str, object]) -> str | None:
 
 
 def warn_of_idle_resolver(bucket: str, properties: Mapping[str, object]) -> None:
-    """Warn if a bucket with these properties loses what its resolver was to merge."""
+    """Warn if the bucket keeps no siblings, so that its resolver is never called."""
     if not properties.get("consistent") and (reason := why_no_siblings(properties)):
         warn(
             f"the resolver of the bucket {bucket!r} is never called: the bucket has"

@@ -20,8 +20,9 @@ _T = TypeVar("_T")
 class Users:
     """The users of a cluster; this is `Client.users`.
 
-    A change returns the user, a generated `password`, and the nodes that are `unaware` of it. All
-    methods raise `Refused` if there is no such user (`status` is 404), or the change is invalid.
+    A change returns the user, any generated `password`, and in `unaware` the nodes that have not
+    confirmed the change. All methods raise `Refused` if there is no such user (`status` is 404), or
+    the change is invalid.
     """
 
     def __init__(self, shared: SharedClientState) -> None:
@@ -32,7 +33,7 @@ class Users:
         return (await self._ask(ClientRequest(method="GET", path="/admin/users"), UserList)).users
 
     async def get(self, name: str) -> UserInfo:
-        """The grants and the limit of a user."""
+        """The grants and the rate limit of a user."""
         return await self._ask(ClientRequest(method="GET", path=_path(name)), UserInfo)
 
     async def add(

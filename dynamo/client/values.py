@@ -26,7 +26,7 @@ which deletes should win must use `Found.siblings` and no resolver.
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """What a read has seen. Pass it to the write that follows from the read.
+    """A causal context: the versions that a read has seen. Pass it to the write based on it.
 
     Attributes:
         token: opaque bytes from the server.
@@ -64,8 +64,8 @@ class Found(Generic[T]):
         reached_primary: False if only stand-ins answered. They have only what was written while the
             primaries were unreachable, so a key that they do not have may exist.
         resolve: merges several values; without it, `value` raises `Conflict`.
-        codec: reads `value` and `values`.
-        ttls_s: for each sibling, the seconds left at the read; None if it does not expire.
+        codec: decodes the siblings for `value` and `values`.
+        ttls_s: each sibling's remaining TTL at the time of the read; None if it does not expire.
     """
 
     siblings: tuple[Value, ...]

@@ -1,1 +1,1 @@
-"""The subcommands of `dynamo`, one file for each family."""
+"""The subcommands of `dynamo`, one file for each group of related commands."""

@@ -1,10 +1,10 @@
 """`dynamo backup`: copies the data of a node, or of a local cluster, also while the nodes run.
 
 The copy is a directory of the same kind, so a node or `dynamo up` can start on it. It is detached
-from its original, so both can run.
+from its original, as by `dynamo detach`, so both can run as separate clusters.
 
-Snapshots of all stores are taken before the first is copied, so that they belong together
-(`core/cluster/backups.py`) however long the copying takes.
+Snapshots of all stores are taken before the first is copied, so that they are close enough in time
+to be restored together (`core/cluster/backups.py`), however long the copying takes.
 """
 
 import os

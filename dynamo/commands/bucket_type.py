@@ -52,7 +52,7 @@ class BucketTypeStatus:
     """The status of a bucket type.
 
     Attributes:
-        created: created while the cluster ran, not from the settings.
+        created: the type was created at run time, and is not defined in the settings.
         unaware: the nodes that have not confirmed the type, each with the reason.
     """
 

@@ -20,7 +20,7 @@ _SHOWN_CHARS_MAX: Final = 60
 async def get_clocks(
     target: KeyTarget, *, r: Quorum | None, as_json: bool, trace: Console | None = None
 ) -> ExitStatus:
-    """Read a key, and print what that read saw.
+    """Read a key, and print its siblings with their dots, and its vector clock.
 
     Raises:
         DynamoError: the read failed.

@@ -1,4 +1,4 @@
-"""`dynamo cluster`: plans, commits, watches and aborts changes of the members."""
+"""`dynamo cluster`: plans, commits, watches and aborts membership changes."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence

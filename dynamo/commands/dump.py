@@ -1,7 +1,7 @@
 """`dynamo dump`: writes the keys of a running cluster to a file.
 
-The pages go to FILE.partial, which gets the name FILE when it is whole and on disk. Each page says
-where the next begins, so the partial file is all that is needed to resume.
+Pages of keys are appended to FILE.partial, which is renamed to FILE when it is complete and on
+disk. Each page holds the cursor of the next, so the partial file is all that is needed to resume.
 """
 
 import asyncio

@@ -62,7 +62,7 @@ def dump_options(command: _F) -> _F:
 
 
 def selection_of(bucket_type: str | None, bucket: str | None, prefix: str | None) -> KeySelection:
-    """The keys that the options name.
+    """The selection of keys that `--type`, `--bucket` and `--prefix` describe.
 
     Raises:
         BadRequest: a name is too long.
@@ -100,7 +100,7 @@ class DumpClient(Client):
             raise BadAnswer(str(error)) from error
 
     async def restore(self, given: RestorePageRequest) -> list[Outcome]:
-        """Restore a page, and return an outcome for each key. The node may stop before the end.
+        """Restore a page of keys. Returns their outcomes, fewer if the node stopped early.
 
         Nodes before release 0.5.0 detect no conflicts, and return only a count of each outcome.
         """
@@ -122,9 +122,9 @@ class KeysInConflict(click.ClickException):
 
 
 async def explain_older_nodes(urls: list[str], path: str) -> list[str]:
-    """The URLs of the nodes whose release has the route `path`; all URLs if none has it.
+    """The URLs without those of nodes too old to have the route `path`; all URLs if all are.
 
-    Nodes differ in this during a rolling upgrade.
+    During a rolling upgrade, only some nodes may have the route.
     """
 
     async def is_older(url: str) -> bool:

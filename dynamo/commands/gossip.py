@@ -150,7 +150,7 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
     table = new_table("change", "age", *(columns or ("first", "last", "known to")))
     for by_node in [*learned.values()][-last:]:
         (origin, first), *later = by_node.items()
-        # A node has the change too if its digest equals that of a node which lists the change.
+        # A node also has the change if its gossip digest equals that of a node which lists it.
         digests = {reports[node].digest for node in by_node}
         cells = {node: "known" for node, one in reports.items() if one.digest in digests}
         cells[origin] = "first" + _learned_from_text(first)

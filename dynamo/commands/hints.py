@@ -121,7 +121,7 @@ async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, _Counts |
 
     Returns the unfinished nodes, each with its hint counts by target, or None if it did not answer.
 
-    A node is done with a target once it was seen without hints for it. Later hints do not count.
+    A node is done with a target once one poll finds no hints for it. Later hints are ignored.
     """
     clock_s = asyncio.get_running_loop().time
     began_s = clock_s()

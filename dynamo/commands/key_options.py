@@ -25,7 +25,7 @@ _UNIT_S = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 def help_examples(*lines: str) -> str:
-    """The examples below a command's help. The first character keeps click from joining lines."""
+    """The examples below a command's help. The leading backspace stops click joining lines."""
     return "\b\n" + "\n  ".join(["Examples:" if len(lines) > 1 else "Example:", *lines])
 
 

@@ -41,7 +41,8 @@ class KeyTarget:
     Attributes:
         urls: nodes to ask; if one does not answer, the next is tried.
         timeout_s: for the whole command.
-        sloppy: whether stand-ins count; None leaves this, `pr` and `pw` to the bucket.
+        sloppy: whether stand-ins count towards the quorum. If this, `pr` or `pw` is None, the
+            bucket's property applies.
     """
 
     urls: Sequence[str]
@@ -89,7 +90,7 @@ class KeyTarget:
 
 
 async def locate(target: KeyTarget, console: Console, *, as_json: bool) -> ExitStatus:
-    """Print the nodes that hold the key and those that may stand in.
+    """Print the key's primaries, and the nodes that stand in when those are unreachable.
 
     Raises:
         DynamoError: no node answers.

@@ -1,4 +1,4 @@
-"""Prints the preview of a plan and the status of a move."""
+"""Prints the preview of a membership change, and the status of a move (rebalancing)."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -15,7 +15,7 @@ _PARTITIONS_SHOWN_MAX: Final = 12
 
 
 def print_preview(preview: Preview, commit: str) -> None:
-    """Print what a plan does, and the command that begins it."""
+    """Print what a planned membership change would move, and the command that starts it."""
     headline = f"plan {preview.plan}   {preview.copies_moving} of {preview.copies} copies move"
     if preview.copies_moving:
         headline += (
@@ -29,7 +29,7 @@ def print_preview(preview: Preview, commit: str) -> None:
 
 
 def print_status(status: MoveStatus) -> None:
-    """Print the progress of a move, and any problems that need an operator."""
+    """Print the progress of rebalancing, and any problems that need an operator."""
     notes = [
         ("waits", f"for {wait.node}{held_up if wait.partitions else ''}: it {wait.reason}")
         for wait in status.waits
@@ -57,7 +57,7 @@ def print_status(status: MoveStatus) -> None:
 
 
 def progress_line(status: MoveStatus) -> str:
-    """The progress of a move, in one line."""
+    """The progress of rebalancing, in one line."""
     if not status.moves:
         return "a new n_val is not placed yet" if status.resize_due else "nothing moves"
     if not status.copies_moving:

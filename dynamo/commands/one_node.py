@@ -1,7 +1,7 @@
 """How commands learn about a cluster: they ask one node, which asks its peers.
 
-They never dial the addresses that members advertise. From here such an address may lead nowhere,
-or to another node: every machine has a 127.0.0.1:8098.
+They never connect to the addresses that members advertise. From the command's machine such an
+address may lead nowhere, or to another node: every machine has a 127.0.0.1:8098.
 """
 
 from collections.abc import AsyncIterator, Sequence

@@ -86,7 +86,7 @@ def server_message_of(refused: Refused) -> str:
 
 
 def reason_of(refused: Refused) -> str:
-    """The reason in a refusal, which Riak sends as a JSON word or as reasons by property."""
+    """The reason for a refusal, which Riak sends as a JSON string or an object by property."""
     text = server_message_of(refused)
     try:
         document = json.loads(text)
@@ -102,7 +102,7 @@ def reason_of(refused: Refused) -> str:
 
 
 def explain_refusal(refusal: str) -> str:
-    """Add the allowed values after each of Riak's codes in a refusal."""
+    """Add the allowed values after each Riak error code, such as `n_val: not_integer`."""
 
     def explained(found: re.Match[str]) -> str:
         try:

@@ -1,4 +1,4 @@
-"""Prints the status of regions and shares."""
+"""Prints the status of linked regions, and of the buckets and channels that they share."""
 
 from collections.abc import Iterator
 
@@ -42,7 +42,7 @@ def print_status(report: Regions) -> None:
 
 
 def warn_of_other_deletes(share: ShareStatus) -> None:
-    """Warn if another region is known to have a different `--deletes` for this share."""
+    """Warn if another region is known to have a different `--deletes` for a shared bucket."""
     if share.other_deletes:
         warning = (
             f"Warning: {share.name} has a different --deletes in {', '.join(share.other_deletes)}."

@@ -158,7 +158,7 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> str:
     """Read a whole dump, and describe it.
 
     Raises:
-        CodecError: it is torn or altered, or has a state that a node would refuse.
+        CodecError: it is truncated or altered, or has a key whose state a node would refuse.
     """
     header, keys, prefix, may_lack = reader.header, 0, selection.encoded_prefixes(), False
     progress, tries = ProgressLine("checking", header.partitions), ChunkOrderCheck()

@@ -122,7 +122,7 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
 
 
 async def _ask_hidden_writes(client: Client, health: Health) -> HiddenWrites:
-    """The report on hidden writes, which is asked for only if a node has some."""
+    """The report on concurrent writes hidden by last-write-wins; fetched only if there are any."""
     if not (count := sum(one.vitals.hidden_writes or 0 for one in health.nodes if one.vitals)):
         return HiddenWrites()
     try:

@@ -64,7 +64,7 @@ class NodeView:
         state: the state of the process that was started here.
         seen_up_by: the number of other nodes that can reach it.
         asked: the number of other nodes that answered.
-        load: its client requests; None if it does not answer.
+        load: its recent request counts; None if it does not answer.
         other_pid: process id of the node if its first process has ended and a user started it
             again; 0 if the process does not tell its id, None if there is no such process.
         is_removed: it has left the cluster, or was removed.

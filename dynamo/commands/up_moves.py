@@ -12,7 +12,7 @@ PROGRESS_S = 5.0
 
 
 class MoveReporter:
-    """Reports each move's plan once, then its progress, then its end."""
+    """Reports each rebalancing: its plan once, then its progress, then its end."""
 
     def __init__(self) -> None:
         self._target: dict[NodeId, int] | None = None

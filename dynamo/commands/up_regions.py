@@ -49,7 +49,7 @@ async def _run(
     delay_s: float,
     console: Console,
 ) -> int:
-    """As `run_up`, for the arguments of `run_local_regions`."""
+    """Start the regions, and report nodes that die. Stops and returns like `run_up`."""
     stopping, regions = on_stop_signals(), dict[str, LocalCluster]()
     console.print(f"starting the regions {', '.join(names)} in {data_dir}")
     async with AsyncExitStack() as running:

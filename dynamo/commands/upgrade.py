@@ -1,4 +1,4 @@
-"""`dynamo cluster upgrade`: raises the level of a cluster whose nodes all run a new version."""
+"""`dynamo cluster upgrade`: raises the feature level once all nodes run a new version."""
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence

@@ -1,7 +1,7 @@
 """Creates files with data or secrets so that only their owner can read them, under any umask.
 
-A private directory protects all that is in it. What exists already keeps its mode, which its owner
-may have chosen for a backup job; `is_readable_by_others` says whether to warn of it.
+A private directory protects all that is in it. Existing files and directories keep their mode,
+which their owner may have chosen for a backup job; `is_readable_by_others` says whether to warn.
 """
 
 import os

@@ -32,12 +32,12 @@ class NotText(ValueError):
 def encoding_of(start: bytes, named: str | None = None) -> str:
     """The encoding of a file, by its first four bytes. A byte order mark overrides `named`.
 
-    The codec leaves the mark in the text.
+    Decoding with the returned encoding leaves the byte order mark in the text.
     """
     for mark, encoding in _MARKS.items():
         if start.startswith(mark):
             return encoding
-    # Each of our formats begins with ASCII, so the zeros show the width and the byte order.
+    # Our formats all begin with ASCII, so zero bytes reveal the character width and byte order.
     if named is None:
         return json.detect_encoding(start)
     if (name := codecs.lookup(named).name) in ("utf-16", "utf-32"):

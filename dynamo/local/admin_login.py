@@ -15,12 +15,12 @@ _LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 def local_address(config: NodeConfig) -> Address:
-    """Where a node serves HTTP to its own machine."""
+    """A node's HTTP address for clients on its machine: loopback in place of a wildcard host."""
     return config.http_address._replace(host=_LOOPBACK.get(config.http_host, config.http_host))
 
 
 def local_url(config: NodeConfig) -> str:
-    """The URL for `local-admin`.
+    """The URL at which a program on the node's machine logs in as `local-admin`.
 
     It has an IP address, since clients send a password without TLS only to a host known to be
     local.

@@ -88,8 +88,8 @@ class LocalCluster:
 
         Args:
             data_dir: see `cluster_directory.py`.
-            nodes: the number of nodes; None for as many as `data_dir` has, 5 if it is new. More
-                than it has join the cluster.
+            nodes: the number of nodes; None for as many as `data_dir` has, 5 if it is new. If the
+                number is higher than it has, the additional nodes join the cluster.
             base_port: the HTTP port of n1.
             fresh: delete the data of an earlier cluster in `data_dir`.
             shared: the settings of all nodes; None for those of the last start in `data_dir`, or
@@ -144,7 +144,8 @@ class LocalCluster:
     async def start(self) -> None:
         """Start all nodes, and wait until they serve and are connected to each other.
 
-        A new cluster is also `wait_until_settled` then. In an old one, partitions may be moving.
+        For a new cluster it also calls `wait_until_settled`. In an existing one, partitions may
+        still be moving when it returns.
 
         Raises:
             ConfigError: the port numbers get too high, or the stored settings are invalid.
@@ -203,9 +204,9 @@ class LocalCluster:
                 await wait_until_connected(node, {peer.node_id for peer in serving})
 
     async def wait_until_settled(self, timeout_s: float = SETTLED_S_MAX) -> None:
-        """Wait until nothing moves, leaving nodes have ended, and all that serve are members.
+        """Wait until rebalancing is done, leaving nodes are gone, and serving nodes are members.
 
-        Nodes with `join = "ask"` may go on waiting.
+        Nodes with `join = "ask"` need not have become members.
 
         Raises:
             StartupError: not in time; the text says what is missing.
@@ -213,7 +214,7 @@ class LocalCluster:
         why = "no node answered"
         try:
             async with asyncio.timeout(timeout_s):
-                while why := await self._why_unsettled():  # noqa: ASYNC110  of other processes
+                while why := await self._why_unsettled():  # noqa: ASYNC110  polls the nodes
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
             raise StartupError(f"the cluster is not settled after {timeout_s:g} s: {why}") from None

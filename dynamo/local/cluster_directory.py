@@ -6,7 +6,7 @@
     data_dir/n1/data/         its data
     data_dir/dynamo-up.toml   the settings shared by all nodes, as last given
     data_dir/members.json     exists once nodes were added or removed; see `_ClusterHistory`
-    data_dir/certs/           with admin.login, of a secure cluster; see `security.py`
+    data_dir/certs/           only in a secure cluster, as is admin.login; see `security.py`
 
 The node processes inherit the locked file. The lock is released when all of them have ended, in any
 way, so it cannot be stale like a process id in a file.
@@ -46,7 +46,7 @@ _NAME: Final = r"n[1-9][0-9]{0,3}"
 
 
 class _ClusterHistory(msgspec.Struct, frozen=True):
-    """The facts about a cluster that cannot be derived from its nodes' directories.
+    """What must be remembered about a cluster, since its nodes' directories do not show it.
 
     Attributes:
         founders: the number of nodes at the first start, from which the default `n_val` follows.
@@ -136,7 +136,7 @@ class ClusterDirectory:
         self.node_ids += node_ids
 
     def note_removed(self, node_ids: Iterable[str]) -> None:
-        """Never start these nodes again. Their files stay.
+        """Record these nodes as removed, so that they are never started again. Their files stay.
 
         Raises:
             StartupError: the directory is not writable.

@@ -30,7 +30,7 @@ def running_clusters(under: Path = Path()) -> list[Path]:
 
 
 def running_cluster(under: Path = Path()) -> Path | None:
-    """The directory of the one running cluster (`running_clusters`); None if there is none.
+    """The directory of the only cluster that `running_clusters` finds; None if it finds none.
 
     Raises:
         ConfigError: there are several.

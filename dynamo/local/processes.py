@@ -25,7 +25,7 @@ _PORTS: Final = ("http_port", "rpc_port", "redis_port", "link_port")
 
 
 class MachineProcess(NamedTuple):
-    """Identifies a process as `number` (from 1) of the `among` processes of its machine."""
+    """One of a machine's node processes: `number` counts from 1, and `among` is their total."""
 
     number: int
     among: int

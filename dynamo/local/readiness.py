@@ -1,6 +1,6 @@
 """Checks whether the nodes of a local cluster are connected and have finished rebalancing.
 
-Nodes are asked one after the other, so that the questions take little of the CPU that they need.
+Nodes are asked one after the other, so that polling takes little CPU away from them.
 """
 
 import asyncio

@@ -1,8 +1,8 @@
 """Several local clusters that are linked as regions, for `dynamo up --regions`.
 
 Each region has a directory named after it, and ports `PORTS_APART` above the previous region's. Its
-peer ports are followed by its link ports, and then by the ports of the `DelayProxy` proxies in
-front of those.
+peer ports are followed by its link ports, on which it listens for other regions, and then by the
+ports of the `DelayProxy` proxies in front of the link ports.
 """
 
 import asyncio
@@ -130,12 +130,12 @@ async def run_local_regions(
     cluster: Callable[..., LocalCluster],
     distance: DelayProxy,
 ) -> AsyncIterator[dict[str, LocalCluster]]:
-    """Start and link regions, and stop them at the end. Shares from earlier runs remain.
+    """Start and link regions, and stop them at the end. Buckets shared earlier stay shared.
 
-    `cluster` is `LocalCluster`, with all arguments but the directory, `base_port` and `adjust`.
+    `cluster` is a `LocalCluster` factory that takes only the directory, `base_port` and `adjust`.
 
     Raises:
-        DynamoError: a cluster does not start, or refuses the card of another.
+        DynamoError: a cluster does not start, or refuses to link with another.
     """
     _make_directory(data_dir)
     async with AsyncExitStack() as running:

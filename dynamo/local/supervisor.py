@@ -1,7 +1,7 @@
 """Runs a node for each core of a machine, and restarts those that exit (`processes.py`).
 
-Each is a `dynamo serve` of its own that reads the same settings. They share the supervisor's
-standard error, and end with it, also if it is killed.
+Each node is a separate `dynamo serve` process that reads the same settings. They write to the
+supervisor's standard error, and exit when the supervisor does, even if it is killed.
 """
 
 import asyncio

@@ -3,11 +3,11 @@
 A visitor's browser can reach the nodes in its network, and any page can make it send requests.
 Browsers add headers that a page cannot forge:
 
-    Sec-Fetch-Site   whether the page belongs to the site that is asked. Over plain HTTP browsers
-                     send it only to their own machine
-    Origin, Referer  the site of the page; it must be the one that is asked
-    Host             the name that was asked for. The owner of a page can let its name resolve to
-                     this machine (DNS rebinding), and the other headers look right then
+    Sec-Fetch-Site   whether the page is of the same site as the request's target. Over plain HTTP
+                     browsers send it only to their own machine
+    Origin, Referer  the site of the page; it must be the request's target
+    Host             the target's host name. The owner of a page can let its name resolve to this
+                     machine (DNS rebinding), and the other headers look right then
 
 Clients other than browsers send only `Host`. It is checked only on a node that listens on loopback,
 because only then are all of the node's host names known.

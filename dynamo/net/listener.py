@@ -1,12 +1,12 @@
 """Accepts connections, plain or with TLS on one port.
 
-The event loop's own server is not suitable. uvloop accepts one connection in each turn of the loop,
+The event loop's own server is not suitable. uvloop accepts one connection per event loop iteration,
 which is a few dozen a second on an overloaded node: new clients would wait unanswered instead of
 being refused. And a closed server resets connections that it has not accepted, whose clients may
 have sent a write already. Nor does it say why a TLS handshake failed.
 
-A port with a certificate tells the two kinds apart by the first byte, so that clients and nodes can
-change to TLS one by one.
+A port with a certificate tells TLS from plain connections by the first byte, so that clients and
+nodes can change to TLS one by one.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from dynamo.net.ports import bind_all
 log = logging.getLogger(__name__)
 
 AT_ONCE_MAX: Final = 256
-"""Connections accepted in one turn of the loop."""
+"""The most connections accepted in one event loop iteration."""
 
 PAUSE_S = 1.0
 """How long accepting pauses after the system has run out of file descriptors or memory."""
@@ -36,7 +36,7 @@ FIRST_BYTE_S = 3.0
 TLS_HANDSHAKE_S_MAX = 5.0
 
 TLS_SHUTDOWN_S_MAX: Final = 60.0
-"""How long the other end may take to read the rest once a connection is closed."""
+"""How long the other end may take to read the remaining data after a TLS connection is closed."""
 
 _KEEPALIVE: Final = {
     "TCP_KEEPIDLE": 120,
@@ -44,8 +44,11 @@ _KEEPALIVE: Final = {
     "TCP_KEEPINTVL": 20,
     "TCP_KEEPCNT": 3,
 }
-"""Finds a dead client after three minutes, where the system's default takes two hours. The probes
-also keep an idle connection known to NAT gateways, which drop it after four minutes or more."""
+"""TCP keepalive settings that detect a dead client in three minutes, not the default two hours.
+
+The probes also keep an idle connection known to NAT gateways, which drop it after four minutes or
+more.
+"""
 
 _TLS_HANDSHAKE: Final = b"\x16"
 _LOG_PAUSE_S: Final = 60.0
@@ -54,7 +57,7 @@ _OUT_OF_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS,
 
 
 class Listener:
-    """Listens, and gives each connection a protocol.
+    """Listens on a port, and attaches a new `asyncio.Protocol` to each accepted connection.
 
     Attributes:
         sockets: one for each address of the host.
@@ -70,7 +73,7 @@ class Listener:
         self.sockets: list[socket.socket] = []
         self._protocol = protocol
         self._backlog = backlog
-        # A rejected connection keeps its file descriptor for up to four turns of the event loop.
+        # A rejected connection keeps its file descriptor for up to four event loop iterations.
         self._at_once_max = max(min(AT_ONCE_MAX, backlog // 4), 1)
         self._loop = asyncio.get_running_loop()
         self._setup_tasks: set[asyncio.Task[None]] = set()
@@ -164,7 +167,7 @@ class Listener:
                 log.warning("a TLS handshake failed", extra={"address": host, "reason": why})
 
     async def _first_byte(self, client: socket.socket) -> bytes:
-        """The first byte, which stays unread; empty if none comes."""
+        """Peek at the client's first byte without consuming it; empty if none comes in time."""
         spoke = asyncio.Event()
         self._silent_clients.add(spoke)
         self._loop.add_reader(client.fileno(), spoke.set)

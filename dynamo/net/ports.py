@@ -54,8 +54,8 @@ class Port(NamedTuple):
     Attributes:
         address: host and port.
         purpose: who connects to it.
-        host_setting: where users change the host.
-        port_setting: where users change the port.
+        host_setting: the setting or option that sets the host.
+        port_setting: the setting or option that sets the port.
     """
 
     address: Address

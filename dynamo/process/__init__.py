@@ -1,1 +1,1 @@
-"""What a process needs of its system: log, signals, standard streams, limits, private files."""
+"""What a process needs of its system: log, signals, standard streams, limits."""

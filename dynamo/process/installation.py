@@ -1,4 +1,4 @@
-"""The commands that run this installation, and that add an extra from its origin (PEP 610)."""
+"""Command lines to run this installation, or add a pip extra from the same source (PEP 610)."""
 
 import json
 import shlex
@@ -25,7 +25,7 @@ def dynamo_command() -> tuple[str, ...]:
 
 
 def install_command_for_extra(extra: str) -> str:
-    """The command line that installs an extra, and leaves the version as it is."""
+    """The command line that installs an optional pip extra without changing this version."""
     try:
         installed = metadata.distribution(_DISTRIBUTION)
     except metadata.PackageNotFoundError:  # it runs from a checkout

@@ -13,7 +13,7 @@ FILES_MIN: Final = 32
 """A node without peers and clients has about 20 files open."""
 
 THREADS_MIN: Final = 12
-"""Threads for the disk, the output, compression, and the event loop's own look-ups."""
+"""The threads that a node needs: for disk, output, compression, and the event loop's look-ups."""
 
 
 def require_sufficient_limits(config: NodeConfig) -> None:
@@ -52,13 +52,13 @@ def limit_warnings(config: NodeConfig) -> Iterator[str]:
 
 
 def _limit_if_below(kind: int, wanted: int) -> int | None:
-    """The limit of this kind, if it is less than wanted."""
+    """The soft limit of the resource `kind` if it is below `wanted`; else None."""
     soft, _ = resource.getrlimit(kind)
     return soft if soft != resource.RLIM_INFINITY and soft < wanted else None
 
 
 def _can_start(count: int) -> bool:
-    """Whether `count` threads start. This tries, since other processes may share the limit."""
+    """Whether `count` threads can start. It starts them, as other processes may share the limit."""
     done = threading.Event()
     started = []
     try:

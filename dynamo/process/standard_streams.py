@@ -1,4 +1,4 @@
-"""Standard input, output and error of a node. They may be closed, full, stalled, or no pipes."""
+"""Standard input, output and error of a node. Each may be closed, full, stalled or a file."""
 
 import asyncio
 import atexit
@@ -29,7 +29,8 @@ _INPUT_BYTES = 2**16
 def open_missing_streams() -> None:
     """Open the null device in place of closed streams.
 
-    Otherwise the next opened files would get their numbers, and libraries would print into them.
+    Otherwise the next opened files would get descriptors 0 to 2, and libraries would print into
+    them.
     """
     for number, name in enumerate(("stdin", "stdout", "stderr")):
         try:

@@ -105,7 +105,7 @@ def _node_settings(path: Path, tables: Mapping[str, _Raw]) -> Settings:
 
 
 def load_shared(path: Path) -> Settings:
-    """Settings shared by several nodes. The caller must replace those in `OWN`.
+    """Read settings shared by several nodes. The caller must fill in the per-node ones (`OWN`).
 
     Raises:
         ConfigError: the file cannot be read, a setting is wrong, or one of `OWN` is given.
@@ -191,7 +191,7 @@ def parse_seed(text: str) -> Seed:
 
 
 def read_toml(path: Path) -> tuple[str, dict[str, object]]:
-    """The text of a file as an editor saved it, and its content. Raises `ConfigError`."""
+    """A TOML file's text, in whatever Unicode encoding, and its tables. Raises `ConfigError`."""
     try:
         with path.open("rb") as file:
             text = read_text(file)

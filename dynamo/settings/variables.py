@@ -77,7 +77,7 @@ def parse_variable(variable: str, text: str) -> object:
     """Parse a variable into its setting's type; return the text unchanged if that fails.
 
     Raises:
-        ConfigError: it has bytes that are no text.
+        ConfigError: the value is not valid UTF-8.
     """
     if text.encode(errors="replace").decode() != text:
         raise ConfigError(f"the variable {variable} is not UTF-8 text")
@@ -99,7 +99,7 @@ def check_data_dir(environment: Mapping[str, str], directory: Path) -> None:
     """Refuse a new, empty data directory if DYNAMO_DATA_DIR has stray quotes or the like.
 
     Raises:
-        ConfigError: the variable was probably meant to name another, and this one is not in use.
+        ConfigError: the variable looks mistyped, and the directory it names is missing or empty.
     """
     variable = f"{_PREFIX}DATA_DIR"
     if warning := _warning_about(variable, environment.get(variable, "")):
@@ -122,8 +122,8 @@ def _warning_about(variable: str, text: str) -> str:
 def variable_warnings(environment: Mapping[str, str]) -> Iterator[str]:
     """Warnings about `DYNAMO_` variables that are unknown, ignored, or look mistyped.
 
-    They are no errors, because other programs set such names too, and a cluster may be running with
-    a zone that has quotes in its name.
+    They are not errors, because other programs set such names too, and a running cluster may
+    already depend on an odd value, such as a zone name with quotes.
     """
     for name in VARIABLES:
         text = environment.get(name, "")

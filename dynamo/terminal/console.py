@@ -23,8 +23,8 @@ def plain_console(*, stderr: bool = False, fitted: bool = False) -> Console:
 
     Args:
         stderr: print to standard error.
-        fitted: fit tables to the terminal, as a display that is redrawn needs it. This cuts their
-            cells short, and an address or a number with it.
+        fitted: fit tables to the terminal's width, which a live display needs. This may truncate
+            cells, including addresses and numbers.
     """
     return _EscapingConsole(
         file=unescaped_stream(sys.stderr if stderr else sys.stdout),

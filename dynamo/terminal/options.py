@@ -173,7 +173,7 @@ def credentials() -> CredentialOptions:
 
 
 def repeated_options() -> list[str]:
-    """The options with which another command asks the same nodes. They have no password."""
+    """This command's connection options, to repeat in a suggested command. Never a password."""
     ctx = click.get_current_context(silent=True)
     words: list[str] = ctx.meta.get(_TYPED, []) if ctx else []
     return words

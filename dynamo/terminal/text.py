@@ -1,4 +1,4 @@
-"""Keeps users' text from controlling a terminal.
+"""Escapes control characters in users' text, so that they cannot control a terminal.
 
 Names, content types, values and the messages that quote them may hold escape sequences, which
 could hide output, or write to the clipboard. So whatever a command writes to a terminal is escaped
@@ -32,12 +32,12 @@ def escape_terminal_output() -> None:
 
 
 def unescaped_stream(stream: TextIO) -> TextIO:
-    """The terminal behind a standard stream, for a program's own control sequences."""
+    """The stream without its escaping wrapper, for the program's own control sequences."""
     return stream.terminal if isinstance(stream, _GuardedTerminal) else stream
 
 
 class _GuardedTerminal(io.TextIOWrapper):
-    """A terminal that only shows text, whether it is given text or bytes."""
+    """Wraps a terminal, and escapes control characters in both text and bytes written to it."""
 
     def __init__(self, terminal: TextIO) -> None:
         escaping: Any = _EscapingStream(terminal)

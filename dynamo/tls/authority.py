@@ -30,7 +30,7 @@ NODE_LIFE: Final = timedelta(days=800)
 
 CA_LIFE: Final = timedelta(days=3650)
 
-_GRACE: Final = timedelta(days=1)  # for clocks that are behind
+_GRACE: Final = timedelta(days=1)  # certificates are backdated, for clocks that are behind
 LOOPBACK: Final = ("localhost", "127.0.0.1", "::1")
 _PUBLIC_MODE: Final = 0o644
 _PEM: Final = serialization.Encoding.PEM
@@ -42,7 +42,7 @@ class Authority:
     Attributes:
         cluster: its name.
         is_new: the authority was made just now.
-        replaced_until: if its certificate was renewed just now, when the former one expires.
+        replaced_until: the expiry of the previous CA certificate, if it was renewed just now.
     """
 
     def __init__(self, directory: Path, cluster: str | None, now: datetime) -> None:
@@ -168,7 +168,7 @@ class Authority:
 
 
 def hosts_in(certs_dir: Path) -> list[str]:
-    """The hosts in the certificate of a node; none if it has none. Raises as `Authority`."""
+    """The hosts in a node's certificate; empty without a certificate. Raises like `Authority`."""
     path = certs_dir / NODE_FILE
     if not path.exists():
         return []
@@ -181,7 +181,7 @@ def hosts_in(certs_dir: Path) -> list[str]:
 
 
 def host_name(host: str) -> x509.GeneralName:
-    """A host as a certificate names it.
+    """A host as a subject alternative name of a certificate: an IP address or a DNS name.
 
     Raises:
         ConfigError: it is neither an IP address nor a host name.

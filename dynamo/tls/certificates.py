@@ -1,6 +1,6 @@
 """The certificates that a node runs with. They are read again whenever their files change.
 
-New files replace the old ones only if those who accept the old ones will accept them too.
+New files replace the old ones only if peers and clients that accept the old will accept the new.
 Connections that are open keep the certificate that they began with.
 """
 

@@ -1,4 +1,4 @@
-"""Reads the chain of a certificate from PEM files: when it is valid, and who vouches for it."""
+"""Reads the chain of a certificate from PEM files: its issuers, and when it is valid."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -46,7 +46,7 @@ def public_keys_of(certificates: Sequence[x509.Certificate]) -> frozenset[bytes]
 
 
 def to_pem(certificates: Sequence[x509.Certificate]) -> str:
-    """Some certificates as text, each once."""
+    """The certificates as PEM text, without duplicates."""
     return "".join(one.public_bytes(Encoding.PEM).decode() for one in dict.fromkeys(certificates))
 
 
@@ -59,9 +59,9 @@ def parse_pem(pem: str) -> list[x509.Certificate]:
 
 
 def with_renewals(known_pem: str, offered_pem: str) -> str:
-    """The known authorities, each replaced by its renewal if one is offered.
+    """The known CA certificates, each replaced by its renewal if `offered_pem` has one.
 
-    A renewal has the same name and key, ends later, and was signed by one of these authorities. So
+    A renewal has the same name and key, expires later, and was signed by one of the known CAs. So
     it lets nobody issue certificates who could not before.
     """
     known = parse_pem(known_pem)

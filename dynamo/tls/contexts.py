@@ -22,7 +22,7 @@ _SEPARATE_FILES: Final = ("tls.crt", "tls.key", "ca.crt")
 
 
 class CertificateFiles(NamedTuple):
-    """Where a certificate is. `key` may be the same file; only `certs_dir` has an `authority`."""
+    """The files of a certificate. `key` may be the same file; only `certs_dir` has a CA file."""
 
     certificate: Path
     key: Path
@@ -34,10 +34,10 @@ class PresentedCertificate(NamedTuple):
 
     Attributes:
         file: where it was read from.
-        valid_from_s: with `valid_until_s`, when it and its issuers are valid, in Unix time.
+        valid_from_s: the start of the period in which it and its issuers are valid, in Unix time.
         valid_until_s: the end of that period.
         vouching: the public keys of its chain.
-        trusted: the public keys of the authorities that the node trusts with it.
+        trusted: the public keys of the CAs in the accompanying CA file, which the node trusts.
         issuers: those authorities and the intermediate ones in its file, in PEM.
     """
 

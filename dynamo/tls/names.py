@@ -1,4 +1,4 @@
-"""The files of a node's certificate, and the name by which that certificate proves the node.
+"""The files of a node's certificate, and the URI by which that certificate identifies the node.
 
 Nodes are dialled by id, also through proxies, so a peer is checked by this name and never by its
 address.
@@ -26,7 +26,7 @@ def uri_in(certificate: Mapping[str, Any]) -> str:
 
 
 def proven_uri(transport: asyncio.BaseTransport) -> str | None:
-    """The name that the other end of a connection has proven; None without TLS."""
+    """The node URI in the verified certificate of a connection's other end; None without TLS."""
     if transport.get_extra_info("ssl_object") is None:
         return None
     return uri_in(transport.get_extra_info("peercert") or {})

@@ -1,8 +1,9 @@
-"""TLS between regions. A node shows its own certificate, and trusts the authorities on the cards.
+"""TLS between regions. A node presents its own certificate, and trusts the other regions' CAs.
 
-One context trusts them all, and those of replaced cards too. So it is checked afterwards which
-card's authority has issued a certificate: otherwise one region could speak in the name of another.
-Nothing here reads a file; `certificates.py` does, and has checked what is used.
+Each region publishes its certificate authority (CA) and addresses in a *card*. One TLS context
+trusts the CAs of all cards, including replaced ones. So after the handshake the node checks which
+card's CA has issued the peer's certificate: otherwise one region could impersonate another.
+Nothing here reads a file: `certificates.py` reads and validates the node's certificates.
 """
 
 import asyncio
@@ -20,7 +21,7 @@ class RegionTrust:
     """Provides TLS contexts that trust the certificate authorities of other regions.
 
     Attributes:
-        cards: returns the cards of the regions that are trusted.
+        cards: returns the card (name, CA and addresses) of each trusted region.
     """
 
     def __init__(self, certificates: Certificates) -> None:
@@ -34,7 +35,7 @@ class RegionTrust:
         return self._certificates.contexts.shown["certs_dir"].issuers
 
     def context(self, *, is_server: bool) -> ssl.SSLContext:
-        """The context for the next connection, with the current certificate, trusting all cards."""
+        """The TLS context for the next connection: current certificate, all regions' CAs."""
         contexts = self._certificates.contexts
         if contexts is not self._contexts:
             self._contexts, self._trusted = contexts, set()
@@ -46,7 +47,7 @@ class RegionTrust:
         return contexts.of_regions[is_server]
 
     def proven_names(self, transport: asyncio.BaseTransport) -> str | None:
-        """`REGION/NODE` for each region that vouches for the other end; None without TLS."""
+        """`REGION/NODE` for each region whose CA issued the peer's certificate; None if no TLS."""
         from dynamo.tls import chains  # slow to import
 
         if (uri := proven_uri(transport)) is None:
@@ -63,7 +64,7 @@ class RegionTrust:
 
 
 def renewed_authority(card: Card, offered: str) -> str:
-    """The authority of a card, with the renewals among some certificates in PEM."""
+    """A region's CA certificates in PEM, each replaced by its renewal if `offered` has one."""
     from dynamo.tls import chains  # slow to import
 
     renewed = chains.with_renewals(card.authority, offered[:AUTHORITY_CHARS_MAX])

@@ -1,8 +1,8 @@
 """Sends any number of keys as bulk requests, one page after the other, and collects each result.
 
-As with single requests, a key that fails definitely is tried at the next endpoint, and a write of
-unknown outcome is never sent again. After a request that failed as a whole no further one is sent,
-since each would wait for its timeout.
+A page is the keys of one request. As with single requests, a key whose failure certainly had no
+effect is tried at the next endpoint, and a write of unknown outcome is never sent again. Once a
+whole request has failed, no further one is sent, since each would wait for its timeout.
 """
 
 import time
@@ -53,9 +53,9 @@ class BulkOperation(Generic[_Given, _Done]):
     """The parts of a bulk call that differ between get, put and delete.
 
     Attributes:
-        kind: of the options that it takes.
-        encode: the name and the JSON of what the caller gave; raises `BadRequest`.
-        decode: the result of a key that did not fail.
+        kind: the TypedDict that lists the options it takes.
+        encode: turns one of the caller's items into its key and its JSON; raises `BadRequest`.
+        decode: turns the server's result for a successful key into the caller's result.
         send_singly: the single request for a value that is too large for a bulk request.
     """
 

@@ -31,7 +31,7 @@ class Put(NamedTuple):
 
     Attributes:
         value: as for `put`.
-        context: of a read; the write replaces what that showed.
+        context: the context of an earlier read; the write replaces the values that read returned.
         ttl_s: overrides the `ttl_s` of the call.
         indexes: as for `put`.
     """

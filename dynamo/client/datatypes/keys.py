@@ -3,7 +3,7 @@
 Like any write, an update goes to the next endpoint only if it certainly had no effect. A repeated
 increment would count twice, so after an error that is not `definite` the application decides.
 
-A removal takes away what one read has shown, and spares concurrent adds. The caller passes the
+A removal undoes only the adds that one read saw, not concurrent ones. The caller passes the
 context of that read, or the client reads first.
 """
 
@@ -64,11 +64,11 @@ class Fetched(Generic[_V]):
     Attributes:
         value: all concurrent updates merged; 0 or empty if the key does not exist.
         exists: False if it was never written, was deleted or has expired.
-        context: of a set or map; pass it to a removal that follows from this read.
+        context: the causal context of a set or map; pass it to a removal based on this read.
         ttl_s: the seconds until the key expires; None if it does not.
         reached_primary: see `Found`.
         count: the key's total number of members or fields, if `value` has only some.
-        continuation: pass it to `page` for the next one; None after the last.
+        continuation: pass it to `page` to get the next page; None after the last.
     """
 
     value: _V
@@ -311,7 +311,7 @@ class MapKey(CollectionKey[dict[str, Any]]):
 
         For example `{"name": "Alice", "admin": True, "visits": Increment(1), "tags":
         Members(add=["new"]), "address": {"city": "Oslo"}, "phone": None}`. None removes a field.
-        Removals take away what `context` has seen, or what a read sees now.
+        Removals undo the updates that `context` covers. Without it, the client reads the key first.
         """
         operation = map_operation(changes)
         if context is None and has_removals(changes):
@@ -323,7 +323,7 @@ class MapKey(CollectionKey[dict[str, Any]]):
 def _warn_if_only_stand_ins(fetched: Fetched[_V], consequence: str) -> Fetched[_V]:
     """Return `fetched`, after a warning if only stand-ins answered.
 
-    For methods whose result has no `has_reached_primary`.
+    For methods whose own result has no `reached_primary` field to tell the caller.
     """
     if not fetched.reached_primary:
         warn_of_stand_ins(consequence)

@@ -56,7 +56,7 @@ def map_operation(changes: Changes, *, may_remove: bool = True) -> JsonObject:
     """The JSON that changes a map; empty if it changes nothing.
 
     Args:
-        changes: by field.
+        changes: the change for each field, by its name.
         may_remove: False leaves out all removals, for a key that has nothing to remove.
 
     Raises:

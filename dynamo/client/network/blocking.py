@@ -51,7 +51,7 @@ def iterate_blocking(items: AsyncIterator[_R]) -> Iterator[_R]:
 class BlockingConnections:
     """Connections for all threads of a process. They open at the first request, also after `close`.
 
-    A forked process starts a thread of its own, and leaves what it inherited alone.
+    A forked process starts its own background thread, and never touches its parent's connections.
     """
 
     def __init__(self, connect: Callable[[], Transport]) -> None:

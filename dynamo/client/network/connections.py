@@ -43,10 +43,10 @@ class Connections(Protocol):
         """See `Transport.stream`."""
 
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:
-        """The result that another task or thread sets; raises TimeoutError if it is too late."""
+        """Wait for a future that another task or thread sets. Raises TimeoutError on timeout."""
 
     async def sleep(self, pause_s: float) -> None:
-        """Let the caller pause."""
+        """Sleep for `pause_s` seconds, asynchronously or by blocking the thread."""
 
 
 @dataclass(slots=True)

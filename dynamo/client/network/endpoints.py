@@ -1,4 +1,4 @@
-"""Decides which endpoint to try next: in turn, but those that failed come last. Pure."""
+"""Decides which endpoint to try next: round-robin, but those that failed come last. Pure."""
 
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,13 +1,13 @@
 """Failover: tries the endpoints one after the other until one answers, within one deadline.
 
 After a failure, a request is sent to the next endpoint only if it may be repeated, like a read, or
-if the failure is definite. A write of unknown outcome may have been applied, and sending it again
-would create a concurrent write. Nor is a write sent again for which the nodes have no free space.
+if it certainly had no effect. A write of unknown outcome may have been applied, and sending it
+again would create a concurrent write. Nor is a write sent again if the nodes have no free space.
 
 A slow answer looks like a dead endpoint at first, so an endpoint that is silent for `PATIENCE_S` is
-pinged. If it does not answer the ping either, a read goes to the next endpoint. A write cannot do
-so once it is sent, so it is sent only to an endpoint that has just answered. With any number of
-silent endpoints, a request takes less than one second longer.
+pinged. If it does not answer the ping either, a read goes to the next endpoint. A write cannot move
+on once it is sent, so it is sent only to an endpoint that has just answered. However many endpoints
+are silent, they delay a request by less than one second.
 """
 
 import asyncio

@@ -1,11 +1,12 @@
 """Chooses the endpoints that are primaries of a key, so that no node has to forward the request.
 
-Each request for an object names the epoch of the placement that the client knows, 0 at first. A
-node that knows a later one says so in its answer, and only then is the placement fetched, in the
-background. So no request waits for it, and a server without placements is never asked for one.
+The placement says which nodes hold each partition, and its epoch is its version number. Each
+request for an object names the epoch that the client knows, 0 at first. A node that knows a later
+one says so in its answer, and only then is the placement fetched, in the background. So no request
+waits for it, and a server without placements is never asked for one.
 
-An endpoint belongs to the member that advertises its address. One that is spelled differently, or
-is a proxy, is asked which node it is.
+Endpoints are matched to nodes by the addresses that the nodes advertise. An endpoint without a
+match, such as another name for the host or a proxy, is asked which node it is.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.errors import ConfigError, DynamoError
 
 FETCH_PAUSE_S = 1.0
-"""The least time between two renewals of the placement."""
+"""The least time between two refreshes of the client's copy of the placement."""
 
 FETCH_RETRY_S = 10.0
 """The pause before an endpoint that gave no placement is asked again."""
@@ -30,7 +31,7 @@ _EPOCH_DIGITS_MAX = 20
 
 
 class ClientRouter:
-    """The placement as one client knows it. Must be created in a running event loop."""
+    """Maps keys to their primaries' URLs, by a cached placement. Create it in a running loop."""
 
     def __init__(
         self,

@@ -52,7 +52,7 @@ class Call(Generic[_R]):
         self._is_abandoned = False
 
     def begin(self, work: Work[_R], transport: Transport) -> "asyncio.Future[_R] | None":
-        """Start the work, in the thread; None if the caller has given up already."""
+        """Start the work as a task, on the background thread; None if the caller has given up."""
         if not self._is_abandoned:
             self._task = asyncio.ensure_future(work(transport))
             self._task.add_done_callback(lambda _: self._done.set())
@@ -85,7 +85,7 @@ class Worker:
     """A thread with an event loop and a transport.
 
     Attributes:
-        is_running: whether it takes work.
+        is_running: whether the thread is up and accepts work.
     """
 
     def __init__(self, connect: Callable[[], Transport]) -> None:

@@ -1,4 +1,4 @@
-"""`dynamo prepare`: its options, its one question, and the steps that it prints."""
+"""`dynamo prepare`: its options, its prompt for the partition count, and the advice it prints."""
 
 import os
 import shlex

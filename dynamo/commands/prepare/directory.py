@@ -41,11 +41,11 @@ _SCRIPT_MODE: Final = 0o700
 
 @dataclass
 class WrittenFiles:
-    """What a run has written.
+    """What one run of `dynamo prepare` has written.
 
     Attributes:
         nodes: the nodes whose folders were created.
-        files: the shared files that are new or changed.
+        files: the new or changed files that belong to no node, such as HAProxy's.
         edited: files left unchanged because a user edited them. Each has a FILE.new beside it.
     """
 
@@ -56,7 +56,7 @@ class WrittenFiles:
 
 @contextmanager
 def open_deployment(directory: Path) -> Iterator[Deployment | None]:
-    """The cluster in a directory, locked against other runs; None if it is absent or empty."""
+    """Lock the directory against other runs, and yield its deployment; None if absent or empty."""
     if not directory.exists():
         yield None
         return
@@ -105,7 +105,7 @@ def create(directory: Path, site: Deployment) -> WrittenFiles:
 
 
 def update(directory: Path, before: Deployment, site: Deployment) -> WrittenFiles:
-    """Add the folders of new nodes, and renew the shared files. Raises as `create`."""
+    """Add the folders of new nodes, and regenerate the shared files. Raises like `create`."""
     old = [node for node in site.nodes if node in before.nodes]
     new = [node for node in site.nodes if node not in before.nodes]
     if taken := [node for node in new if os.path.lexists(directory / node)]:

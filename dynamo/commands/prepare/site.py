@@ -35,7 +35,7 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
         name: of the cluster.
         fixed: `partitions` and the ports, which only the first run chooses.
         nodes: by id, the oldest first.
-        named: how many ids were given out. A cluster never accepts an id again.
+        named: how many node ids were ever assigned. A removed node's id cannot be reused.
         balancers: the hosts of the load balancers.
         digests: by path, the SHA-256 of each shared file as it was last generated.
     """

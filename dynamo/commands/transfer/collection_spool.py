@@ -1,7 +1,8 @@
 """Spools a large collection to a temporary SQLite file, and builds its chunks for an import.
 
-An import builds the tries itself. In sorted order that takes a few microseconds for each member,
-and the key appears at once with its head, as in a restore.
+A large collection is stored in tries (prefix trees) of chunks, which the import builds itself. In
+sorted order that takes a few microseconds for each member. As in a restore, the whole key appears
+at once, when the record that points to the trie roots is stored.
 """
 
 import sqlite3
@@ -109,7 +110,7 @@ class SpooledCollection:
 
     @_as_storage_error()
     def build_tries(self, dot: Dot, now_ms: int) -> TrieRoots:
-        """Build the collection's tries, as if the single update `dot` had added all members."""
+        """Build the collection's tries, as if one write, with the id `dot`, added all members."""
 
         def node(value: bytes) -> ContentNode:
             if self.kind is Kind.ZSET:
@@ -129,7 +130,7 @@ class SpooledCollection:
         return TrieRoots(members, index, dot)
 
     def chunks(self, roots: Iterable[ChunkId]) -> Iterator[bytes]:
-        """The encoded chunks of tries that were built, parents first."""
+        """The encoded chunks below these trie roots from `build_tries`, parents first."""
         waiting = list(roots)
         with _as_storage_error():
             while waiting:

@@ -25,11 +25,11 @@ _DATATYPE: Final = "application/riak_"
 
 
 class Destination:
-    """The bucket of an import.
+    """The bucket that an import writes to, with its properties and limits.
 
     Attributes:
-        is_redis: values become keys of Redis clients.
-        ttl_s: the bucket's own; 0 if it has none, or if that cannot be read.
+        is_redis: values are stored as Redis keys, not as plain objects.
+        ttl_s: the bucket's default TTL; 0 if it has none, or if that cannot be read.
     """
 
     def __init__(
@@ -65,7 +65,7 @@ class Destination:
         """Validate each entry against the bucket's limits, and convert it for Redis if needed.
 
         Raises:
-            BadLine: the bucket would not keep one whole, or its clients could not read it.
+            BadLine: the bucket cannot store an entry in full, or its clients could not read it.
         """
         for entry in entries:
             try:

@@ -1,6 +1,7 @@
 """Reads all keys of a bucket: it lists them first, and then reads them in bulk requests.
 
-Both ask only primaries. Stand-ins would answer too, but lack what was written before an outage.
+The listing and the reads ask only primaries, since stand-ins lack what was written before an
+outage.
 """
 
 import itertools
@@ -61,10 +62,10 @@ def may_have_ttl(bucket: SyncBucketClient) -> bool:
 def read_spooled_values(
     spool: IO[bytes], bucket: SyncBucketClient, database: TransferClient | None, retry_s: float
 ) -> Iterator[tuple[bytes, Found]]:
-    """Read the keys of `spool_keys`. `database` is for a bucket of Redis clients.
+    """Read the value of each key that `spool_keys` spooled. `database` is set for Redis keys.
 
     Raises:
-        DynamoError: one cannot be read.
+        DynamoError: a key cannot be read.
     """
     read = partial(bucket.get_each, sloppy_quorum=False)
     for keys in read_spooled_keys(spool):

@@ -1,4 +1,4 @@
-"""Opens the file of an import or export, and reads one in either format."""
+"""Opens the file of an import or export, and parses an import file as JSON Lines or CSV."""
 
 import contextlib
 import io
@@ -30,7 +30,7 @@ def read_entries(
 ) -> Iterator[ImportEntry]:
     """Parse the entries of a file. If `form` is None, the first line decides the format.
 
-    `is_redis` says that they are for Redis clients, who have no null.
+    With `is_redis`, `note` gets a warning about a JSON null, since Redis has no null value.
 
     Raises:
         BadLine: a line cannot be imported.

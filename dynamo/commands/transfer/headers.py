@@ -25,7 +25,7 @@ class HeaderRow(NamedTuple):
     """A header row.
 
     Attributes:
-        names: "" for a column without one.
+        names: the column names; "" for an unnamed column.
     """
 
     line: int
@@ -53,7 +53,7 @@ def find_header(
     """The header, and the lines below it.
 
     Raises:
-        BadLine: there is none.
+        BadLine: no header is found.
     """
     ahead, titles = _LookaheadBuffer(lines), list[Line]()
     for position, (number, line) in enumerate(
@@ -85,7 +85,7 @@ def given_header(lines: Iterator[Line], names: Sequence[str]) -> tuple[HeaderRow
     """A header for a file without one, and all its lines. The first row shows the separator.
 
     Raises:
-        BadLine: no separator gives it as many cells, or several do.
+        BadLine: no separator splits the first row into one cell for each name, or several do.
     """
     ahead = _LookaheadBuffer(lines)
     number, _ = next(ahead.lines(0))

@@ -1,7 +1,7 @@
 """Stores the entries of a file: reads each page of keys, and writes with the contexts it read.
 
-So an import replaces only what it has seen, and a write at the same time becomes a sibling. Pages
-overlap in time unless they share a key, which makes the lines of one key take effect in order.
+So an import replaces only what it has seen, and a concurrent write becomes a sibling. Pages are
+stored in parallel, except those that share a key, so the lines of one key take effect in order.
 
 Redis keys have no causal contexts. Each is stored by one update, which replaces or creates the key.
 A large collection is stored by `large_keys.py`.

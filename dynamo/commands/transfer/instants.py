@@ -35,7 +35,7 @@ def parse_timestamp_s(given: str | float) -> float:
     """The Unix time that a file names; infinite for "never".
 
     Raises:
-        ValueError: it is not plainly an instant.
+        ValueError: the text is not an unambiguous point in time.
     """
     text = str(given).strip()
     if text.lower() in _NEVER:

@@ -1,7 +1,7 @@
 """Records as JSON Lines (https://jsonlines.org): one object on each line.
 
-A line of many small things would take many times its size as Python objects. So a long one is
-decoded only in the fields that are asked for, and a value stays text.
+A line with many small JSON items would take many times its size as Python objects. So in a long
+line only the fields that are needed are decoded, and the record's value is kept as JSON text.
 """
 
 import functools
@@ -46,10 +46,10 @@ def read_json_lines(
 ) -> Iterator[tuple[int, Record]]:
     """The records with the numbers of their lines. Empty lines are skipped.
 
-    `note_null` is told of the first null that would become a string of Redis clients.
+    `note_null` gets a warning about the first JSON null that would become the Redis string "null".
 
     Raises:
-        BadLine: one is no such record.
+        BadLine: a line is not a valid record.
     """
     for number, line in lines:
         if not (text := line.lstrip(MARK).strip()):

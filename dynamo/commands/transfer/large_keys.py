@@ -1,4 +1,4 @@
-"""Reads a large collection in pages, and stores one as a restore does: chunks, then the head."""
+"""Reads a large collection in pages, and stores one as a restore does: chunks, then the root."""
 
 import asyncio
 import secrets
@@ -60,7 +60,7 @@ class LargeKeyTransfer:
         self._retry_s = retry_s
 
     def has_same_members(self, key: bytes, collection: SpooledCollection) -> bool:
-        """Whether a key of Redis clients has exactly these members."""
+        """Whether the Redis key `key` in the cluster has exactly the members of `collection`."""
         try:
             held = spool_collection(
                 page for page in self._redis_pages(key) if not isinstance(page, bytes)

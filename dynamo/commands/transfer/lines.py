@@ -45,7 +45,7 @@ def lines_of(file: io.BufferedReader, encoding: str | None) -> Iterator[Line]:
     """The numbered lines of a file, which is left open. A byte order mark overrides `encoding`.
 
     Raises:
-        BadLine: one is too long, or not of the encoding.
+        BadLine: a line is too long, or cannot be decoded.
     """
     number = 0
     try:

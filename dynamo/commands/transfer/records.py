@@ -41,10 +41,10 @@ class Record(ValueItem):
     """One value with its key. It has the fields of a bulk request, and these:
 
     Attributes:
-        expires_at: an instant, so that a value lives no longer for having been exported.
+        expires_at: an absolute time, so that export and import do not extend a value's life.
         siblings: if the key has several, their number. Their records follow each other.
         deleted: this sibling is a tombstone.
-        object: in a Redis database too, it is a plain object, which only HTTP clients read.
+        object: store it as a plain object, which only HTTP clients read, even in a Redis database.
         parts: if its collection is too large for one record, the number of its records. They
             follow each other, and the expiry of the first counts.
     """
@@ -72,7 +72,7 @@ class ImportedValue(msgspec.Struct, frozen=True):
 
     Attributes:
         ttl_s: 0 if it never expires.
-        redis: what it is stored as, if it is for Redis clients. `Destination` decides that.
+        redis: the value in Redis form, if `Destination` decides to store it as a Redis key.
         large: all members, if `value` has only the first part of them.
     """
 
@@ -96,7 +96,7 @@ def entries_of(records: Iterable[tuple[int, Record]]) -> Iterator[ImportEntry]:
     """Check records, and join those that are siblings.
 
     Raises:
-        BadLine: one cannot be stored, or siblings are missing.
+        BadLine: a record cannot be stored, or siblings are missing.
     """
     entry, count, size_bytes = ImportEntry(0, b"", []), 0, 0
     rest = iter(records)
@@ -171,10 +171,11 @@ def records_of(
     """A record for each sibling that a read has just shown.
 
     Args:
-        key: that was read.
-        found: by that read.
+        key: the key that was read.
+        found: the result of that read.
         now_s: the Unix time.
-        says_never: the bucket may have a TTL, which a record without an expiry would get.
+        says_never: mark values without an expiry with `ttl_s` 0, since the bucket may have a
+            default TTL that an import would give them.
         is_redis: the bucket is a Redis database.
     """
     text, binary = encode_text_or_binary(key)
@@ -195,7 +196,7 @@ def records_of(
 def split_into_part_records(
     records: Iterable[Record], parts: Iterable[tuple[int, Value]]
 ) -> Iterator[Record]:
-    """The records of a key, with the parts of a large collection in the place of its summary."""
+    """A key's records, with a large collection's size summary replaced by a record per part."""
     for record in records:
         if record.content_type != SUMMARY_TYPE:
             yield record

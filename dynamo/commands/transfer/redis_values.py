@@ -1,8 +1,9 @@
 r"""Converts Redis values to and from the values of exported records.
 
-A record has them as HTTP shows them: a string as it is, any other as JSON, with a content
-type that says which. But HTTP shows a byte that is no UTF-8 as the text `\xff`, which a member may
-also contain. So an export writes that byte as `\udcff`, and a backslash before `xff` as `\u005c`.
+A record holds a value as the HTTP API shows it: a string unchanged, and a collection as JSON, with
+a content type that names its kind. But HTTP shows a byte that is not UTF-8 as text such as `\xff`,
+which a member may also contain literally. To tell the two apart, an export writes that byte as
+`\udcff`, and a literal backslash before `xff` as `\u005c`.
 """
 
 import json
@@ -68,7 +69,7 @@ def as_redis_value(value: Value) -> RedisValue:
     """The inverse of `as_record_value`. A value of any other content type is a string.
 
     Raises:
-        BadRequest: no key of Redis clients can hold it.
+        BadRequest: the value cannot be stored as a Redis key.
     """
     if _has_metadata(value):
         raise BadRequest("a Redis key has no metadata: remove it, or give --objects")

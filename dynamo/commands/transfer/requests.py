@@ -1,4 +1,4 @@
-"""The requests of `core/bulk/transfers.py`: the limits of a bucket, and keys of Redis clients.
+"""Reads a bucket's limits, and reads and writes Redis keys (see `core/bulk/transfers.py`).
 
 Each call runs an event loop of its own, so any thread can make it.
 """
@@ -46,7 +46,7 @@ class TransferClient:
         return DumpClient(self._urls, self._login)
 
     def cluster_ms(self) -> int:
-        """The cluster's time."""
+        """The cluster's current time in milliseconds, as a node reports it."""
         if (limits := self.read_limits()) is None or not limits.time_ms:
             raise Unsupported("these nodes take no large collections", definite=True)
         return limits.time_ms

@@ -1,4 +1,4 @@
-"""Retries the keys of a bulk request whose errors are definite and may be temporary."""
+"""Retries the keys of a bulk request that failed without effect, for a reason that may pass."""
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -14,7 +14,7 @@ _WRITTEN: Final = (ImportOutcome.NEW, ImportOutcome.REPLACED, ImportOutcome.RESO
 
 
 class TransferSummary:
-    """Counts outcomes.
+    """Counts the outcomes of an import's entries, and describes them for the user.
 
     Attributes:
         total: entries so far.

@@ -1,6 +1,6 @@
 """Records as CSV (RFC 4180), and tables as people, spreadsheets and databases save them.
 
-Cells are always text: `007` and `1,5` stay as they are written. Each row that is skipped is named.
+Cells are always text: `007` and `1,5` stay as they are written. Skipped rows are reported.
 """
 
 import itertools
@@ -83,10 +83,10 @@ def read_table(
     """The records with the numbers of their lines.
 
     Args:
-        lines: of the file.
+        lines: the file's lines.
         layout: None if the columns are those of an export.
-        columns: their names, if the file has no header.
-        note: is told of text that is skipped, and of a doubtful end.
+        columns: the column names, if the file has no header.
+        note: gets a message about text that is skipped, and if the file may be cut off.
 
     Raises:
         BadLine: there is no header, or a row does not fit it.
@@ -268,8 +268,8 @@ def _record(row: dict[str, str], separator: str) -> Record:
 
 # -- spreadsheets --------------------------------------------------------------------------------
 # A cell that would become a formula, a number or a date is written with an apostrophe before it,
-# as OWASP advises against CSV injection. So is one that has apostrophes there already, which makes
-# it possible to take exactly that one away.
+# as OWASP advises against CSV injection. If such a cell already begins with apostrophes, it gets
+# one more, so that an import can always remove exactly one.
 
 _MONTH: Final = r"(?:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]{0,6}"
 

@@ -41,11 +41,11 @@ class Shard(NamedTuple):
 
 @dataclass
 class Topology:
-    """What a source consists of.
+    """The Redis servers that an import reads from, and any problems found with them.
 
     Attributes:
-        name: for messages.
-        gaps: each says why the shards lack data.
+        name: describes the source in messages.
+        gaps: one message for each reason why the shards lack data, such as a lagging replica.
         warnings: each says what could not be checked.
         runs: the `run_id` of each shard, which changes when its server restarts.
     """

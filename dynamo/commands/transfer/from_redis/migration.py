@@ -86,7 +86,7 @@ class KeysByReason:
 
 
 class Migration:
-    """Moves the keys of one source."""
+    """Checks, copies and compares the keys of one source Redis."""
 
     def __init__(
         self,
@@ -104,7 +104,7 @@ class Migration:
         self._retry_s = retry_s
 
     def dry_run(self, name: str) -> int:
-        """The dry run. Returns how many keys cannot be imported, or only in part."""
+        """Check all source keys. Returns how many cannot be imported, or only in part."""
         unfit, sketches, partly, count = KeysByReason(), KeysByReason(), KeysByReason(), 0
         for database, entries in self._databases("checking", unfit, partly):
             for entry in entries:
@@ -121,7 +121,7 @@ class Migration:
         return unfit.count + partly.count
 
     def copy_keys(self) -> None:
-        """The import. It stops after a page in which a key has failed."""
+        """Copy the source's keys into the cluster. Stops after a page in which a key has failed."""
         summary = TransferSummary(0)
         try:
             for database, entries in self._databases("importing", KeysByReason(), KeysByReason()):
@@ -134,7 +134,7 @@ class Migration:
                 _say(line)
 
     def compare_keys(self, *, allows_unfit: bool) -> int:
-        """The comparison. Returns how many source keys are missing or different in the cluster."""
+        """Compare source and cluster. Returns how many source keys are missing or different."""
         differing, further, equal = KeysByReason(), KeysByReason(), 0
         unfit, partly = (KeysByReason(), KeysByReason()) if allows_unfit else (differing, differing)
         for database, entries in self._databases("comparing", unfit, partly):
@@ -167,9 +167,10 @@ class Migration:
     def _databases(
         self, doing: str, unfit: KeysByReason, partly: KeysByReason
     ) -> Iterator[tuple[int, Iterator[ImportEntry]]]:
-        """The entries of each database.
+        """Each source database's number, with its keys as import entries.
 
-        Keys that cannot move go to `unfit` instead. Those that lose a part also go to `partly`.
+        Keys that cannot be imported are counted in `unfit` instead. Hashes that would lose the
+        expiries of their fields are yielded, and also counted in `partly`.
         """
         total, counted = self._total or 1, itertools.count(1)
         progress = ProgressLine(doing, total)

@@ -1,6 +1,6 @@
 """A connection to one Redis server. Whatever goes wrong on it becomes a `SourceError`.
 
-A server may repeat the arguments of AUTH, whole or in part. So its answer to AUTH is never shown.
+A server's reply to AUTH may echo the password, whole or in part, so that reply is never shown.
 """
 
 import ssl

@@ -1,6 +1,6 @@
 """Reads the keys of a source's shards, a few at a time. It only reads, and takes no snapshot.
 
-Sizes are asked for before values, so a key that is too large to move is never loaded. A collection
+Sizes are fetched before values, so a key that is too large to import is never loaded. A collection
 of many members or bytes is scanned into a temporary file.
 """
 

@@ -1,7 +1,8 @@
 """Parses the URL of `--from`, as applications and hosting providers write it.
 
-It takes the address, the login and TLS from the URL. An option is used, or named in a warning or
-an error. No message shows a value, because any text in a mistyped URL may be part of a password.
+It takes the address, the login and TLS from the URL. No option is ignored silently: each is used,
+or named in a warning or an error. No message shows an option's value, because any text in a
+mistyped URL may be part of a password.
 """
 
 import os
@@ -49,10 +50,10 @@ class RedisUrl:
 
     Attributes:
         address: of the server, or the path of its Unix socket.
-        database: None for all.
+        database: the number of the database to read; None for all.
         logins: to be tried in turn.
         sentinel_login: None if a Sentinel has no login of its own.
-        master: the name by which a Sentinel knows it; "" if none is given.
+        master: the name by which a Sentinel knows the master; "" if none is given.
         options: arguments for the connections of redis-py.
         warnings: about the options that have no effect.
     """
