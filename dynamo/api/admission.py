@@ -26,7 +26,7 @@ An idle loop lags by 0.2 ms, even on a machine with three times as many busy pro
 """
 
 IN_FLIGHT_MIN: Final = 64
-"""This many requests are always admitted: one loop turn and one disk flush serve them all."""
+"""This many are always admitted: one event loop iteration and one disk flush serve them all."""
 
 BURST_QUEUES: Final = 2
 """An overload counts as a burst for this many times `queue_s_max`."""
@@ -37,7 +37,7 @@ BURST_MIN: Final = 1024
 STOOD_STILL_S: Final = 1.0
 """A longer gap between two lag samples means that the process was paused; it is ignored."""
 
-_LATE_S_MAX: Final = 4 * LATE_S  # caps each sample, so one long turn is not an overload
+_LATE_S_MAX: Final = 4 * LATE_S  # caps each sample, so one slow loop iteration is not an overload
 _LAG_WINDOW_S: Final = 0.4
 _RATE_WINDOW_S: Final = 1.0
 

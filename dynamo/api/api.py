@@ -34,7 +34,7 @@ from dynamo.process.ticks import until_tick_s
 from dynamo.tls.certificates import Certificates
 
 _LARGEST_AT_ONCE_MIN: Final = 4
-"""The memory limit holds at least this many objects of the largest size."""
+"""`Api.memory_bytes_max` is large enough for at least this many objects of the largest size."""
 
 _IDLE_TICK_S: Final = 0.5
 
@@ -51,10 +51,10 @@ class Api:
         pops: pops that name several keys, or block.
         scripts: the Lua scripts that Redis clients have loaded.
         pubsub: publish and subscribe.
-        buckets: properties, types and lists.
-        keys: runs the key requests of a request for many keys.
-        queries: finds keys by their names and terms.
-        cluster: changes of the members and of the level.
+        buckets: bucket properties, bucket types, and listings of keys and buckets.
+        keys: runs the single-key requests that make up a multi-key request.
+        queries: finds keys by their names or their secondary index terms.
+        cluster: changes of the members and of the feature level.
         regions: links with other regions, and shares buckets with them.
         admin: reports for operators.
         readiness: whether load balancers should send clients here.
@@ -151,7 +151,7 @@ class Api:
         return self._node.cluster_ms()
 
     def answer_memory(self) -> AnswerMemory:
-        """A new, empty reservation within the limit of `large_answers`."""
+        """A new, empty memory reservation that counts against the limit of `large_answers`."""
         return AnswerMemory(self.large_answers, self.memory_bytes_max)
 
     def start(self) -> None:

@@ -1,4 +1,4 @@
-"""Changes of a cluster: of its members, and of its level."""
+"""Changes of a cluster: of its members, and of its feature level."""
 
 from dynamo.api.expiry import dormant_ttl_warnings
 from dynamo.core.cluster.levels import UpgradeStatus
@@ -10,8 +10,8 @@ class ClusterService:
     """The operator's requests that change the cluster.
 
     Attributes:
-        plans: previews, begins and gives up changes of the members.
-        removal: removes a node without a plan.
+        plans: previews, begins and aborts membership changes, with their rebalancing.
+        removal: removes a node without a rebalancing plan.
     """
 
     def __init__(self, node: Node) -> None:

@@ -14,7 +14,7 @@ from dynamo.errors import ConditionFailed
 
 
 def condition_for_key(key: Key, condition: Condition) -> Condition:
-    """A client's condition, in which the context of another key names no version."""
+    """A client's condition for `key`. A context that was read from another key becomes empty."""
     if condition.if_not_modified is None:
         return condition
     return replace(condition, if_not_modified=dict(context_for_key(key, condition.if_not_modified)))

@@ -34,7 +34,8 @@ class DatabaseService:
     Listings take time in proportion to the number of keys, up to `request_timeout_s`.
 
     Attributes:
-        counts: the keys of each database, as of the last `count`; None or missing if not known.
+        counts: the key count of each database, as of the last `refresh_key_counts`; None or missing
+            if not known.
     """
 
     def __init__(
@@ -53,8 +54,8 @@ class DatabaseService:
 
         Raises:
             NotReady: the node has not joined yet.
-            LevelTooLow: the cluster is at level 1.
-            BadRequest: the cluster has made a type of this name for something else.
+            LevelTooLow: the cluster is at feature level 1.
+            BadRequest: the cluster has its own bucket type `redis`, which is inactive or sloppy.
         """
         node = self._node
         if not node.is_serving:
@@ -83,9 +84,9 @@ class DatabaseService:
     ) -> tuple[int, list[bytes]]:
         """Scan whole partitions from `cursor` on. Returns (next cursor, names that `select` kept).
 
-        A cursor is the number of a partition, so any node can go on with it; after the last comes
-        0. The scan ends when it has looked at `count` keys; None for all. It looks only at those
-        that begin with `prefix`, and so covers more partitions.
+        A cursor is the number of a partition, so any node can continue from it; after the last
+        partition it is 0. The scan ends when it has looked at `count` keys; None means all. Only
+        keys that begin with `prefix` count, so a scan with a prefix covers more partitions.
         """
         partitions, deadline_s = self._node.view.ring.partitions, self._clock_s() + self._timeout_s
         found: list[bytes] = []
@@ -148,8 +149,8 @@ class DatabaseService:
         """Remove all keys; see `Flusher.flush`.
 
         A database that accepts writes on both sides of a network partition is flushed even if nodes
-        are unreachable: the reachable keys are deleted one by one. Below level 4, all databases are
-        flushed that way.
+        are unreachable: the reachable keys are deleted one by one. Below feature level 4, all
+        databases are flushed that way.
         """
         node = self._node
         if node.view.level < Feature.FLUSH.level:
@@ -216,9 +217,9 @@ class DatabaseService:
     async def run_steps(
         self, steps: Sequence[Step], deadline_s: float, memory: AnswerMemory | None = None
     ) -> list[Outcome]:
-        """Run the steps, and return the outcome of each step's first operation.
+        """Run single-key reads and updates. Returns the outcome of each one's first operation.
 
-        Raises if any step fails.
+        Raises if any of them fails.
         """
         done = await self._operations.run(steps, deadline_s - self._clock_s(), memory)
         if (failure := combined_error_of(steps, done)) is not None:

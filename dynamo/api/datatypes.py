@@ -47,7 +47,7 @@ class DatatypeView(NamedTuple):
 
     Attributes:
         content: None if the key is missing, deleted or expired, or if it was not requested.
-        seen: all dots of the key.
+        seen: the key's version vector, which covers all its dots.
         left_ms: the time until it expires; None if it does not.
         is_from_stand_ins: no primary has answered, so older updates may be missing.
         selected: the members that the query selected, if `content` does not have all. If they were
@@ -124,7 +124,7 @@ class DatatypeService:
         return bool(linearizable) and key[:2] in linearizable
 
     def require_strict_quorums(self, key: Key) -> None:
-        """Raise unless the cluster's level and the key's database allow linearizable reads."""
+        """Raise unless the feature level and the key's database allow linearizable reads."""
         self._node.view.require_feature(Feature.ORDERING, "linearizable_reads")
         if key[:2] not in self._node.modes.ordered:
             raise BadRequest(f"linearizable_reads {NEEDS_ORDER}; set that property to false")
@@ -180,7 +180,7 @@ class DatatypeService:
         *,
         return_content: bool = False,
     ) -> DatatypeView:
-        """Apply all operations or none, at any primary. A TTL of the request or bucket restarts.
+        """Apply all operations or none, at any primary. A request or bucket TTL starts anew.
 
         Raises:
             NotPresent: something that must exist is missing.
@@ -258,7 +258,7 @@ def _update_quorums(
 def _only_overwrites(operation: Operation, level: int) -> bool:
     """Whether an operation only overwrites, and so needs no ordering.
 
-    At level 2 a concurrent update can drop an expiry, so setting an expiry does not qualify.
+    At feature level 2 a concurrent update can drop an expiry, so setting one does not qualify.
     """
     return is_plain_set(operation) and (
         level >= Feature.MERGED_EXPIRY.level or not has_absolute_expiry(operation)

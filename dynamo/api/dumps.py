@@ -31,7 +31,7 @@ from dynamo.node.node import Node
 AT_WORK_MAX: Final = 8
 """The most concurrent dump and restore requests at a node.
 
-Each request holds a page in memory. A `dynamo dump` or `restore_page` sends one request at a time.
+Each request holds a page in memory. `dynamo dump` and `dynamo restore` send one request at a time.
 """
 
 
@@ -91,7 +91,7 @@ class DumpService:
             return await self._node.dump_reader.read_page(wanted)
 
     async def prepare_restore(self, asked: RestorePreparation) -> RestoreNotes:
-        """Make the types and properties that the keys of a dump need.
+        """Create the bucket types and set the bucket properties that the keys of a dump need.
 
         Raises:
             LevelTooLow: the dump may hold what this cluster cannot store.

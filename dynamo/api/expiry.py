@@ -12,12 +12,12 @@ WARNINGS_MAX = 20
 def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> int | None:
     """The expiry time for a write that begins now; None if its value does not expire.
 
-    At level 1 the TTL of a bucket has no effect, because releases of that level store it but ignore
-    it.
+    At feature level 1 the TTL of a bucket has no effect, because releases of that level store it
+    but ignore it.
 
     Raises:
         BadRequest: the request has a jitter, and there is no TTL.
-        LevelTooLow: the request has a TTL, and the cluster is at level 1.
+        LevelTooLow: the request has a TTL, and the cluster is at feature level 1.
         NotReady: there is a TTL, and the clock is not synchronised.
     """
     ttl_s, jitter = properties.default_lifetime
@@ -36,7 +36,7 @@ def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> 
 
 
 def dormant_ttl_warnings(node: Node) -> list[str]:
-    """A warning for each type or bucket whose stored TTL will take effect with level 2."""
+    """A warning for each type or bucket whose stored TTL will take effect at feature level 2."""
     if node.view.level >= Feature.EXPIRY.level:
         return []
     warning_lines = [

@@ -24,7 +24,7 @@ from dynamo.node.requests.key_request import KeyRequest as KeyRequest
 _T = TypeVar("_T")
 
 Work: TypeAlias = KeyRequest[_T] | Coroutine[Any, Any, _T]
-"""Awaitable work: a single key request, or a coroutine for work that needs a task."""
+"""Awaitable work: a request for one key, or a coroutine for work that needs an asyncio task."""
 
 Join: TypeAlias = Callable[[AnyUpdateRequest, Iterator[int], float], AnyUpdateRequest]
 """Groups an update with the following updates of its key, as `UpdateGrouper.combine_updates` does.
@@ -72,7 +72,7 @@ class MultiKeyRunner:
             work: makes the request for an index of `keys`, given the seconds left. It is called
                 just before that request starts.
             timeout_s: one timeout for all keys together. Work that has not begun in time fails
-                definitely.
+                with a `definite` error: it had no effect.
             is_read: whether an index is a read. Consecutive reads of a key share one result.
             order: required if work may raise `PipelineOrderViolation`, by pushing or publishing too
                 early. Such work is retried once the earlier requests have ended.

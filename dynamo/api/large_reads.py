@@ -1,4 +1,4 @@
-"""Reads of large values: a bound on how many run at once, and their decoding in steps.
+"""Reads of large values: limits how many run at once, and decodes them piece by piece.
 
 A read holds its value until the other replicas have answered, so dozens at once would hold all
 those values in memory. The size of a value is known only after it was read or stored once, so keys

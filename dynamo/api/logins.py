@@ -1,6 +1,6 @@
 """Checks logins, grants and rate limits, for all front ends.
 
-A front end calls `check` before each request, with what the client sent and what its table says the
+A front end calls `check` before each request, with the client's credentials and the permissions the
 request needs. Nothing is remembered for a connection, so a revocation holds from the next request.
 
     logins = "off"        only requests that manage users are checked

@@ -51,7 +51,7 @@ class PutResult(NamedTuple):
     Attributes:
         view: the object after the write, if the client asked for that.
         left_ms: the time until the value expires; None if it does not.
-        is_from_stand_ins: no primary has taken part, so the write has not met their values.
+        is_from_stand_ins: no primary has taken part, so the primaries may hold other values.
     """
 
     view: ObjectView | None = None
@@ -104,7 +104,7 @@ class ObjectService:
 
         Raises:
             BadRequest: the token is malformed.
-            LevelTooLow: the cluster is at level 1.
+            LevelTooLow: the cluster is at feature level 1.
         """
         self._node.view.require_feature(Feature.SESSION_TOKENS)
         return SessionState.from_token(tokens)
@@ -169,7 +169,7 @@ class ObjectService:
                 self._key_hash_for(request.key),
             )
         if view.expired and self._properties(*request.key[:2]).consistent:
-            # The key's coordinator has found it alive, and only that clock counts.
+            # The key's coordinator found the value unexpired, and only its time counts.
             [(_, value)] = visible_values(request.state, request.conflicts)
             last_ms, key_hash = (value.expires_at_ms or 0) - 1, self._key_hash_for(request.key)
             view = view_of(request.state, request.conflicts, lambda: last_ms, key_hash=key_hash)

@@ -44,7 +44,7 @@ Step: TypeAlias = tuple[Key, Sequence[Operation]]
 
 
 Done: TypeAlias = Sequence[Outcome] | DynamoError
-"""The result of a step: an outcome for each operation, or its error."""
+"""The result of one key's read or update (`Step`): an outcome for each operation, or an error."""
 
 
 class OperationRunner:
@@ -76,7 +76,7 @@ class OperationRunner:
         memory: AnswerMemory | None,
         order: PipelineOrder | None = None,
     ) -> list[Done]:
-        """Run all steps as `MultiKeyRunner.run_requests` does.
+        """Run all these reads and updates, as `MultiKeyRunner.run_requests` does.
 
         An overloaded node begins none of them.
         """
@@ -223,7 +223,7 @@ class OperationRunner:
 
 
 def is_read(operations: Sequence[Operation]) -> bool:
-    """Whether a step with these operations is a read."""
+    """Whether these operations on a key are all reads."""
     if len(operations) == 1:
         return type(operations[0]) is ReadKey
     return all(type(operation) is ReadKey for operation in operations)
@@ -258,9 +258,9 @@ def _defer_announcements(operations: Sequence[Operation]) -> Sequence[Operation]
 
 
 def combined_error_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | None:
-    """One error for the steps that make up a client's request; None if all succeeded.
+    """One error for the reads and updates that make up a client's request; None if all succeeded.
 
-    The error is `definite` only if none of the steps can have had an effect.
+    The error is `definite` only if none of them can have had an effect.
     """
     errors = [one for one in done if isinstance(one, DynamoError)]
     if not errors:
@@ -276,7 +276,7 @@ def combined_error_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoErro
 
 
 def _decoded_bytes(content: Content, seen: ReadResult, stored_bytes: int) -> int:
-    """About the memory that a read holds. Of a large collection, only the selected members."""
+    """Estimate the memory of a read. Of a large collection, only the selected members count."""
     if seen.answers is None or not is_chunked(content.root):
         return stored_bytes + _MEMBER_BYTES * len(content.root.children)
     members = (member for selected in seen.answers.values() for member in selected.members)

@@ -26,7 +26,7 @@ ATTEMPTS_S: Final = 60.0
 HASHES_MAX: Final = 16
 """The most slow password hashes that may be queued for the hashing thread."""
 
-_REMEMBERED_MAX: Final = 8192  # twice the passwords that can be valid at one time
+_REMEMBERED_MAX: Final = 8192  # twice the number of passwords that can be valid at one time
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")

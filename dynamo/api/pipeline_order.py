@@ -5,7 +5,7 @@ run concurrently, so a worker could pop 7 before `job:7` exists. The LPUSH there
 SET, and fails without effect if the SET fails.
 
 Whether a script pushes or publishes is not known beforehand. So a script is tried at once. If it
-does either, that attempt has no effect, and the script runs again in its turn.
+does either, that attempt has no effect, and the script runs again after the earlier requests.
 """
 
 from collections.abc import Sequence
@@ -28,8 +28,8 @@ def withheld_error() -> DynamoError:
 class PipelineOrder:
     """Decides when each key request of a pipeline, given by its index, may push or publish.
 
-    A key request has its turn when all earlier ones have ended, and the other key requests of its
-    MULTI have ended or wait for their own turns.
+    A key request may do so when all earlier ones have ended, and the other key requests of its
+    MULTI have ended or are themselves waiting to push or publish.
     """
 
     def __init__(self, ends: Sequence[int]) -> None:

@@ -34,7 +34,7 @@ class Recipient(NamedTuple):
 
 
 class PubSub:
-    """The cluster's channels. The cost of matching and delivery is added to the argument `work`."""
+    """The cluster's pub/sub channels. Methods add their CPU cost to their argument `work`."""
 
     def __init__(self, node: Node, logins: LoginChecker) -> None:
         self._node = node

@@ -14,7 +14,7 @@ from dynamo.core.queries.term_patterns import TermPattern
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
 
-# Matching costs (row bytes * pattern items); this much is one `WorkBudget` step.
+# A match costs (row bytes * pattern items). This much of that cost is one `WorkBudget` step.
 _MATCHED_PER_STEP: Final = 128
 
 
@@ -54,10 +54,10 @@ class QueryService:
         wanted: int | None = None,
         term_regex: bytes | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
-        """The first `wanted` rows or all, in order and in pages (`KeyLister.find_rows`).
+        """The query's first `wanted` rows, or all, in order and in pages (`KeyLister.find_rows`).
 
         Raises:
-            LevelTooLow: the cluster is below level 3. All errors here precede the first page.
+            LevelTooLow: the feature level is below 3. All errors here precede the first page.
             UnknownBucketType: the bucket's type is not active.
             BadRequest: `term_regex` is not valid, or the terms are integers.
         """

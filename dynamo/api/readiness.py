@@ -39,7 +39,7 @@ _BUCKET_TYPES: Final = {FrontEnd.HTTP: DEFAULT_BUCKET_TYPE, FrontEnd.REDIS: REDI
 """For each front end, the bucket type whose properties give its default quorums."""
 
 PEERS_S_MAX: Final = 0.5
-"""How long a node with a handicap waits for the verdicts of its peers, and then relies on them."""
+"""How long a degraded node waits to hear whether its peers are ready, and caches their answers."""
 
 
 class ReadinessCheck:
@@ -67,8 +67,8 @@ class ReadinessCheck:
     async def require_ready(self, front_end: FrontEnd | None) -> None:
         """Raise `NotReady` if clients should use other nodes.
 
-        Without a `front_end`, quorums do not count and every handicap does: a rolling restart must
-        wait for a refill, whatever the other nodes have.
+        Without a `front_end`, quorums do not count, and lag, a refill or an expired certificate
+        always does: a rolling restart must wait for a refill, whatever the other nodes' state.
         """
         if not (reason := self.why_not_ready(front_end)):
             return
@@ -123,7 +123,7 @@ class ReadinessCheck:
     def redis_nodes(self) -> dict[NodeId, Address]:
         """The nodes that should get Redis clients, and where clients reach them.
 
-        If all have a handicap, each names itself.
+        If no node is fully ready, each node that can still serve returns only itself.
         """
         addresses, avoided = self._redis_addresses, self._view.avoided_nodes()
         ready = {

@@ -6,7 +6,7 @@ from typing import Final
 from dynamo.core.support.work_units import WorkCounter
 
 TURN_STEPS: Final = 2**14
-"""After this many steps, a computation yields to the event loop at its next chance."""
+"""After this many steps (each about 1 µs of work), a computation yields to the event loop."""
 
 
 class WorkBudget(WorkCounter):

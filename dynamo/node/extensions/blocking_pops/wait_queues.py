@@ -2,7 +2,7 @@
 
 A *ticket* stands for one client that waits for one key (`waiters.py`). If the local copy of a key
 has n elements, its n oldest tickets are woken, each once for each state of that copy. So one push
-wakes one waiter, a waiter that leaves passes its turn on, and a copy that is out of date wakes
+wakes one waiter, a waiter that leaves makes way for the next, and a copy that is out of date wakes
 nobody repeatedly.
 """
 
@@ -39,19 +39,19 @@ It is also the time limit for an answer.
 LEASE_S: Final = 3 * RENEWAL_S
 
 TICKETS_BYTES_MAX: Final = 64 * 2**20
-"""The memory for the tickets of one node.
+"""The most memory that a primary uses for the registrations (*tickets*) of one node's blocked pops.
 
-A node issues only half as much, since withdrawals may arrive after new tickets.
+A node issues only half as much, since withdrawals of old tickets may arrive after new tickets.
 """
 
-_TICKET_BYTES: Final = 512  # the memory of a ticket, not counting its key
+_TICKET_BYTES: Final = 512  # the memory of a blocked client's registration, not counting its key
 _KEYS_AT_ONCE: Final = 64
 # The most clients woken per key at a time. Their pops change the key, which wakes the next ones.
 _WOKEN_MAX: Final = 256
 
 
 def ticket_bytes(key: bytes) -> int:
-    """The memory of a ticket for an encoded key."""
+    """The memory that a blocked client's registration for an encoded key takes."""
     return _TICKET_BYTES + len(key)
 
 
@@ -78,7 +78,7 @@ class _WaitQueue:
 
 @dataclass(slots=True)
 class _TicketLease:
-    """The tickets of one node's blocked clients, by number. They expire together at `until_s`."""
+    """The registrations of one node's blocked clients, by number. They all expire at `until_s`."""
 
     tickets: dict[int, Ticket] = field(default_factory=dict)
     size_bytes: int = 0
@@ -119,7 +119,7 @@ class WaitQueues(Part):
             CounterMetric("wake_ups_sent", "wake-ups sent to blocking pops", lambda: self._wake_ups)
         ]
 
-    # -- the own copies --------------------------------------------------------------------------
+    # -- changes of the local copies -------------------------------------------------------------
 
     def add_derived_operations(
         self, changes: Sequence[ObjectChange], batch: list[Operation]
@@ -248,9 +248,9 @@ class WaitQueues(Part):
         return turns
 
     def _on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
-        """Drop the tickets of a node that does not answer, so that they hold up no other waiters.
+        """Drop the waiters of a node that does not answer, so that they hold up no other waiters.
 
-        That node sends its tickets again.
+        That node registers them again.
         """
         if isinstance(reply, DynamoError):
             self._end_lease(node)

@@ -80,8 +80,8 @@ class _TicketFeed:
 
     Attributes:
         unsent: the numbers of the tickets added or removed since the last message.
-        is_first: see `ChangeTickets`.
-        has_failed: nothing is sent before the next renewal.
+        is_first: the next message replaces all earlier tickets at that primary.
+        has_failed: the last message failed, so nothing is sent before the next renewal.
     """
 
     tickets: dict[int, Ticket] = field(default_factory=dict)
@@ -170,7 +170,7 @@ class WaiterRegistry(Part):
     # -- where the tickets are -------------------------------------------------------------------
 
     def _route(self, issued: _IssuedTicket) -> None:
-        """Move a ticket to the primaries that should hold it now.
+        """Move a blocked client's registration to the primaries that should hold it now.
 
         The key is encoded again, because a flush of its bucket changes the encoding.
         """
@@ -233,9 +233,9 @@ class WaiterRegistry(Part):
     # -- sending ---------------------------------------------------------------------------------
 
     def _feed_to_change(self, node: NodeId, number: int) -> _TicketFeed:
-        """Schedule a change of ticket `number` to be sent to `node`.
+        """Schedule a change of the blocked client's registration `number` to be sent to `node`.
 
-        Returns that node's feed, in which the caller then adds or removes the ticket.
+        Returns that node's `_TicketFeed`, in which the caller then adds or removes the ticket.
         """
         feed = self._feeds.get(node) or self._feeds.setdefault(node, _TicketFeed())
         feed.unsent.add(number)

@@ -60,8 +60,8 @@ class ChunkAnswers(Part):
     def _fill(self, request: FillTries, asked: IncomingCall) -> None:
         self._replica.check_accepts_writes()
         chunks = self._chunks_of(request.key, request.roots)
-        # A restore of data that is already here stores no new head, so only the timeout would
-        # release the pinned chunks. Keep that timeout short.
+        # A restore of data that is already here stores no new root record, so only the timeout
+        # would release the pinned chunks. Keep that timeout short.
         pin_s = PIN_S_MIN if request.roots == chunks.newest_roots() else request.pin_s
         pin = chunks.pin(request.roots, min(pin_s, PIN_S_MAX), awaits_head=True)
         # This copy skips the chunks that it shares with the last one, so those must stay as long.

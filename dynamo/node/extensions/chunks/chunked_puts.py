@@ -128,7 +128,7 @@ class ChunkedPuts:
         key: bytes,
         state: bytes,
     ) -> DynamoError | None:
-        """Send a node the chunks of a head. Returns an error if resending the head is pointless."""
+        """Send a node the chunks of `state`. Returns an error if resending `state` is pointless."""
         copier = self._copier
         if not pace:
             copier.lift_rate_limit(node, key)
@@ -146,7 +146,8 @@ class ChunkedPuts:
                 with suppress(Overloaded):
                     self._tasks.spawn(self._follow(node, key, timeout_s), "a head after its chunks")
                     self._deferred_heads.add((node, key))
-            error.definite |= type(error) is NoDiskSpace  # chunks have no effect without their head
+            # Chunks have no effect without their root record.
+            error.definite |= type(error) is NoDiskSpace
             return error.with_traceback(None)
         return None
 

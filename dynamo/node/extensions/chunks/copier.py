@@ -44,7 +44,7 @@ from dynamo.storage.objects import ObjectStore
 _T = TypeVar("_T")
 
 SHORT_PAGES: Final = 8
-"""A copy of more pages counts as long. Catching up on a few writes takes one per trie level."""
+"""A chunk copy of more pages is long. Catching up on a few writes takes one page per trie level."""
 
 READ_CHUNKS_IN_MEMORY_MAX: Final = 128
 """How many of its most recently fetched chunks a read keeps in memory.
@@ -122,7 +122,7 @@ class ChunkCopier(Part):
         """Send a node a page of chunks, wait until they are stored, and return what it lacks."""
         wanted = await call(self._send, node, request, self._call_timeout_s)
         while not (wanted.is_complete or wanted.ids):
-            await asyncio.sleep(0)  # this node itself answers at once if a slice stores nothing
+            await asyncio.sleep(0)  # a call to this node returns at once if it stores nothing
             request = FillTries(request.key, request.roots, [], request.pin_s)
             wanted = await call(self._send, node, request, self._call_timeout_s)
         return wanted
@@ -190,12 +190,12 @@ class ChunkCopier(Part):
         first: Sequence[NodeId] = (),
         pace: TransferKind = TransferKind.NONE,
     ) -> None:
-        """Copy all chunks under `roots` to a node and pin them, so that it accepts their head.
+        """Copy all chunks under `roots` to a node and pin them, so it accepts their root record.
 
         One copy of a key to a node runs at a time, so the next sends only what differs from it.
 
         Raises:
-            ChunksMissing: no source has them, or the time is up. Then the copy goes on.
+            ChunksMissing: no source has them, or the time is up (the copy then continues).
             DynamoError: the node has refused them.
         """
         while True:
@@ -267,12 +267,13 @@ class ChunkCopier(Part):
     ) -> _T:
         """Call `work` until it succeeds, and fetch the missing chunks after each failure.
 
-        `work` is a step, and must be able to continue after a chunk that it could not load.
+        `work` runs as a restartable read (`storage/steps.py`), and must be able to continue after a
+        chunk that it could not load.
 
-        The tries stay pinned for some seconds, so that further calls find them.
+        The chunks under `roots` stay pinned for some seconds, so that further calls find them.
 
         Raises:
-            ChunksMissing: no source has one, or the time is up.
+            ChunksMissing: no source has a needed chunk, or the time is up.
         """
         run_step = self.store.engine.steps.run
         await run_step(pin_chunks, self.store.chunks_of(key), roots, PIN_S_MIN)

@@ -1,7 +1,7 @@
 """Adds the chunks of large collections to the pages of a dump, and hands them back in a restore.
 
-A collection may take many pages. Its tries are pinned meanwhile, so it is dumped as it was at one
-moment. If they are gone anyway, as when a dump is resumed much later, the key begins again.
+A collection may take many pages. Its chunks are pinned meanwhile, so it is dumped as it was at one
+moment. If they are gone anyway, as when a dump is resumed much later, the key's dump starts over.
 """
 
 import asyncio
@@ -52,7 +52,7 @@ class ChunkDumper:
 
         Raises:
             BadRequest: the dump's format has no chunks.
-            NotReady: no node has had a chunk of a key, several times.
+            NotReady: repeated attempts found no node with all chunks of a key.
         """
         pieces: list[TriePiece] = []
         for at, (key, state) in enumerate(zip(page.keys, page.states, strict=True)):

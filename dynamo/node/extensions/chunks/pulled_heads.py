@@ -1,7 +1,7 @@
 """Merges states from a peer that include large collections whose chunks are not here yet.
 
-A state waits for its chunks no longer than a large state may take for its parts. After that it is
-read again, and only what has changed meanwhile is fetched (`node/tombstones/collector.py`).
+A state waits in memory for its chunks at most `replica_timeout_s`, as a large state does for its
+parts. Then it is read again, and only what changed is fetched (`node/tombstones/collector.py`).
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from dynamo.storage.objects import ObjectStore
 
 KEYS_AT_ONCE: Final = 8
 FETCHES_MAX: Final = 8
-"""Attempts for a key that changes faster than it is fetched. A later call continues the copy."""
+"""The most attempts to fetch a key that keeps changing. A later call continues the copy."""
 
 
 class PulledHeadMerger:
@@ -69,7 +69,7 @@ class PulledHeadMerger:
         return asyncio.get_running_loop().time() <= arrived_s + self._timeout_s
 
     async def _merge(self, states: list[tuple[bytes, bytes]], arrived_s: float) -> bool:
-        """Merge states durably if they are still fresh. Returns whether they were."""
+        """Merge states durably unless they waited too long in memory. Returns whether it did."""
 
         def merge(on_done: OnCommit) -> bool:
             is_fresh = self._is_fresh(arrived_s)

@@ -1,9 +1,9 @@
 """Background work on chunks: expires pins, frees unreferenced chunks, replaces damaged ones.
 
-Freeing is not paced, because it must keep up with the writes that leave the garbage.
+Freeing is not rate-limited, because it must keep up with the writes that leave the garbage.
 
 A damaged chunk is fetched by its id from another primary. If they all hold the key and none has
-that chunk, this copy cannot be made whole. It then counts as a lost record, and theirs replaces it.
+that chunk, the local copy cannot be repaired. It then counts as lost, and their copy replaces it.
 """
 
 import asyncio

@@ -1,1 +1,1 @@
-"""Requests on large collections: their chunks, their reads, and work split over loop turns."""
+"""Requests on large collections: their chunks, their reads, and work split over loop iterations."""

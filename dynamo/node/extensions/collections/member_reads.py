@@ -1,8 +1,8 @@
-"""Reads the members of a large collection, after the usual quorum read has found its heads.
+"""Reads the members of a large collection, after the usual quorum read has found its root records.
 
-Heads name their chunks by hashes, so any node that has the chunks gives the same answer, and all
-slices of a long answer show one moment. A primary answers from its own disk, and fetches what it
-lacks. Another node sends the heads and its queries to a primary.
+Root records name their chunks by hashes, so any node that has the chunks gives the same answer, and
+all parts of a long answer show one moment. A primary answers from its own disk, and fetches what it
+lacks. Any other node sends the root records and its queries to a primary.
 """
 
 import asyncio
@@ -53,7 +53,7 @@ _unpack_answers = make_unpacker(list[MemberQueryResult | None], "answers to quer
 
 
 class _QueryRun:
-    """Runs the member queries of one read of a large collection, a slice at a time.
+    """Runs the member queries of one read of a large collection, one time slice after another.
 
     `advance` may be called again after any error but `WorkSliceExceeded`.
     """
@@ -80,7 +80,7 @@ class _QueryRun:
         return self._size_bytes + (self._selector.size_bytes if self._selector else 0)
 
     def advance(self) -> ReadResult | None:
-        """Run the queries until this slice's steps are used up. Returns None if work is left."""
+        """Run the queries until this time slice is used up. Returns None if work is left."""
         if self._join is not None:
             self.workspace.begin_attempt()
             self._content, self._join = self._join(), None
@@ -134,7 +134,7 @@ class MemberReads(Part):
         """Answer the request's queries without waiting, or return why `answer` is needed."""
         if key_request.queries is not None and roots_of_siblings(key_request.state):
             key, state, queries = key_request.encoded, key_request.state, key_request.queries
-            with suppress(DynamoError, PageMiss):  # `answer` meets it again
+            with suppress(DynamoError, PageMiss):  # `answer` runs into the same error
                 key_request.query_results = self._steps.run_once(
                     partial(self._at_once, key, state, queries, self._time.synchronised_now_ms)
                 )
@@ -172,7 +172,7 @@ class MemberReads(Part):
     def _at_once(
         self, key: bytes, state: Siblings, queries: Sequence[MemberQuery], now_ms: Callable[[], int]
     ) -> ReadResult | None:
-        """Answer member queries without waiting; None if this loop turn's steps are used up."""
+        """Answer member queries without waiting; None if this loop iteration's budget is spent."""
         workspace = self._workspaces.for_read(key)
         workspace.steps = self._turn_steps
         if workspace.is_slice_over:

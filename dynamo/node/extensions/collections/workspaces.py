@@ -181,7 +181,7 @@ class WorkspaceProvider(Part):
             await wait_for_event(work.ended, until_s - self._loop.time())
         finally:
             work.is_reserved &= not is_own
-        if not is_own:  # resume the waiting requests one per turn of the loop
+        if not is_own:  # resume the waiting requests one per event loop iteration
             await self.wait_for_next_slice()
         if not work.ended.is_set() or self._loop.time() >= until_s:
             raise NotReady(WorkSliceExceeded.REASON)
@@ -217,7 +217,7 @@ class WorkspaceProvider(Part):
         return has_tries
 
     async def wait_for_next_slice(self) -> None:
-        """Yield, so that each turn of the loop runs only one slice of work on large collections."""
+        """Yield, so that each loop iteration runs only one slice of work on large collections."""
         self._slices += 1
         async with self._turn:
             await asyncio.sleep(0)
@@ -249,7 +249,8 @@ class WorkspaceProvider(Part):
     async def _fetch_chunks(self, key: bytes, fetched_s: float) -> float:
         """Bring a key's chunks into the page cache, unless that was done just now. Returns when.
 
-        A slice cannot start again, so it is no step, and must find its chunks there.
+        A slice of work cannot be restarted on a page miss (`storage/steps.py`), so its chunks must
+        be cached beforehand.
         """
         engine, prefix = self._store.engine, self._store.chunks_of(key).prefix
         if not engine.is_cold or self._loop.time() < fetched_s + _FETCHED_S:

@@ -69,7 +69,7 @@ class BulkReplicaClient:
         """Read the copies of the leading keys, until a page is full.
 
         Raises:
-            NotReady: a node has named a version, and then failed to send it.
+            NotReady: a node has reported a version's clock, and then failed to send the version.
             PlacementPassed: the replicas of a key have changed.
         """
         page = {key: GatheredKey(key, {}) for key in keys}

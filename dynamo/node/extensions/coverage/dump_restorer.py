@@ -83,7 +83,7 @@ class DumpRestorer:
     ) -> list[Outcome]:
         """Restore these encoded keys in order: as many as time allows, and at least one.
 
-        The flags are those of `restored` in `core/dumps/restoring.py`.
+        The flags are those of `restore_key` in `core/dumps/restoring.py`.
 
         The call is safe to retry after any error.
 
@@ -124,7 +124,8 @@ class DumpRestorer:
                 for node in group.reachable if state else ():
                     if copies.clocks.get(node) != clock:
                         lacking[node][key] = state
-            # What was read may have been deleted and collected since (`tombstones/collector.py`).
+            # The keys read may since have been deleted, and their tombstones collected
+            # (`tombstones/collector.py`).
             if self._clock_s() > began_s + self._stragglers_s_max:
                 raise DeadlineExceeded
             await self._store(lacking, groups, epoch)

@@ -1,8 +1,8 @@
-"""Indexes the values that a node stored before its cluster reached level 3, and repairs entries.
+"""Adds values stored before feature level 3 to the secondary index, and repairs index entries.
 
-From level 3 on, each change stores its own entries (`storage/secondary_index.py`). One pass over
-the disk adds the others, and then marks the index complete. Until then this node answers no query
-for terms. A restart begins the pass again.
+From that level on, each write stores its own index entries (`storage/secondary_index.py`). One pass
+over the disk adds the others, and then marks the index complete. Until then this node answers no
+query for index terms. A restart begins the pass again.
 """
 
 import asyncio

@@ -41,7 +41,7 @@ PARTITIONS_AT_ONCE: Final = 4
 
 
 class KeyCounter(Part):
-    """Counts keys for clients, and its own copies for peers."""
+    """Counts a bucket's keys for clients, and this node's copies for peers that are counting."""
 
     def __init__(
         self,
@@ -133,7 +133,7 @@ class KeyCounter(Part):
     async def _ask(
         self, node: NodeId, request: CountKeys, failed: set[NodeId]
     ) -> tuple[int, int] | None:
-        """A node's count and checksum of a whole partition; None if it cannot tell."""
+        """A node's key count and checksum for a whole partition; None if it cannot tell."""
         keys = checksum = 0
         while True:
             try:

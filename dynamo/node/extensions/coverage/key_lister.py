@@ -50,7 +50,7 @@ from dynamo.rpc.messages.coverage import FindRows
 log = logging.getLogger(__name__)
 
 LOOK_AHEAD = 4
-"""The partitions whose first pages are requested ahead, which saves as many round trips."""
+"""How many partitions' first pages are requested ahead, which saves as many round trips."""
 
 BATCH_KEYS = 100
 """Key names are gathered across partitions until there are this many to send to the client."""
@@ -161,7 +161,7 @@ class KeyLister(Part):
         timeout_s: float,
         wanted: int | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
-        """The first `wanted` rows of a query or all, in order, some at a time. Needs level 3.
+        """A query's first `wanted` rows, or all, in order and in pages. Needs feature level 3.
 
         Raises:
             BadRequest: too many rows share a long prefix to be sorted.
@@ -181,8 +181,8 @@ class KeyLister(Part):
     ) -> _Pages:
         """Run `find` on the current generation of the query's bucket.
 
-        A flush that was acknowledged earlier becomes known with the first page, and restarts the
-        search. A later flush ends the search, since no key has existed throughout.
+        A flush (FLUSHDB) that was acknowledged earlier becomes known with the first page, and
+        restarts the search. A later flush ends the search, since no key has existed throughout.
         """
         generations, has_begun = self._view.generations, False
         while not has_begun:
@@ -244,7 +244,7 @@ class KeyLister(Part):
     ) -> AsyncIterator[list[bytes]]:
         """The names of all buckets of a type that hold live keys, each once, in no order.
 
-        Quorum and policy are those of the type, for all its buckets.
+        The quorum and the conflict policy are those of the bucket type, for all its buckets.
 
         Raises:
             QuorumError: too few replicas of some partition answer.
@@ -277,9 +277,9 @@ class KeyLister(Part):
 
     @contextmanager
     def limit_concurrency(self, *, logs: bool = True) -> Iterator[None]:
-        """Count a running listing.
+        """Count a listing as running, or raise `Overloaded` if too many are.
 
-        With `logs`, log a quorum failure, which its client may not see.
+        With `logs`, log a quorum failure, which the listing's client may not see.
         """
         if self._running_count >= LISTINGS_MAX:
             raise Overloaded(f"{self._running_count} listings are under way, which is the most")

@@ -1,4 +1,4 @@
-"""Runs a query for a range of keys or terms, with one message to each node for a page.
+"""Runs a query for a range of keys or index terms, with one message to each node for a page.
 
 1. R primaries are chosen for each partition; while it moves, of its old and of its new replicas.
 2. Each node returns the first rows of its partitions, and how far it has looked. All nodes have
@@ -41,12 +41,12 @@ ReadStarts = Callable[[bytes], Awaitable[set[bytes]]]
 
 
 def do_replicas_agree(digests: Sequence[int], replicas: int) -> bool:
-    """Whether all replicas that were asked about a row show it, in the same state."""
+    """Whether all replicas that were asked returned an index row, with the same state digest."""
     return digests[0] != UNSURE and digests.count(digests[0]) == replicas
 
 
 class IndexSearch:
-    """One query, from its first page to its last."""
+    """Runs one range or index query across the cluster, from its first page to its last."""
 
     def __init__(
         self, query: RangeQuery, coverage: Coverage, partitions: range, read_starts: ReadStarts
@@ -57,7 +57,7 @@ class IndexSearch:
         self._read_starts = read_starts
 
     async def pages(self, wanted: int | None) -> AsyncGenerator[list[bytes], None]:
-        """The first `wanted` rows or all, in order, some at a time.
+        """Yield the query's first `wanted` rows, or all, in order and in pages.
 
         Raises:
             QuorumError: too few primaries of some partition answer.

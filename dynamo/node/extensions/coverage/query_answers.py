@@ -37,7 +37,7 @@ ALIKE_MAX: Final = 2000
 ALIKE_BYTES_MAX: Final = 64 * 2**20
 """Limits on the index rows that are equal once truncated to the length of a storage key.
 
-To sort such rows, all their objects are read in one turn of the event loop.
+To sort such rows, all their objects are read in one event loop iteration.
 """
 
 _ROWS_BYTES_MAX: Final = 2**19
@@ -46,7 +46,7 @@ _POLICIES: Final = frozenset(Conflicts)
 
 
 class QueryAnswers(Part):
-    """Finds the rows of a query in some partitions."""
+    """Answers a range or index query from this node's copies of some partitions."""
 
     def __init__(self, view: ClusterView, time: ClusterTime, stores: Stores) -> None:
         self._view = view
@@ -104,7 +104,7 @@ class _LocalRows(NamedTuple):
     digest: int
 
     def digest_of(self, start: bytes) -> int | None:
-        """The digest to report for the index row with this term; None if the object is dead.
+        """The digest to report for this term's index row; None if the object is deleted or expired.
 
         It is `UNSURE` if only a quorum read can tell whether the row is visible.
         """

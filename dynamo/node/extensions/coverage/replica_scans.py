@@ -17,7 +17,7 @@ from dynamo.storage.hints.hint_format import hint_storage_key
 from dynamo.storage.records import PARTITION_BYTES, storage_key_of
 
 HINTED_BYTES_MAX: Final = 16 * 2**20
-"""The most bytes of keys that one stand-in may list of one partition; with more of them it fails.
+"""The most bytes of keys that a stand-in may list for one partition; beyond that its scan fails.
 At 256 partitions that is 4 GiB of keys in all."""
 
 _ANY_PARTITION = bytes(PARTITION_BYTES)

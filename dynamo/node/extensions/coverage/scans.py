@@ -45,7 +45,7 @@ from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 PAGE_KEYS: Final = 500
 
 CATCH_UP_S: Final = 0.02
-"""The pause before a scan that was refused for an old placement is retried, if none newer came."""
+"""The pause before retrying a scan refused for a stale placement, if no newer one has arrived."""
 
 
 class MergedKeys(NamedTuple):
@@ -102,13 +102,14 @@ class Coverage:
     def _changed_count(self) -> ReplicaCount | None:
         """How many replicas the keys have, if that has changed since the listing began.
 
-        A listing may outlast several changes of n_val, and the overrides know only the last.
+        A listing may outlast several changes of n_val, and `replica_count_overrides` has only the
+        last change.
         """
         count = bucket_entry_of(self._counts(), self.prefix)
         return None if count == bucket_entry_of(self._first_counts, self.prefix) else count
 
     def with_prefix(self, prefix: bytes) -> "Coverage":
-        """A copy of this coverage that lists all keys with another prefix."""
+        """A copy of these listing parameters that lists all keys with another prefix."""
         coverage = replace(self, prefix=prefix, buckets_only=False)
         coverage._first_counts = self._first_counts
         return coverage
@@ -144,7 +145,7 @@ class Coverage:
         self.send(node, request, timeout_s, lambda _, reply: on_reply(reply))
 
     def preference_list(self, partition: int) -> PreferenceList:
-        """The nodes of a partition now."""
+        """The current preference list of a partition."""
         view, n = self.view, self.quorum.n
         count = self._changed_count() or view.replica_count_overrides.override_for(self.prefix, n)
         return view.ring.preference_list(partition, n, count)

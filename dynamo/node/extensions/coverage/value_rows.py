@@ -1,8 +1,8 @@
-"""The rows that a stored state has in one index, and a cache of them for the pages of a query.
+"""The rows that a stored state has in one secondary index, cached for the pages of a query.
 
 A value with many terms is a candidate on many pages of a range query. To decode all its terms for
-each page would cost results times terms. The cache holds what follows from a state's bytes, and
-each use checks those bytes, so it changes no answer.
+each page would cost results times terms. A cache entry is derived from a state's bytes, and each
+use checks that those bytes are unchanged, so the cache changes no answer.
 """
 
 from collections import OrderedDict
@@ -25,7 +25,7 @@ _CACHED_TERMS_MIN: Final = 4
 _ENTRY_BYTES: Final = 700  # the memory of a cache entry, not counting its key and its terms
 
 _BETWEEN: Final = b"\0\2"
-"""A separator that no row start contains: there, 00 precedes 01 or ends the term (`rows.py`)."""
+"""A separator that no encoded term contains: in one, 00 precedes 01 or ends it (`rows.py`)."""
 
 
 class RowStarts:
@@ -57,7 +57,7 @@ class ValueRows(NamedTuple):
 
     Attributes:
         held: all rows that the index has entries for.
-        shown: the rows that a read certainly shows; None if the state is dead.
+        shown: the rows that a read certainly shows; None if the object is deleted or expired.
     """
 
     held: RowStarts

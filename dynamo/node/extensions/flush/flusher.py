@@ -52,8 +52,8 @@ class Flusher(Part):
         """Remove all keys of some buckets.
 
         Raises:
-            LevelTooLow: the cluster knows no generations yet.
-            BadRequest: too many buckets were flushed.
+            LevelTooLow: the cluster's feature level does not support flushes yet.
+            BadRequest: too many different buckets have been flushed in this cluster.
             NotReady: too few nodes answer, or a region does not; nothing was removed.
             OutcomeUnknown: a failure came after the flush had begun, and the flush may still take
                 effect.
@@ -130,8 +130,8 @@ class Flusher(Part):
     async def send_generations(self, origin: bytes, region: RegionId, *, is_pass: bool) -> None:
         """Send a region the generations of shared buckets. It may be new, or have missed a flush.
 
-        With `is_pass`, confirmed generations are sent too, since a region that joins again forgets
-        them.
+        With `is_pass` (a full comparison), confirmed generations are sent too, since a region that
+        joins again forgets them.
 
         Raises:
             NotReady: the region has not confirmed them.

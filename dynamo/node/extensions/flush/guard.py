@@ -69,16 +69,16 @@ class GenerationGuard(Part):
 
     def guard_reply(self, request: Request[Any], asked: IncomingCall) -> IncomingCall:
         """Wrap `asked` so that its reply waits if either node may have missed a bucket flush."""
-        # without an epoch, its reply counts towards no quorum
+        # The reply to a request without a placement epoch counts towards no quorum.
         if getattr(request, "epoch", ANY_EPOCH) == ANY_EPOCH:
             return asked
-        # Only replica requests can be cleared this early. A flush may become known while a
-        # forwarded write is being coordinated here.
+        # Only a replica request can skip the guard this early. For a forwarded write, a flush may
+        # become known while it is being coordinated here.
         if request.awaits is not Precondition.NOTHING and not self._may_differ(request):
             return asked
         return IncomingCall(asked.node, asked.deadline_s, partial(self._respond, request, asked))
 
-    def _may_differ(self, request: Any) -> bool:  # noqa: ANN401  the fence says what it has
+    def _may_differ(self, request: Any) -> bool:  # noqa: ANN401  `fence` says which fields it has
         generations, fence = self._generations, request.fence
         if fence is EpochCheck.KEYS:
             keys = request.keys

@@ -84,7 +84,7 @@ class Acceptor(Part):
         """Check that this replica may acknowledge a write.
 
         Raises:
-            Outranked: it has promised a higher term, or a floor that a SET is not above.
+            BallotTooLow: it has promised a higher term, or to refuse plain SETs as old as this one.
             NotReady: it has lost its promises with its disk, and not got them back yet.
         """
         if term := term_of(stamp):
@@ -106,7 +106,7 @@ class Acceptor(Part):
     # -- the promises of others ------------------------------------------------------------------
 
     def promised_terms(self, partitions: Sequence[int]) -> PromisesReply:
-        """The terms that this node has promised for these partitions, and its floor for SETs.
+        """The terms promised for these partitions, and the time up to which SETs are refused.
 
         Raises:
             BadRequest: a partition does not exist.

@@ -86,10 +86,10 @@ class UpdateModes:
         return UpdateMode.MERGE
 
     def claims_need_terms(self, key: Key) -> bool:
-        """Whether conditional writes of this key need a term.
+        """Whether one-winner conditional writes of this key, such as SET NX, need a Paxos term.
 
-        They do once this node is prepared for the level of ordering. All nodes are prepared before
-        the first of them orders an update.
+        They do once this node has prepared for the feature level that brings ordered updates. All
+        nodes have prepared before the first of them orders an update.
         """
         return key[:2] in _DATABASES and self._lock.level >= Feature.ORDERING.level
 

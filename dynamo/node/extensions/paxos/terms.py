@@ -1,4 +1,4 @@
-"""A coordinator's side of the ordering: the terms that it holds, and the ballots of its updates.
+"""The coordinator's side of Paxos: the leadership terms that it holds, and its updates' ballots.
 
 A term is not a lease. Each update reads a majority, and so finds out if its term is over.
 
@@ -47,7 +47,7 @@ class Term:
     """A Paxos term in which this node coordinates the ordered updates of a partition.
 
     Attributes:
-        name: the term's encoding in stamps.
+        name: the term's encoding in ordering stamps.
         last_stamps: by key, the last stamp written in this term. Kept while the key has updates in
             flight, or is among `failed_keys`.
         failed_keys: the keys whose last write was not acknowledged, so that a read may miss it.
@@ -93,7 +93,7 @@ class Term:
 
 
 class TermRegistry(Part):
-    """The terms in which this process coordinates ordered updates. Keys are encoded."""
+    """The Paxos terms in which this process coordinates ordered updates. Keys are encoded."""
 
     def __init__(
         self,
@@ -172,8 +172,8 @@ class TermRegistry(Part):
     def ballot_of_plain_set(self) -> bytes:
         """The ballot of a plain SET.
 
-        If the floor is ahead of the time, as after clocks were set back, ballots continue above the
-        floor.
+        Replicas refuse SETs stamped at or before a time, the *floor*. If that is in the future, as
+        after clocks were set back, ballots continue above it.
         """
         clock_us = int(self._clock_s() * 1e6)
         instant_us = max(1000 * self._passed_ms(), clock_us + self._offset_us)
@@ -183,7 +183,7 @@ class TermRegistry(Part):
         return stamps.ballot_of_plain_set(self._cluster, instant_us)
 
     def new_stamp(self, base: bytes, ballot: bytes) -> bytes:
-        """A new stamp above `base`, for an update that has read with `ballot`."""
+        """A new ordering stamp above the stamp `base`, for an update that read with `ballot`."""
         self._serial += 1
         return stamps.stamp_after(base, ballot, self._serial)
 
@@ -194,11 +194,11 @@ class TermRegistry(Part):
     # -- a change of coordinator -----------------------------------------------------------------
 
     async def prepare(self, key: bytes) -> None:
-        """Begin a term for a key unless this node holds one, and store this node's promise.
+        """Begin a Paxos term for a key unless this node holds one, and store this node's promise.
 
         Raises:
-            CannotCoordinate: the disk takes no promise.
-            Overloaded: too much waits for the disk.
+            CannotCoordinate: the promise could not be written to disk.
+            Overloaded: too many writes wait for the disk.
         """
         partition = self._partition_of(key)
         async with self._locks.setdefault(partition, asyncio.Lock()):

@@ -1,4 +1,4 @@
-"""Sends the messages published in one turn of the loop, in one request per subscribed node."""
+"""Sends the messages published in one event loop iteration, in one request per subscribed node."""
 
 import asyncio
 from collections import defaultdict

@@ -76,7 +76,7 @@ class Broker(Part):
 
     Attributes:
         on_batch: called with what was published at this node.
-        parts: the broker, its feed and its polls, for the node's list of parts.
+        parts: the broker, its `SubscriptionFeed` and its `SubscriptionPoller`, for the node to run.
     """
 
     def __init__(
@@ -125,7 +125,7 @@ class Broker(Part):
         ]
 
     def cluster_subscriptions(self) -> ClusterSubscriptions:
-        """The subscriptions of the cluster. Raises `LevelTooLow` if its level has no pub/sub."""
+        """The cluster's subscriptions. Raises `LevelTooLow` if its feature level has no pub/sub."""
         self._view.require_feature(Feature.PUBSUB)
         self.polls.start()
         return self.table
@@ -135,7 +135,7 @@ class Broker(Part):
     def subscribe(self, subscriber: Subscriber, topics: Collection[Topic]) -> None:
         """Subscribe to all `topics`, or raise `BadRequest` and subscribe to none.
 
-        The caller must await `feed.confirmed` before it confirms this to the client.
+        The caller must await `feed.wait_until_confirmed` before it confirms this to the client.
         """
         self.table.require_space(topics)
         self._subscriptions += len(topics)
@@ -160,7 +160,7 @@ class Broker(Part):
             raise Overloaded("too many messages are on their way to other nodes")
 
     def publish(self, channel: bytes, message: bytes) -> PublishResult:
-        """Deliver a message to local subscribers, and to peers at the end of this loop turn."""
+        """Deliver a message to local subscribers, and to peers after this event loop iteration."""
         batch = self._batch
         if not batch.messages:
             self._loop.call_soon(self._flush)

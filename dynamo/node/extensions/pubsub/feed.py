@@ -33,7 +33,7 @@ class _Follower:
 
     Attributes:
         changed: the topics that the peer has not been told of, oldest first.
-        sent: how many changes were sent; `wait_until_confirmed` of them are known to have arrived.
+        sent: how many changes were sent; `confirmed` of them are known to have arrived.
         respond: answers its open poll.
         timer: answers the open poll, or drops the peer if no poll is open.
         progress: is set and replaced when the peer confirms or is dropped.

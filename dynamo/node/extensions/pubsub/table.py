@@ -15,7 +15,7 @@ SUBSCRIPTION_BYTES: Final = 512
 """The bytes counted per subscription besides its name. A cluster can have about 500,000."""
 
 PATTERN_STEPS_MAX = 2**15
-"""The most steps to match any channel against all patterns. Allows about 5,000 usual patterns."""
+"""The most work steps to match a channel against all patterns. Allows about 5,000 usual ones."""
 
 _PARSED_BYTES_PER_STEP: Final = 4  # bounds the length of all patterns, which each node parses
 _INDEXED_BYTES_MAX: Final = 64
@@ -28,7 +28,7 @@ class SubscriptionTable:
     can match.
 
     Attributes:
-        work: the steps spent on matching and listing.
+        work: counts the CPU work of matching and listing.
     """
 
     def __init__(self, reachable: Set[NodeId]) -> None:

@@ -1,14 +1,16 @@
 """Renews this node's actor when it enters a region, and when another region is down or paused.
 
-*Silence.* Below level 4, a reset of a counter removes all increments of an actor that it has seen
-any of, also later ones. So one DEL in another region would remove what this node adds during a
-whole outage. A new actor's increments survive.
+An actor is a node's id in version vectors.
 
-*A pause.* A round shows when all nodes of the linked regions have stopped talking to the paused
-one. An actor that is drawn afterwards is *inner*: none of its values can get there. It is published
-with the round's seal, a hash of their region configs. A dead key whose clock has only inner actors
-needs no answer from the paused region. Any change of a region config breaks the seal, and no later
-region config has it again.
+*Silence.* Below feature level 4, a reset of a counter removes all increments of an actor that it
+has seen any of, also later ones. So one DEL in another region would remove what this node adds
+during a whole outage. A new actor's increments survive.
+
+*A pause.* A clock poll (`tombstone_collection.py`) shows when all nodes of the linked regions have
+stopped talking to the paused one. An actor created afterwards is *inner*: none of its values can
+get there. It is published with the poll's *seal*, a hash of the linked regions' configs. A deleted
+or expired key whose clock has only inner actors can be collected without asking the paused region.
+Any change of a region config changes the seal, and no later region config has the old seal again.
 """
 
 import math
@@ -52,7 +54,7 @@ class ActorRenewer:
     def renew(self) -> None:
         """Make sure that this node writes under an actor id that names its region.
 
-        Below level 4, renew it for each outage of another region.
+        Below feature level 4, also renew the actor for each outage of another region.
         """
         now_s = self._ctx.clock_s()
         region_config = self._local.config

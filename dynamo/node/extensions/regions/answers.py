@@ -160,7 +160,7 @@ class RegionAnswers(Part):
 
         return lambda request, asked: self._tasks.spawn(respond(request, asked), "for a region")
 
-    # -- how this region stands ------------------------------------------------------------------
+    # -- the status of this region ---------------------------------------------------------------
 
     def _pong(self, region: RegionId) -> messages.Pong:
         ctx, region_config = self._ctx, self._local.config

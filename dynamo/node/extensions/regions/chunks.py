@@ -5,8 +5,8 @@ chunks, its contact node passes them on to one primary, from which the other pri
 when the root record arrives. So each chunk crosses the link once.
 
 On a slow link a copy may take longer than tombstone collection allows a state to wait in memory. So
-before each page the sender records the key as if a value had been removed, which delays its
-collection. The argument in `sending/pieces.py` then holds for the root record too.
+before each page the sender records the key as if a value had been removed, which delays collecting
+its tombstone. The argument in `sending/pieces.py` then holds for the root record too.
 """
 
 from functools import partial
@@ -36,9 +36,9 @@ from dynamo.storage.chunks.key_chunks import Roots
 
 
 class CollectionTransfer:
-    """One attempt to send a large collection to another region: its chunks, then its head.
+    """One attempt to send a large collection to another region: its chunks, then its root record.
 
-    The head must have been read in the current turn of the event loop.
+    The root record (`head`) must have been read in the current event loop iteration.
 
     Attributes:
         arrived_bytes: the size of the chunks that the other region has accepted, including earlier
@@ -67,7 +67,7 @@ class CollectionTransfer:
         services.stores.watch.record_key_removal(head.keys[0])
 
     async def run(self, *, is_paced: bool) -> None:
-        """Send the chunks that the other region lacks, then the head. Raises `DynamoError`."""
+        """Send the chunks that the region lacks, then the root record. Raises `DynamoError`."""
         [key], roots = self._head.keys, roots_of_encoded(self._head.states[0])
         sources = self._services.chunks.sources(key)
 
@@ -142,7 +142,7 @@ async def answer_read(chunks: ChunkCopier, asked: RegionReadChunks) -> ChunksRep
 async def fetch_chunks_from_region(
     services: RegionServices, region: RegionId, origin: bytes, key: bytes, roots: Roots
 ) -> None:
-    """Copy a collection's chunks from the region in which a session search found its head."""
+    """Copy a collection's chunks from the region where a session search found its root record."""
 
     async def read(page: ReadChunks) -> list[bytes]:
         bytes_max = services.local.page_bytes(region)

@@ -1,8 +1,8 @@
 """The connections to other regions: one from this node to a contact in each, and theirs to it.
 
-A contact is any node on a region's card. If it fails, the next one is dialled. Frames, calls and
-the age limit of messages are those between peers, but the port, the handshake and the table of
-handlers are not. So another region cannot ask for facts, reports or hints.
+A contact is any node whose address is on a region's card. If it fails, the next one is dialled.
+Frames, calls and the age limit of messages are those between peers, but the port, the handshake and
+the handlers are not. So another region cannot ask for gossiped facts, reports or hints.
 """
 
 import asyncio
@@ -76,7 +76,7 @@ class RegionLink:
 
     Attributes:
         handlers: the requests that other regions may make.
-        expulsions: see `RegionHandshakeParty`.
+        expulsions: for each region that refuses this one permanently, its last reason.
     """
 
     def __init__(
@@ -127,7 +127,7 @@ class RegionLink:
         return self._peers.bytes_out + self._server.bytes_out
 
     def reconnect(self) -> None:
-        """Close the connections in both directions, so that new handshakes check the levels."""
+        """Close the connections in both directions, so that new handshakes check feature levels."""
         self._instances.disconnect_unwanted(lambda _claim: True)
 
     async def close(self) -> None:
@@ -189,7 +189,7 @@ class RegionLink:
         return None
 
     async def call(self, region: RegionId, request: Request[R], timeout_s: float = CALL_S_MAX) -> R:
-        """Send a request in this turn of the loop, and wait for the reply.
+        """Send a request in this event loop iteration, and wait for the reply.
 
         Raises:
             DynamoError: the region may not be talked to, has not answered, or has refused.

@@ -85,7 +85,7 @@ class LocalRegion:
         return self.config.share_settings_hash(share, self.removed_nodes)
 
     async def prefetch(self, keys: Sequence[bytes]) -> None:
-        """Wait until reading the first of these keys does not block the loop."""
+        """Wait until the first page of these keys can be read without blocking the event loop."""
         if self._objects.fetcher.is_fetch_needed:
             fetched = asyncio.Event()
             self._objects.prefetch(keys, self._page_bytes_max, fetched.set)
@@ -99,7 +99,7 @@ class LocalRegion:
             return b""
 
     def page_bytes(self, region: RegionId, *, is_paced: bool = False) -> int:
-        """The size of a message to a region. If paced, it is at most one second's worth."""
+        """The message size for a region. If `is_paced`, at most one second of the rate limit."""
         size_bytes = min(self._link.contact(region).window.size_bytes // 2, self._page_bytes_max)
         return min(size_bytes, (self._bytes_per_s_max if is_paced else 0) or size_bytes)
 
@@ -108,7 +108,7 @@ class LocalRegion:
     ) -> list[bytes]:
         """Send states to another region, and wait until a write quorum there has each.
 
-        The states must have been read in the current turn of the event loop.
+        The states must have been read in the current event loop iteration.
 
         Returns:
             The keys that were not stored, because the region lacks some of their chunks.
@@ -159,7 +159,7 @@ class LocalRegion:
         return replies
 
     async def publish(self, fact: Fact) -> None:
-        """Publish a fact for a background job. If the disk is slow, it is stored later."""
+        """Gossip a fact for a background job. If the disk is slow, the fact is stored later."""
         with suppress(OutcomeUnknown):
             await self._publisher.publish(fact, peers_max=FACTS_MAX)
 
@@ -168,7 +168,7 @@ class LocalRegion:
 
         Raises:
             BadRequest: the region config is too large.
-            RequestError: the level is too low, or as for `FactPublisher.publish`.
+            RequestError: the feature level is too low, or as for `FactPublisher.publish`.
         """
         self._view.require_feature(Feature.REGIONS)
         if region_config != self.config:

@@ -1,7 +1,7 @@
 """Pings each linked region once a second, and records the status in its answer.
 
-The answer has its terms, its clock, and a hash of what it offers: its shares, its removed nodes and
-its authority. These are fetched when the hash changes.
+The answer has a hash of each share's settings, the region's clock, and a hash of its *offer*: its
+shares, its removed nodes and its certificate authority. The offer is fetched when its hash changes.
 """
 
 import asyncio
@@ -38,7 +38,8 @@ class RemoteRegionStatus:
     Attributes:
         terms: by share id (`origin`), a hash of how it shares a bucket with this region.
         shares: the buckets that it shares with this region, by the same ids.
-        fetched_for: the hash of its offer and the version of its card when `shares` was fetched.
+        fetched_for: when `shares` was fetched, the hash of its shares, removed nodes and CA, and
+            the version of its card.
         clock_ahead_ms: its time is ahead of this region's by at least so much; behind if negative.
     """
 

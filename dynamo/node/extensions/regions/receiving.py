@@ -1,6 +1,6 @@
 """Takes a page of states from another region, and has their primaries merge them.
 
-The states are forwarded in the turn of the event loop in which they arrive, with the remaining
+The states are forwarded in the event loop iteration in which they arrive, with the remaining
 timeout of their message. So they can take effect up to one handshake later than a message within a
 cluster (`tombstone_collection.py`). No hints are kept and nothing is queued again: anti-entropy
 brings a state to a replica that was down.
@@ -25,7 +25,7 @@ from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 def receive(
     ctx: NodeContext, services: RegionServices, page: RegionPut, asked: IncomingCall
 ) -> None:
-    """Answer once each key is stored by its quorum (`quorums.py`).
+    """Store another region's states, and answer once each has its write quorum (`quorums.py`).
 
     The primaries that can be reached get the keys even if they are too few.
 

@@ -52,7 +52,7 @@ class RegionReplication:
 
     Attributes:
         commands: handles the operator's commands.
-        channels: send what is written here.
+        channels: the replication streams, which send local writes to the other regions.
         report: returns this node's own view of the regions.
         parts: the parts that have handlers or metrics.
     """
@@ -237,7 +237,7 @@ class RegionReplication:
     def _searches(
         self, key: bytes, entry: SessionEntry
     ) -> Mapping[str, Callable[[], Awaitable[Siblings]]]:
-        """A search for each other region that may hold a session entry's dots, by region name."""
+        """By region name, a search of each other region that may hold a session token's writes."""
         region_config = self._local.config
         if (share := region_config.share_of(key)) is None:
             return {}

@@ -66,7 +66,7 @@ class TombstoneRelay:
         )
 
     async def ask_why_not_collectable(self, request: RegionTombstoneCheck) -> CollectionBlockers:
-        """For each dead key, why this region cannot collect it yet; "" if it can."""
+        """For each deleted or expired key, why this region cannot collect it yet; "" if it can."""
         if not len(request.nodes) == len(request.processes) == len(request.clocks_ms):
             raise BadRequest("not a clock for each node")
         if {*request.nodes} != {self._view.me, *self._view.peers()}:
@@ -80,7 +80,7 @@ class TombstoneRelay:
         return CollectionBlockers([waits.get(key, "") for key in request.keys])
 
     async def collect(self, request: RegionCollect) -> TombstonesKept:
-        """Collect dead keys on this region's primaries.
+        """Remove deleted and expired keys from this region's primaries.
 
         Returns the keys that a primary may keep.
         """

@@ -1,11 +1,12 @@
 """Takes this region through the stages of joining a bucket that other regions already share.
 
-joining    It is empty, and takes nothing. A round shows when every node of every region has
-           the same terms. From then on no key is collected without asking this region.
-filling    It takes states, until every other region has completed a sync barrier to it
+joining    It is empty, and accepts no states. A clock poll (`tombstone_collection.py`) shows when
+           every node of every region has the same settings for the share. From then on no
+           tombstone is collected without asking this region.
+filling    It accepts states, until every other region has completed a sync barrier to it
            (`sending/sync_barriers.py`).
-serving    Clients get 503 before this. A delete with a context from elsewhere could otherwise
-           be collected here alone, and its value would arrive afterwards.
+serving    Clients get 503 before this. Otherwise the tombstone of a delete with a context from
+           elsewhere could be collected here alone, and the deleted value would arrive afterwards.
 """
 
 import logging

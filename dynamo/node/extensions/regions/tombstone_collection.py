@@ -1,19 +1,21 @@
-"""Proves that a dead key of a shared bucket can be collected, by asking all nodes of its regions.
+"""Proves that a shared bucket's deleted or expired key can be collected, by asking all its regions.
 
-It is the proof of `node/tombstones/collector.py`, with these changes:
+It is the proof of `node/tombstones/collector.py`, in which a *round* polls the clocks of all nodes,
+and a *wait* lets messages in flight expire. These are the changes:
 
 1. A round covers every linked region of the share, each relayed by one of its nodes (`relay.py`).
-   It counts only if all have the same terms: the same regions, the same pauses, and the same
+   It counts only if all have the same settings: the same regions, the same pauses, and the same
    removed nodes. So no node anywhere still listens to a region or node that is not asked.
    Everything starts again when a member, a process or a region config changes.
-2. A state may pass a contact, so it arrives up to one handshake later. A wait is 3 S + 2 H, where S
-   is the largest `stragglers_s_max` of the regions and H is `HANDSHAKE_S_MAX`.
+2. A state may be forwarded by the node that receives it from another region, so it arrives up to
+   one handshake later. A wait is 3 S + 2 H, where S is the largest `stragglers_s_max` of the
+   regions and H is `HANDSHAKE_S_MAX`.
 3. Each region is asked about each key, and judges by its own time whether it is dead. Then the
    other regions collect it, and this one last.
 4. A region that is added gets nothing until all nodes of all others have it in their region
    configs, and is empty until then (`share_joiner.py`). A removed one is refused for ever.
 5. A paused region is not asked. So a key is collected only if that region cannot have it, because
-   only inner actors wrote it (`actor_renewal.py`).
+   only actors created during the pause wrote it (`actor_renewal.py`).
 
 A share has its own rounds, so unshared keys and other shares never wait for its regions.
 """
@@ -72,9 +74,10 @@ class CrossRegionClockPoller(ClockPoller):
     """Polls the clocks of all nodes in all regions that share a bucket, to collect its tombstones.
 
     Attributes:
-        paused: the names of its regions that the last whole round has left out.
-        seal: a hash of the region configs that it has found; b"" before the first.
-        inner: the actors that were drawn under this seal, if a region is paused.
+        paused: the names of the paused regions, which the last complete poll has left out.
+        seal: a hash of the region configs that this poll has found; b"" before the first poll.
+        inner: if a region is paused, the actors created under these configs. Their writes cannot
+            have reached the paused region.
     """
 
     def __init__(
@@ -87,7 +90,7 @@ class CrossRegionClockPoller(ClockPoller):
         is_needed: Callable[[], bool],
         on_round: Callable[["CrossRegionClockPoller"], Awaitable[None]],
     ) -> None:
-        """`on_round` runs after each complete round during which the config did not change."""
+        """`on_round` runs after each complete poll during which the config did not change."""
         super().__init__(
             ctx,
             services.view,
@@ -156,7 +159,7 @@ class CrossRegionClockPoller(ClockPoller):
         return own + [actor for answer in theirs.values() for actor in answer.actors]
 
     def _combine_rounds(self, answers: Mapping[RegionId, RegionClocks]) -> ClockPoll:
-        """Merge the regions' clock readings into one round.
+        """Merge the regions' clock readings into one `ClockPoll`.
 
         Remote nodes are named `REGION/NODE`.
         """

@@ -4,9 +4,9 @@
 2. The values of expired keys, in copies and hints. Their tombstones wait for the collector.
 3. Live keys of buckets with the property `eviction`.
 
-None of this needs free space. It is not paced, because writes may wait for it.
+None of this needs free space. It is not rate-limited, because writes may wait for it.
 
-The tombstone of a small key is about as large as the key, which is gone only once it is collected.
+A small key's tombstone is about as large as its value, and frees nothing until it is collected.
 So small keys are evicted only if collecting the existing tombstones would not free enough.
 """
 
@@ -52,7 +52,7 @@ CHOICES_MAX: Final = 3
 
 
 class SpaceReclaimer(Part):
-    """Frees the space of one node."""
+    """Frees disk space on this node when it runs short."""
 
     def __init__(
         self,
@@ -158,7 +158,7 @@ class SpaceReclaimer(Part):
         return is_freed
 
     async def _next_batch(self) -> list[Victim]:
-        """The next victims, about as many as are needed.
+        """The next keys to evict, about as many as are needed.
 
         Live keys are evicted only for disk space, and never because hints exceed their quota.
         """

@@ -2,7 +2,7 @@
 
 This node's view of an expiry may be out of date, since a client may have extended the TTL through
 other nodes. So an expired value is removed only if a majority of its primaries has answered, and
-the nodes that have not are too few to have acknowledged an extension with the bucket's quorums:
+the silent nodes are too few to have acknowledged a TTL extension with the bucket's quorums:
 
     strict, W=2 of 3    two primaries must answer
     sloppy, W=2 of 3    all primaries; or two, and all other nodes, which may have stood in
@@ -35,10 +35,10 @@ from dynamo.rpc.messages.replicas import ClocksReply, CopyReply, FindCopies, Rep
 
 ASK_S_MAX: Final = 0.5
 SILENT_S: Final = 5.0
-"""How long a survey avoids a peer that has timed out, since writes may wait for the space."""
+"""How long a peer that has timed out is asked only as a last resort: writes may wait for space."""
 
 HintReports = Mapping[NodeId, Hints | None]
-"""For each member, whose hints it keeps; None if it has not said."""
+"""For each member, the nodes for which it keeps hints; None if it has not answered."""
 
 AskHints = Callable[[], Awaitable[HintReports]]
 
@@ -50,7 +50,7 @@ def eviction_of(view: ClusterView, key: bytes) -> EvictionPolicy:
 
 
 def rule_out_ttl_extension(view: ClusterView, key: bytes, nodes: Set[NodeId]) -> bool:
-    """Whether some of these nodes must have each acknowledged extension of an encoded key."""
+    """Whether every acknowledged TTL extension of an encoded key must be on one of `nodes`."""
     if (properties := view.properties.properties_of(decode_key(key)[:2])) is None:
         return False
     preference = view.preference_list(key, properties.n_val)
@@ -106,7 +106,7 @@ class ReplicaSurvey:
         return await asyncio.gather(*(self._ask_about(key, reports) for key in keys))
 
     def _has_stand_ins(self, key: bytes) -> bool:
-        """Whether stand-ins may have acknowledged an extension that its bucket must not lose."""
+        """Whether stand-ins may have acknowledged a TTL extension that the bucket must not lose."""
         view = self._view
         properties = view.properties.properties_of(decode_key(key)[:2])
         if properties is None or properties.eviction is not EvictionPolicy.NONE:
@@ -116,7 +116,7 @@ class ReplicaSurvey:
         )
 
     async def _ask_about(self, key: bytes, reports: HintReports) -> SurveyAnswers | None:
-        # Stand-ins come first, or a hint could pass to a primary between the two questions.
+        # Ask stand-ins first, or a hint could be handed to a primary between the two requests.
         stand_ins = self._view.reachable.intersection(reports) - {*self._view.primaries(key)}
         if (hints := await self._ask_stand_ins(key, stand_ins, reports)) is None:
             return None

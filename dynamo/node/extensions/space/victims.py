@@ -1,11 +1,11 @@
 """Chooses the keys to evict when disk space is short, without reading their stored objects.
 
-    expired    the largest first, unless absent nodes or regions may have extended them; in buckets
-               with eviction those too
-    evicted    of buckets that ask for it: the nearest expiries, or keys at random
+    expired    the largest first. A key is skipped if absent nodes or regions may have extended its
+               TTL, unless its bucket has eviction
+    evicted    live keys of buckets with eviction: the nearest expiries, or keys at random
 
-One pass over the lists chooses an eighth of the keys that may be evicted, so the work per key does
-not depend on the size of the store. Buckets of both policies lose the same fraction of their keys.
+One scan chooses an eighth of the keys that may be evicted, so the work per key does not depend on
+the size of the store. Buckets of both policies lose the same fraction of their keys.
 """
 
 import asyncio
@@ -87,12 +87,15 @@ class VictimSelector:
         return self._passed_ms() - SETTLED_MS
 
     def expiry_final_by_ms(self, key: bytes, by_ms: int) -> int:
-        """The same for one key: other regions may have extended it, unless its bucket evicts."""
+        """Like `expired_by_ms`, for one key. Without eviction, other regions may extend its TTL."""
         evicts = eviction_of(self._view, key) is not EvictionPolicy.NONE
         return by_ms if evicts else self._view.regions.expiry_settled_ms(key, by_ms)
 
     def _is_replaceable(self, key: bytes, at_ms: float, by_ms: int) -> bool:
-        """Whether an expired key is worth a survey. Others must not crowd it out of the list."""
+        """Whether an expired key may be removable, so that it is worth asking its replicas.
+
+        Other expired keys must not crowd such keys out of the list of keys to evict.
+        """
         view = self._view
         return eviction_of(view, key) is not EvictionPolicy.NONE or (
             at_ms <= self.expiry_final_by_ms(key, by_ms)
@@ -103,7 +106,7 @@ class VictimSelector:
         """The next keys to evict, in order: expired ones first, then by their bucket's policy.
 
         Args:
-            only_hints: the space for hints is short, and not the disk. Nothing is evicted then.
+            only_hints: the space for hints is short, and not the disk. No live key is chosen then.
             evicts_small: also keys whose space is freed only when their tombstones are collected.
 
         Raises:
@@ -134,7 +137,7 @@ class VictimSelector:
         return self._own_first(expired.lowest(1)) + self._own_first(evicted)
 
     async def is_any_gone(self, victims: Iterable[Victim]) -> bool:
-        """Whether only a tombstone is left of some victim, so that it will not be chosen again.
+        """Whether only a tombstone is left of one of these keys, so it will not be chosen again.
 
         Raises:
             Overloaded, StorageError: the queued writes cannot be awaited, or the disk failed.
@@ -205,7 +208,7 @@ class VictimSelector:
                 await asyncio.sleep(0)
 
     def _eviction_page(self, partition: int, after: bytes) -> tuple[list[bytes], bytes] | None:
-        """Those keys among the next of a partition, and the page's end; None after the last."""
+        """A partition's next page of randomly evictable keys, and its end; None after the last."""
         storage_keys = self._stores.objects.storage_keys(partition, after, _PAGE)
         self._steps.require_cached(Table.TOMBSTONES, storage_keys)
         keys = []

@@ -8,7 +8,7 @@ an update cannot circle.
 
 A conditional put or delete with sloppy quorums goes to the first primary that answers, or else to
 the first stand-in. Once it is sent it cannot be offered to another node, which might apply it a
-second time. So the nodes are probed first, and a split that is not noticed yet refuses nothing.
+second time. So the nodes are probed first, and a network split not yet detected fails no write.
 """
 
 from contextlib import suppress
@@ -34,7 +34,7 @@ from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.messages.replicas import ForwardUpdate
 
 PROBE_S_MAX: Final = 1.0
-"""A node that does not answer within this time, or a third of the time left, is passed over."""
+"""A probed node is skipped unless it answers within this time and a third of the time left."""
 
 
 def to_message(

@@ -2,7 +2,8 @@
 
 Its own copy usually has that write. But if its disk has refused it, the write may be only on
 stand-ins, which a read does not ask while the primaries answer. So the coordinator remembers the
-dot of each key's last winner, and searches for it as a read with a session token does.
+dot of each key's last successful conditional write (its *winner*), and searches for that write as a
+read with a session token does.
 """
 
 from collections import OrderedDict
@@ -17,11 +18,11 @@ from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttem
 from dynamo.node.requests.reads.session_search import SessionSearch
 
 KEYS_MAX: Final = 2**14
-"""The most keys whose last winner is remembered, in about 400 bytes each."""
+"""The most keys whose last successful conditional write is remembered, in about 400 bytes each."""
 
 
 class _Winner(NamedTuple):
-    """The dot of a write, and its attempt for as long as it is under way."""
+    """The dot of a successful conditional write, and its attempt for as long as that is running."""
 
     dot: Context
     running: UpdateAttempt | None
@@ -52,14 +53,17 @@ class LastConditionalWrites:
             self._by_key_hash[name] = _Winner(winner.dot, None)
 
     def require_last_winner_seen(self, request: AnyUpdateRequest, state: Siblings) -> None:
-        """Raise `BallotTooLow`, which retries the request, if `state` lacks the last winner."""
+        """Raise `BallotTooLow`, for a retry, if `state` lacks the key's last conditional write."""
         winner = self._by_key_hash.get(hash(request.encoded))
         if winner is not None and not state.clock().has_seen(winner.dot):
             request.has_missed_winner = True
             raise BallotTooLow("an earlier conditional write of the key is not stored yet")
 
     async def merge_last_winner(self, request: AnyUpdateRequest, until_s: float) -> None:
-        """Merge the last winner into `request.state`, or forget it if no node shows it in time."""
+        """Merge the key's last conditional write into `request.state`.
+
+        If no node returns that write in time, it is forgotten.
+        """
         winner = self._by_key_hash.get(name := hash(request.encoded))
         if winner is None or winner.running or request.state.clock().has_seen(winner.dot):
             return

@@ -59,12 +59,12 @@ class ObjectRequests:
         """Apply an operation. The request's result is that of `object_result`.
 
         Raises:
-            LevelTooLow: the bucket is consistent, and the cluster is below level 6.
+            LevelTooLow: the bucket is consistent, and the cluster is below feature level 6.
             RequestError: as for `DataTypeCoordinator.update`.
         """
         if is_consistent(operation):
             self._view.require_feature(Feature.CONSISTENT_BUCKETS)
-            session = None  # the order gives every client more than a session does
+            session = None  # linearizability already guarantees more than a session token
         request: AnyUpdateRequest = self._coordinator.update(
             key,
             Update((operation,)),
@@ -78,10 +78,10 @@ class ObjectRequests:
         return request
 
     def make_linearizable(self, get: AnyKeyRequest) -> None:
-        """Let an ordered update read in the place of a get that has not begun.
+        """Make a get that has not begun linearizable, by running it as an ordered update.
 
         Raises:
-            LevelTooLow: the cluster is below level 6.
+            LevelTooLow: the cluster is below feature level 6.
         """
         self._view.require_feature(Feature.CONSISTENT_BUCKETS)
         get.start_function = self._begin_get

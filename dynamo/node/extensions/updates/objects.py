@@ -47,7 +47,7 @@ class ObjectUpdater:
 
         Raises:
             BadRequest: the key would have too many siblings, or too large ones.
-            Outranked: `before` lacks the key's last conditional write.
+            BallotTooLow: `before` lacks the key's last conditional write.
             QuorumError: see `ObjectView.require_known_absence`.
         """
         operation = request.object_operation

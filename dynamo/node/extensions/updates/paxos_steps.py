@@ -41,7 +41,7 @@ class NeedsWriteBack(BallotTooLow):
 
 
 def take_ballot(terms: TermRegistry, request: AnyUpdateRequest) -> bool:
-    """Give a key request its ballot, if it needs one. False if `await_ballot` is needed."""
+    """Give an update its Paxos ballot, if it needs one. False if `await_ballot` is needed."""
     attempt = request.attempt
     if request.mode.needs_term:
         if (term := terms.current_term(request.encoded)) is None:
@@ -77,7 +77,7 @@ async def await_ballot(terms: TermRegistry, request: AnyUpdateRequest) -> None:
 def assign_stamp(
     terms: TermRegistry, request: AnyUpdateRequest, found: Siblings
 ) -> OrderPosition | None:
-    """Give a key request its stamp. `found` is what it has read, merged with the own copy.
+    """Give an update its ordering stamp. `found` is what it read, merged with the local copy.
 
     In `UpdateMode.CLAIM` the replicas check the stamp, but it is not stored with the value.
     """
@@ -181,7 +181,7 @@ async def reset_for_retry(
     error: BallotTooLow,
     pause_s: float,
 ) -> None:
-    """Reset an outranked update for a retry, after adopting the refusing replica's promises.
+    """Reset an update whose ballot was too low, after adopting the refusing replica's promises.
 
     Raises:
         DeadlineExceeded: no time is left. The request had no effect (`definite`).

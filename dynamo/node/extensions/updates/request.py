@@ -42,7 +42,8 @@ class UpdateAttempt(WriteAttempt):
         check_space: called with the key's state before and after the update, and the size of the
             new chunks. Raises `OutOfSpace`.
         updated: the outcome of applying the update.
-        hidden: what a conditional write has replaced, unknown to its client.
+        hidden: the values that a conditional write has replaced without its client having seen
+            them.
         minted_by: the actor in the dot of the new version; None if nothing changed.
         is_final: the update changed nothing, and need not send the state that it read.
     """

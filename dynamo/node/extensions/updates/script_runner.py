@@ -1,4 +1,4 @@
-"""Runs scripts, with a limit on their steps per turn of the loop, so the node stays responsive."""
+"""Runs Lua scripts, with a limit on their work per loop iteration, so the node stays responsive."""
 
 import asyncio
 from collections.abc import Callable
@@ -13,7 +13,7 @@ from dynamo.errors import Overloaded
 from dynamo.lua.sandbox import Sandbox
 
 TURN_STEPS_MAX: Final = STEPS_MAX
-"""The script steps allowed per turn of the loop: one endless script, or about 2,000 usual ones."""
+"""The work steps that scripts get per loop iteration: one endless script, or about 2,000 usual."""
 
 GROUP_STEPS_MAX: Final = TURN_STEPS_MAX // 2
 """Groups of commands are refused once scripts have used this many steps in one loop iteration.
@@ -23,7 +23,7 @@ The remaining steps are left to scripts that run alone.
 
 
 class ScriptRunner:
-    """Runs Lua scripts. Raises `Overloaded` if others have used up this loop turn's steps."""
+    """Runs Lua scripts. Raises `Overloaded` if others have used up this loop iteration's budget."""
 
     def __init__(self, subscriptions: Callable[[], ClusterSubscriptions]) -> None:
         self._cluster_subscriptions = subscriptions
@@ -40,7 +40,7 @@ class ScriptRunner:
             self._count(work.steps)
 
     def run(self, script: Script, draft: Draft, work: WorkCounter) -> Result:
-        """Apply a script. `work` counts the steps of all scripts of its update."""
+        """Apply a script. `work` counts the CPU work of all scripts of its update."""
         self._require_time(work)
         before, now_ms = work.steps, draft.update_context.now_ms
         # Scripts that run in the same millisecond see different microsecond times, because rate
@@ -56,7 +56,7 @@ class ScriptRunner:
     def run_in_group(self, script: Script, draft: Draft, work: WorkCounter) -> Result:
         """Like `run`, for a script in a group of commands. Raises `Overloaded` at a lower limit.
 
-        The group's commands then run alone, so no script fails because another used up the steps.
+        The group's commands then run alone, so no script fails because another used up the budget.
         """
         if self._turn_steps < GROUP_STEPS_MAX:
             result = self.run(script, draft, work)

@@ -82,7 +82,7 @@ from dynamo.rpc.messages.replicas import ForwardUpdate, UpdateDone
 from dynamo.storage.objects import MakeState
 
 LARGE_UPDATES_MAX: Final = 6
-"""The most updates of large collections in one turn of the loop. Each takes about 1 ms."""
+"""The most updates of large collections in one event loop iteration. Each takes about 1 ms."""
 
 _unpack_update = make_unpacker(Update, "an update")
 _unpack_group = make_unpacker(GroupUpdate, "a group of commands")

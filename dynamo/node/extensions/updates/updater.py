@@ -70,7 +70,7 @@ def _as_get(read: ReadQuorum, notfound_ok: bool, basic_quorum: bool) -> ReadQuor
 
 @lru_cache(maxsize=64)
 def _for_update(read: ReadQuorum) -> ReadQuorum:
-    """An update creates a missing key, and a sloppy one needs no primary that has its data."""
+    """An update's read quorum: a missing key is an answer, and if sloppy, refilling nodes count."""
     return replace(read, notfound_ok=True, counts_refilling=read.sloppy)
 
 
@@ -83,9 +83,10 @@ def _with_majorities(read: ReadQuorum, write: WriteQuorum) -> tuple[ReadQuorum, 
 def records_exact_resets(
     view: ClusterView, key: bytes, read: ReadQuorum, write: WriteQuorum
 ) -> bool:
-    """Whether updates of an encoded key record exact resets (level 4).
+    """Whether a counter reset of this encoded key records exactly the increments that it saw.
 
-    They do if their reads can miss acknowledged updates: in a shared bucket, or without majorities.
+    From feature level 4 on, it does if the update's read can miss acknowledged updates: in a shared
+    bucket, or without majority quorums.
     """
     region_config = view.regions.region_config
     is_shared = bool(region_config.prefixes) and region_config.share_of(key) is not None
@@ -272,7 +273,7 @@ class Updater:
             self._require_time(request)
         if updated.has_won and share is not None:
             regions.check_conditional_writes(request.encoded)
-        # Without an order, a condition that has failed is a read, and needs no quorum of writes.
+        # In an unordered bucket, a failed condition is only a read, and needs no write quorum.
         is_final = updated.state is before and (
             request.object_operation is not None if stamping is None else stamping.is_agreed
         )
@@ -341,7 +342,7 @@ class Updater:
     def _workspace_for(
         self, request: AnyUpdateRequest, update: Update, held: Siblings, before: Siblings
     ) -> ChunkWorkspace | None:
-        """The chunks that an update works on; None for usual updates of strings."""
+        """The view of the key's chunks that an update works on; None for usual string updates."""
         if all(map(makes_no_members, update.operations)) and not roots_of_siblings(before):
             return None
         refusal = ""

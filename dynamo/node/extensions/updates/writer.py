@@ -199,7 +199,7 @@ class UpdateWriter:
             return not await workspaces.fetch_missing_chunks(
                 key, roots, obstacle, until_s, can_spare=can_spare
             )
-        except ChunksMissing:  # the chunks may belong to a detached write that no node has stored
+        except ChunksMissing:  # they may belong to a write without a local copy that no node stored
             self._writer.versions.forget(key)
             raise
 

@@ -170,7 +170,7 @@ class RegionCommands(Part):
         return await self.status()
 
     async def _why_not_delivered(self, region: RegionId, name: str, since_s: float) -> str:
-        """Why a region does not serve all that was acknowledged before a time; "" if it does."""
+        """Why a region does not serve all writes acknowledged before `since_s`; "" if it does."""
         if not (channels := self._channels.streams_to_region(region)):
             raise BadRequest(f"nothing is shared with {name}")
         if left := [one.barriers for one in channels if not one.barriers.has_synced(since_s)]:

@@ -1,9 +1,9 @@
 """Begins, changes and ends the sharing of buckets, after asking local nodes and other regions.
 
-A region that was left out of a share may hold values that were collected since, so it comes back
-only empty. But nothing is collected while the regions differ in their terms
-(`tombstone_collection.py`). So the mistake can be undone as long as another region of the share
-still has the former terms.
+A region that was left out of a share may hold values whose tombstones were collected since, so it
+can rejoin only empty. But no tombstone is collected while the regions differ in the share's
+settings (`tombstone_collection.py`). So the mistake can be undone as long as another region of the
+share still has the former settings.
 """
 
 import asyncio
@@ -71,7 +71,7 @@ class ShareChanger:
         Raises:
             BadRequest: the request is invalid, and nothing was changed.
             NotReady: a node of this region, or a linked region of the share, does not answer; or
-                this region is to take over the claims, and may lack some.
+                this region is to decide conditional writes (claims), and may lack earlier ones.
         """
         before, fences = self._local.config, self._view.regions.fences
         if not asked.among and asked.prefix in fences.prefixes_fenced_by_restore:
@@ -206,7 +206,7 @@ class ShareChanger:
         return properties
 
     async def _offered_share(self, region: RegionId, prefix: bytes) -> Share | None:
-        """What a region shares with this one under a prefix. The prefix is not sent."""
+        """The share that a region offers this one for a key prefix. The prefix is not sent."""
         link, until_s = self._link, self._ctx.clock_s() + DIAL_S_MAX
         while not link.is_up(region) and self._ctx.clock_s() < until_s:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)

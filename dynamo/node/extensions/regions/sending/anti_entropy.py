@@ -91,7 +91,7 @@ class RegionAntiEntropy:
     all partitions that the node holds with a write quorum there (`quorums.py`).
 
     Attributes:
-        passes_begun: the number of passes that were begun.
+        passes_begun: the number of full comparisons (passes) that were begun.
         passes_done: the number of the last pass that left nothing out, and whose large keys have
             arrived.
         compared_s: when the last complete comparison began.

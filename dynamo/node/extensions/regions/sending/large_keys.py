@@ -1,9 +1,9 @@
-"""Sends the keys whose states exceed the window of the link, so that small ones need not wait.
+"""Sends the keys whose states exceed the link's congestion window, so small ones need not wait.
 
 A key stays here until it has arrived. Keys of similar size are sent in sequence, and different size
-classes in parallel. From level 4 on a state goes in pieces (`pieces.py`). Before that it goes
-whole, and must cross within `stragglers_s_max`. After a failure both the key and its sender back
-off for a random time, the key for longer each time, so that the nodes that share a link take turns.
+classes in parallel. From feature level 4 on a state goes in pieces (`pieces.py`). Before that it
+goes whole, and must arrive within `stragglers_s_max`. After a failure both the key and its sender
+back off for a random time, the key for longer each time, so the nodes that share a link take turns.
 """
 
 import asyncio
@@ -66,7 +66,7 @@ class LargeKeySender:
     """Sends the large keys of one shared bucket to one region, and retries until they arrive.
 
     Attributes:
-        losses: counts the keys that this node did not hold any more when it was their turn.
+        losses: counts the keys that this node did not hold any more when they were due to be sent.
     """
 
     def __init__(

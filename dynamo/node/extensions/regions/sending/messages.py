@@ -1,8 +1,8 @@
 """Exchanges the pub/sub messages of shared channels with other regions.
 
-A message goes once to the contact in each region of its share, which routes it as if it had been
-published there, but to no further region. Sender and receiver both check that they share its
-channel. No subscription crosses the link, and no publisher waits for it.
+A message goes once to one node in each region that shares its channel. That node routes it as if it
+had been published there, but to no further region. Sender and receiver both check that they share
+the channel. No subscription crosses the link, and no publisher waits for it.
 """
 
 from collections import defaultdict
@@ -48,7 +48,7 @@ class _UnconfirmedBatches:
 
 
 class RegionBridge(Part):
-    """Connects the broker with the link to other regions. Its owner closes `tasks`."""
+    """Connects the pub/sub broker with the link to other regions. Its owner closes `tasks`."""
 
     def __init__(
         self,

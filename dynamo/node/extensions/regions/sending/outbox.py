@@ -1,9 +1,9 @@
 """Sends the keys of one shared bucket to one region, soon after they were written.
 
-The queue only speeds up delivery, and holds keys without their states. A state is read in the turn
-of the event loop in which it is sent, since no old state may be kept in memory
+The queue only speeds up delivery, and holds keys without their states. A state is read in the event
+loop iteration in which it is sent, since no old state may be kept in memory
 (`node/tombstones/collector.py`). If the queue loses a key, the outbox needs a *resync* until a full
-comparison has ended (`sync_barriers.py`). A key that exceeds the window of the link, or whose
+comparison has ended (`sync_barriers.py`). A key that exceeds the link's congestion window, or whose
 chunks the region lacks, is handed to `large_keys.py`.
 """
 

@@ -1,9 +1,10 @@
-"""Carries one large state to another region in pieces, however long that takes. Level 4.
+"""Sends one large state to another region in pieces, however long that takes (feature level 4).
 
-The contact passes each piece to the key's first reachable primary, which keeps it in memory. So a
-transfer goes on where it was cut off, and two nodes do not send the same key at the same time.
+The node that receives a piece passes it to the key's first reachable primary, which keeps it in
+memory. So a transfer resumes where it was cut off, and two nodes do not send one key at once.
 
-Why an old state cannot arrive after a collection (`node/tombstones/collector.py`):
+Why an old state cannot arrive after its tombstone was collected (`node/tombstones/collector.py`
+explains the *rounds* of clock polls and the *waits* between them):
 
 1. Pieces have no effect, except the last one. That has the time limit of any message.
 2. When the sender reads the state, and before each piece, it records the key like a removed value.
@@ -56,7 +57,7 @@ STATES_MAX: Final = 1024
 class PieceTransfer:
     """One attempt to send a large state to another region in pieces.
 
-    The state must have been read in the current turn of the event loop.
+    The state must have been read in the current event loop iteration.
 
     Attributes:
         arrived_bytes: how much of it the other region has.

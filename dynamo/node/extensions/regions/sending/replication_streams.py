@@ -28,7 +28,7 @@ class ReplicationStream:
     """The outbox, anti-entropy and sync barriers that send one shared bucket to one region.
 
     Attributes:
-        number: a random id that distinguishes it from earlier channels, also across restarts.
+        number: a random id that distinguishes it from earlier streams, also across restarts.
     """
 
     def __init__(
@@ -52,7 +52,7 @@ class ReplicationStream:
 
 
 class ReplicationStreams(Part):
-    """This node's replication channels: one per shared bucket and region in the region config."""
+    """This node's replication streams: one per shared bucket and region in the region config."""
 
     def __init__(
         self, ctx: NodeContext, services: RegionServices, time: ClusterTime, flusher: Flusher
@@ -77,7 +77,7 @@ class ReplicationStreams(Part):
         return iter(self._channels.values())
 
     def follow_config(self) -> list[Tasks]:
-        """Make the channels match the region config. Returns the dropped channels' tasks."""
+        """Make the streams match the region config. Returns the dropped streams' tasks."""
         region_config, before = self._services.local.config, self._channels
         self._channels = {
             (origin, region): before.pop((origin, region))
@@ -93,7 +93,7 @@ class ReplicationStreams(Part):
         return [channel.tasks for channel in before.values()]
 
     def stream_of(self, origin: bytes, region: str) -> ReplicationStream:
-        """The channel that replicates the shared bucket with the id `origin` to a region.
+        """The stream that replicates the shared bucket with the id `origin` to a region.
 
         Raises:
             NotReady: there is none.
@@ -104,7 +104,7 @@ class ReplicationStreams(Part):
         return channel
 
     def streams_to_region(self, region: str) -> list[ReplicationStream]:
-        """The channels that replicate shared buckets to a region."""
+        """The streams that replicate shared buckets to a region."""
         return [channel for (_, other), channel in self._channels.items() if other == region]
 
     def enqueue(self, keys: Collection[bytes]) -> None:

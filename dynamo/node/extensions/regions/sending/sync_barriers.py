@@ -1,13 +1,13 @@
 """Proves that another region has every write of a share acknowledged here before a given time.
 
 1. Every node reports that it holds no hints. So each such write is on one of its primaries.
-2. After that, every node begins and ends a pass over all that it holds (`anti_entropy.py`). So a
-   write quorum there has each of these keys.
+2. After that, every node begins and ends a full comparison, a *pass*, of all that it holds
+   (`anti_entropy.py`). So a write quorum in the other region has each of these keys.
 3. The placement has not changed, so no write has escaped the passes by moving to a node that had
    already been compared.
 
-All nodes must answer, as one that is down may have the only copy of a write. This ends the resync
-of an outbox, lets a new region serve, and answers `dynamo region wait`.
+All nodes must answer, as one that is down may have the only copy of a write. The proof ends the
+resync of an outbox that lost keys, lets a new region serve, and answers `dynamo region wait`.
 """
 
 import asyncio

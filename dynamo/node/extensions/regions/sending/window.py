@@ -4,8 +4,8 @@ A message has no effect after `stragglers_s_max`. Senders that fill a thin link 
 carries in that time would deliver nothing. So the window follows the delay, as in LEDBAT (RFC
 6817): it grows while messages hardly wait on the link, and shrinks when they wait too long.
 
-Each lane may fill the window by itself. So a new write waits for neither a comparison nor a large
-key, except for the target delay on the link.
+Each class of traffic (`TrafficLane`) may fill the window by itself. So a new write waits for
+neither a comparison nor a large key, except for the target delay on the link.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ class MessageInFlight(NamedTuple):
     """A message in flight.
 
     Attributes:
-        lane: its lane.
+        lane: its class of traffic.
         size_bytes: of its keys and states.
         window_bytes: the window when it was sent, or its own size if that was more.
         is_limited: its lane used so much of the window that a larger one would help.
@@ -49,7 +49,7 @@ class CongestionWindow:
     """The congestion window of this node towards one region.
 
     Attributes:
-        size_bytes: what each lane may have in flight, apart from its last message.
+        size_bytes: what each class of traffic may have in flight, apart from its last message.
     """
 
     def __init__(self, stragglers_s_max: float) -> None:
@@ -62,11 +62,11 @@ class CongestionWindow:
 
     @property
     def in_flight_bytes(self) -> int:
-        """The bytes in flight in all lanes."""
+        """The bytes in flight, over all classes of traffic."""
         return sum(self._in_flight_bytes.values())
 
     async def admit(self, lane: TrafficLane) -> None:
-        """Wait in line until a message may be sent in this turn of the loop.
+        """Wait in line until a message may be sent in this event loop iteration.
 
         The wait is bounded, because the earlier messages have timeouts.
         """
