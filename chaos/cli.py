@@ -316,7 +316,7 @@ def _perform(
         )
         for experiment in experiments
     ]
-    order = batch.Batch(title, directory, runs)
+    order = batch.ExperimentBatch(title, directory, runs)
     if simulated:
         raise SystemExit(EXIT_STATUS[batch.simulate_batch(order, Console())])
     raise SystemExit(EXIT_STATUS[asyncio.run(_until_told(batch.run_batch(order, Console())))])

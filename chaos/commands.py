@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from chaos.clusters.real.cluster import why_not_real
+from chaos.clusters.real.cluster import why_impossible_on_real_nodes
 from chaos.clusters.real.startup import NODES_MAX
 from chaos.errors import LabError, SettingError
 from chaos.experiments.file_format import TEMPLATE
@@ -87,7 +87,9 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
     except SettingError as error:
         hint = "" if all(" " in one for one in words) else "; put its words in quotes"
         raise click.BadParameter(f"{error}{hint}", param_hint="--fault") from None
-    for reason in filter(None, (why_not_real(fault, tracks_syncs=False) for fault in faults)):
+    for reason in filter(
+        None, (why_impossible_on_real_nodes(fault, tracks_syncs=False) for fault in faults)
+    ):
         raise click.BadParameter(reason, param_hint="--fault")
     _require_program(command[0])
     seed = random.randrange(SEED_MAX) if seed is None else seed

@@ -23,7 +23,7 @@ from dynamo.errors import DynamoError
 from dynamo.terminal.options import (
     NODES_VARIABLE,
     connection_advice,
-    is_error_about_variable,
+    is_error_about_env_url,
     with_connection_options,
 )
 from dynamo.terminal.text import escape_terminal_output
@@ -88,7 +88,7 @@ _HELP_SECTIONS = {
 """The section headings of `dynamo --help`, each with the names of its commands."""
 
 
-class Commands(click.Group):
+class LazyCommandGroup(click.Group):
     """All commands. A `DynamoError` becomes a message on standard error and exit status 1."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
@@ -122,7 +122,7 @@ class Commands(click.Group):
             return super().invoke(ctx)
         except DynamoError as error:
             error_lines = [str(error), *getattr(error, "__notes__", ())]
-            if is_error_about_variable(ctx, error_lines[0]):
+            if is_error_about_env_url(ctx, error_lines[0]):
                 error_lines.append(
                     f"The address is from {NODES_VARIABLE}; change that, or give --node."
                 )
@@ -179,7 +179,7 @@ def _examples(*lines: str) -> str:
 
 
 @click.group(
-    cls=Commands,
+    cls=LazyCommandGroup,
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog=_examples(
         "dynamo demo",

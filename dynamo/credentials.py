@@ -27,7 +27,7 @@ from dynamo.core.users.passwords import GENERATED_PREFIX
 from dynamo.core.users.registry import LOCAL_ADMIN
 from dynamo.errors import ConfigError, NotReady
 from dynamo.files.private_files import write_atomically
-from dynamo.files.text_files import NotText, read_text, text_of
+from dynamo.files.text_files import NotTextError, decode_text, read_text
 
 USER_VARIABLE: Final = "DYNAMO_USER"
 PASSWORD_VARIABLE: Final = "DYNAMO_PASSWORD"
@@ -69,7 +69,7 @@ class Credentials:
         parts = urlsplit(url)
         return not self.headers or parts.scheme == "https" or is_this_machine(parts.hostname or "")
 
-    def require_safe(self, url: str) -> None:
+    def require_safe_to_send_to(self, url: str) -> None:
         """Raise `ConfigError` unless `is_safe_to_send_to`."""
         if not self.is_safe_to_send_to(url):
             raise ConfigError(
@@ -147,8 +147,8 @@ def read_login(path: File) -> tuple[str, str]:
     try:
         with open(path, "rb") as file:
             mode = os.fstat(file.fileno()).st_mode
-            text = text_of(file.read(_LOGIN_BYTES_MAX))
-    except NotText as error:
+            text = decode_text(file.read(_LOGIN_BYTES_MAX))
+    except NotTextError as error:
         raise ConfigError(f"cannot read the login file {path}: {error}") from None
     except OSError as error:
         if isinstance(error, FileNotFoundError) and os.path.basename(path) == LOCAL_ADMIN:
@@ -187,7 +187,7 @@ def _tls_context_for(ca_file: File) -> ssl.SSLContext:
         with open(ca_file, "rb") as file:
             # The newline keeps `cadata` non-empty; an empty one would trust the system's CAs.
             return ssl.create_default_context(cadata=f"{read_text(file)}\n")
-    except (OSError, NotText, TypeError) as error:  # TypeError: the text is not ASCII
+    except (OSError, NotTextError, TypeError) as error:  # TypeError: the text is not ASCII
         why = "it has no certificate"
         if isinstance(error, OSError) and not isinstance(error, ssl.SSLError):
             why = str(error.strerror)

@@ -24,8 +24,18 @@ from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import DynamoError, NodeRemoved, StartupError
 from dynamo.files.private_files import is_readable_by_others
 from dynamo.http.server.server import HttpServer
-from dynamo.local.processes import REMOVED_STATUS, MachineProcess, configs_of, require_all_run
-from dynamo.net.open_files import FILES_WANTED, ClientFileBudget, client_budget, raise_limit
+from dynamo.local.processes import (
+    REMOVED_STATUS,
+    MachineProcess,
+    configs_of_processes,
+    require_enough_processes,
+)
+from dynamo.net.open_files import (
+    FILES_WANTED,
+    ClientFileBudget,
+    client_budget,
+    raise_open_file_limit,
+)
 from dynamo.net.ports import require_free_ports, rpc_port
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import PlacementPlanner
@@ -55,7 +65,7 @@ from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.local_admin import write_local_admin
 from dynamo.storage.disk.mounts import MOUNTS, network_file_system
 from dynamo.tls.certificates import Certificates, certificates_of
-from dynamo.tls.contexts import files_of
+from dynamo.tls.contexts import certificate_files_of
 
 log = logging.getLogger(__name__)
 
@@ -89,7 +99,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
     settings = load(path, os.environ)
     if process is not None:
         signal_when_parent_dies(signal.SIGKILL)
-        node = configs_of(settings.node, process.among)[process.number - 1]
+        node = configs_of_processes(settings.node, process.among)[process.number - 1]
         settings = replace(settings, node=node)
     elif stop_on_eof:
         # Wake this process when its parent dies: if paused by SIGSTOP, it would not notice the end
@@ -99,7 +109,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
     limits.require_sufficient_limits(settings.node)
     reserve.require_space(settings.node.map_bytes_max, settings.cluster.partitions)
     if process is None:
-        require_all_run(settings.node, 1)
+        require_enough_processes(settings.node, 1)
     require_free_ports(settings.node)
     wall_ms = _wall_clock(settings.node.clock_offset_s)
     certificates = certificates_of(settings.node, settings.cluster.name, wall_ms)
@@ -163,7 +173,9 @@ def _warn_of_exposure(config: NodeConfig, store: Path) -> None:
     if is_readable_by_others(store):
         remedy = f"chmod 700 {store.parent}"
         log.warning("every account of this machine can read the data", extra={"remedy": remedy})
-    for key in filter(is_readable_by_others, (files.key for files in files_of(config).values())):
+    for key in filter(
+        is_readable_by_others, (files.key for files in certificate_files_of(config).values())
+    ):
         remedy = f"chmod 600 {key}"
         log.warning("every account of this machine can read a key", extra={"remedy": remedy})
 
@@ -226,7 +238,7 @@ async def _run(
 
 
 def _client_budget() -> ClientFileBudget:
-    files = raise_limit(FILES_WANTED)
+    files = raise_open_file_limit(FILES_WANTED)
     budget = client_budget(files)
     if files < FILES_WANTED:
         log.warning(
@@ -386,5 +398,5 @@ def _warn_of_size(node: Node) -> None:
     nodes = {node.view.me, *node.view.peers(), *(seed.node_id for seed in node.config.seeds)}
     defaults = node.view.properties.properties_of((DEFAULT_BUCKET_TYPE, b""))
     assert defaults is not None, "the default type always exists"
-    for sentence in advice.warnings_about_size(len(nodes), defaults):
+    for sentence in advice.warnings_about_cluster_size(len(nodes), defaults):
         log.warning(sentence)

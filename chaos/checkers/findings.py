@@ -110,7 +110,7 @@ Interval = tuple[float, float]
 """The bounds of a confidence interval, in percent."""
 
 
-class CapDot(msgspec.Struct, frozen=True, kw_only=True):
+class CapMapPoint(msgspec.Struct, frozen=True, kw_only=True):
     """The measured costs of one quorum mode under one fault: a dot in the chart "CAP map".
 
     Attributes:
@@ -217,7 +217,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     availability: tuple[Availability, ...] = ()
     staleness: tuple[StalenessCurve, ...] = ()
     lanes: tuple[RequestDiagram, ...] = ()
-    cap: tuple[CapDot, ...] = ()
+    cap: tuple[CapMapPoint, ...] = ()
     costs: tuple[FaultCost, ...] = ()
     tables: tuple[Table, ...] = ()
 
@@ -271,7 +271,7 @@ class Anomalies(msgspec.Struct, frozen=True, kw_only=True):
     lost: frozenset[int] | None = None
 
 
-class Judgement(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
+class RunJudgement(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     """All that a report says of a run. The texts are those of the `Experiment`."""
 
     experiment: str

@@ -137,7 +137,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             *self.others,
         ]
 
-    def describe_quorums(self, primaries: Sequence[Sequence[str]]) -> str:
+    def describe_reachable_quorums(self, primaries: Sequence[Sequence[str]]) -> str:
         """Say which nodes can reach a majority quorum, given each partition's primaries."""
         if self.unsteady or self.bad_disks:
             worst = structs.replace(
@@ -149,7 +149,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             )
             risks = ["Such slow links may act like cut ones."] * bool(self.unsteady)
             risks += ["A node with such a disk may be of no use."] * bool(self.bad_disks)
-            return f"{' '.join(risks)} At worst: {worst.describe_quorums(primaries)}"
+            return f"{' '.join(risks)} At worst: {worst.describe_reachable_quorums(primaries)}"
         sloppy = [
             node for node in self.serving_nodes if self._percent(node, primaries, sloppy=True)
         ]

@@ -157,8 +157,8 @@ class ClusterControl:
         faults = "; ".join(state.describe_faults()) or "All nodes reach each other"
         if not state.serving_nodes:
             return f"{faults}. No node serves."
-        primaries = await self.observer.read_primaries(state.serving_nodes[0])
-        return f"{faults}. {state.describe_quorums(primaries)}"
+        primaries = await self.observer.read_partition_primaries(state.serving_nodes[0])
+        return f"{faults}. {state.describe_reachable_quorums(primaries)}"
 
     # -- faults ----------------------------------------------------------------------------------
 
@@ -249,7 +249,7 @@ class ClusterControl:
             finally:
                 self._added += len(self.nodes) - before
             await self._wait_for_move()
-            primaries = await self.observer.read_primaries(node.name)
+            primaries = await self.observer.read_partition_primaries(node.name)
             share = f"{sum(node.name in replicas for replicas in primaries)} of {len(primaries)}"
             url = self.url(node.name)
             description = (

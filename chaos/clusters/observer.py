@@ -17,7 +17,7 @@ from chaos.checkers.recordings.recording import (
     name_in_region,
     region_of,
 )
-from chaos.checkers.recordings.values import text_of
+from chaos.checkers.recordings.values import verified_value_name
 from chaos.errors import ClusterError
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
@@ -106,7 +106,7 @@ class Observer:
         held = parse_report(await self.client(node).hints(), Hints).hints
         return {kept.target: kept.hints for kept in held if kept.hints}
 
-    async def read_primaries(self, node: str) -> list[Sequence[str]]:
+    async def read_partition_primaries(self, node: str) -> list[Sequence[str]]:
         """Like `read_replica_nodes`, but only the first N of each partition, for the default N."""
         n_val = parse_report(await self.client(node).ring(), RingTable).n_val
         return [replicas[:n_val] for replicas in await self.read_replica_nodes(node)]
@@ -264,7 +264,7 @@ def _names(asked: str, entries: object) -> tuple[str, ...]:
 
 def _text(body_base64: str, content_type: str) -> str:
     try:
-        return text_of(base64.b64decode(body_base64), content_type)
+        return verified_value_name(base64.b64decode(body_base64), content_type)
     except binascii.Error:
         return f"not base64: {body_base64[:60]}"
 

@@ -24,7 +24,7 @@ _JOIN_S_MAX: Final = 5.0
 """How long a start waits for its node to serve. One that is cut off may need much longer."""
 
 
-def why_not_simulated(fault: Fault) -> str:
+def why_impossible_in_simulation(fault: Fault) -> str:
     """Why simulated nodes cannot suffer a fault; "" if they can."""
     toxic = fault.make_toxic(Stream.UPSTREAM)
     if toxic is None or toxic.kind is ToxicKind.LATENCY or toxic == links.reset_peer(toxic.stream):
@@ -67,7 +67,7 @@ class SimulatedCluster(Cluster):
         return f"{node} exited by itself: {self._machine(node).gave_up}"
 
     def why_impossible(self, fault: Fault) -> str:
-        return why_not_simulated(fault)
+        return why_impossible_in_simulation(fault)
 
     def count_delivered_hints(self) -> int:
         """How many hints the running nodes have delivered."""
@@ -82,7 +82,7 @@ class SimulatedCluster(Cluster):
             state = links.state(link, [effect])
             if state == links.state(link, [before]):
                 continue
-            self._world.trace.note(f"{link} has {sorted(state.toxics)}")
+            self._world.trace.note_readable_event(f"{link} has {sorted(state.toxics)}")
             for which, stream in zip(Stream, self._world.network.streams(*link), strict=True):
                 toxics = [toxic for toxic in state.toxics.values() if toxic.stream is which]
                 delays = [t for t in toxics if t.kind is ToxicKind.LATENCY and not t.is_stall]

@@ -12,7 +12,7 @@ from pathlib import Path
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.demo.address import publish_url
 from chaos.demo.server import RunningDemo
-from dynamo.process.signals import on_stop_signals, run_unless_stopped
+from dynamo.process.signals import make_stop_signal_event, run_unless_stopped
 
 
 async def run_until_signal(
@@ -26,7 +26,7 @@ async def run_until_signal(
                 say("\n".join(_first_steps(demo)))
                 await asyncio.Future()
 
-    await run_unless_stopped(on_stop_signals(), serve())
+    await run_unless_stopped(make_stop_signal_event(), serve())
     say("all stopped; the next start continues with the data, unless it has --fresh")
 
 

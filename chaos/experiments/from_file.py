@@ -16,10 +16,10 @@ from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import TAIL_S, Window, detected_window, fault_window
 from chaos.checkers.rules import lost_writes
 from chaos.checkers.rules.last_write_wins import find_lost_updates
-from chaos.checkers.rules.staleness import check_reads, reads_in_window
+from chaos.checkers.rules.staleness import check_reads_for_staleness, reads_in_window
 from chaos.checkers.support.messages import join_words
 from chaos.checkers.support.missed_writes import acknowledged_writes
-from chaos.checkers.support.objects import select_conflicts
+from chaos.checkers.support.objects import select_by_conflict_mode
 from chaos.clusters.cluster import OLD_DISKS_REFUSED
 from chaos.experiments.experiment import Expectation, Experiment, conclude_each_trial
 from chaos.experiments.file_format import ExperimentFile, FaultTable, Quorum
@@ -40,7 +40,7 @@ from chaos.faults.schedule import KillTrigger, ScheduledFault
 from chaos.report.words import percent
 from chaos.workloads.counters import DataTypeUpdates
 from chaos.workloads.deletes import Deletes
-from chaos.workloads.multi_key import Batches, KeyLists, LongKeyLists
+from chaos.workloads.multi_key import BulkReadsAndWrites, KeyLists, LongKeyLists
 from chaos.workloads.redis_clients import RedisClients
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import Workload
@@ -56,7 +56,7 @@ _SUBJECTS: Final = {"refused": "request", "stale": "read", "lost": "acknowledged
 _WORKLOADS: Final[Mapping[str, Callable[..., Workload]]] = {
     "registers": Registers,
     "deletes": Deletes,
-    "batches": Batches,
+    "batches": BulkReadsAndWrites,
     "write-once": WriteOnce,
     "lists": KeyLists,
     "long-lists": partial(LongKeyLists, partitions=PARTITIONS),
@@ -258,8 +258,8 @@ def _measured(
     trial: Trial, window: Window, quorums: Sequence[Quorum]
 ) -> list[dict[str, list[bool]]]:
     """For each quorum setting, a flag per request: was it refused, a stale read, a lost write?"""
-    values = select_conflicts(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
-    reads = reads_in_window(check_reads(values, trial.head.modes), *window)
+    values = select_by_conflict_mode(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
+    reads = reads_in_window(check_reads_for_staleness(values, trial.head.modes), *window)
     lost = lost_writes.find_lost_writes(trial).union(*find_lost_updates(trial).lost_by_key.values())
     acked = acknowledged_writes(values)
     return [

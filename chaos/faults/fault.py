@@ -127,7 +127,7 @@ class Fault:
         return KINDS[self.kind].scope
 
     @property
-    def is_of_links(self) -> bool:
+    def is_link_fault(self) -> bool:
         """Whether it breaks links, and not nodes."""
         return self.scope in (FaultScope.CUT, FaultScope.TRAFFIC)
 
@@ -167,7 +167,7 @@ class Fault:
         toxic = KINDS[self.kind].toxic
         return toxic and toxic(stream, **self.options)
 
-    def for_each_node(self) -> list[Self]:
+    def split_by_node(self) -> list[Self]:
         """Split a fault of several nodes into one fault for each node."""
         return [replace(self, groups=((node,),)) for node in self.nodes]
 
@@ -185,7 +185,7 @@ class Fault:
             return replace(self, groups=(*self.groups, rest)) if rest else self
         elif self.kind == "split":
             raise SettingError("a split needs two sides, such as: n1,n2 n3,n4,n5")
-        elif self.is_of_links and self.kind != "lose-replies" and not (rest or self.groups[1:]):
+        elif self.is_link_fault and self.kind != "lose-replies" and not (rest or self.groups[1:]):
             raise SettingError(f"{','.join(self.nodes)} has no link to another node; add one first")
         return self
 
@@ -194,7 +194,7 @@ class Fault:
     ) -> frozenset[Direction]:
         """The directions that a fault of links affects; none for a fault of nodes."""
         sides = self.resolve_nodes(nodes, clients).groups
-        if not self.is_of_links:
+        if not self.is_link_fault:
             return frozenset()
         if self.kind == "ring":
             return links.majorities_ring(self.nodes)

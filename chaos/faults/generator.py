@@ -54,7 +54,7 @@ class FaultTarget(NamedTuple):
             self.rng.sample(self.primaries, self.rng.randint(1, len(self.primaries)))
         )
 
-    def split_off(self, side: Collection[str]) -> Fault:
+    def make_split(self, side: Collection[str]) -> Fault:
         """The split between these nodes and the others, with the smaller side first."""
         sides = self.in_cluster_order(side), self.in_cluster_order(self.nodes_except(*side))
         return Fault("split", tuple(sorted(sides, key=len)))
@@ -74,7 +74,7 @@ def _separate_clients(aim: FaultTarget) -> Fault:
     sides = [[aim.node, *aim.rng.sample(rest, count)] for _ in range(4)]
     # Prefer a split with a primary of the key on each side, since a client may decline to update a
     # key when it reaches no primary.
-    return aim.split_off(max(sides, key=lambda side: 0 < len({*side} & {*aim.primaries}) < 3))
+    return aim.make_split(max(sides, key=lambda side: 0 < len({*side} & {*aim.primaries}) < 3))
 
 
 def _other_primaries(aim: FaultTarget) -> Group:
@@ -152,9 +152,9 @@ class WeightedShape(NamedTuple):
 
 _AIMED_SHAPES: Final = (
     WeightedShape("split", 12, _separate_clients),
-    WeightedShape("split", 3, lambda aim: aim.split_off(_other_primaries(aim))),
+    WeightedShape("split", 3, lambda aim: aim.make_split(_other_primaries(aim))),
     WeightedShape(
-        "split", 1, lambda aim: aim.split_off([aim.rng.choice([aim.node, *aim.primaries])])
+        "split", 1, lambda aim: aim.make_split([aim.rng.choice([aim.node, *aim.primaries])])
     ),
     WeightedShape("lose-replies", 8, lambda aim: Fault.of("lose-replies", aim.node)),
     WeightedShape("pause", 2, lambda aim: Fault.of("pause", aim.draw_victims())),

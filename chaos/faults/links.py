@@ -11,8 +11,8 @@ since n2 dialled that. A network split is a set of ways. This module turns it in
 
     the way n1 -> n2: the upper arrow of the left link, the lower arrow of the right one
 
-Each fault has a `LinkEffect`. All effects give a link's wanted state, and `steps_towards` lists the
-changes that lead there, in a safe order.
+Each fault has a `LinkEffect`. All effects give a link's wanted state, and `plan_proxy_changes`
+lists the changes that lead there, in a safe order.
 """
 
 import enum
@@ -374,7 +374,7 @@ Step = EnableProxy | AddToxic | ChangeToxic | RemoveToxic
 _TEARING: Final = frozenset({ToxicKind.SLICER, ToxicKind.LIMIT_DATA})
 
 
-def steps_towards(actual: LinkState, wanted: LinkState) -> tuple[Step, ...]:
+def plan_proxy_changes(actual: LinkState, wanted: LinkState) -> tuple[Step, ...]:
     """The next changes, in order, that bring a link closer to the wanted state.
 
     It may take another round after these, once the bytes that waited have had time to flow. The
@@ -449,7 +449,7 @@ def stall_without_delay(stall: Toxic) -> Toxic:
     return latency(stall.stream, 0)
 
 
-def state_after(actual: LinkState, done: Iterable[Step]) -> LinkState:
+def link_state_after(actual: LinkState, done: Iterable[Step]) -> LinkState:
     """The state of a link after these steps."""
     enabled, toxics = actual.enabled, dict(actual.toxics)
     for step in done:

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from chaos.checkers.findings import Anomalies, Judgement
+from chaos.checkers.findings import Anomalies, RunJudgement
 from chaos.checkers.recordings.recording import Recording, write_file
 from chaos.report.export import encode_junit, encode_summary
 
@@ -19,7 +19,7 @@ PAGE: Final = "report.html"
 
 def build_report(
     recording: Recording,
-    judgement: Judgement,
+    judgement: RunJudgement,
     directory: Path,
     notes: Mapping[str, Anomalies] | None = None,
 ) -> Path:
@@ -47,7 +47,7 @@ def build_report(
     return directory / PAGE
 
 
-def export_judgement(judgement: Judgement, directory: Path) -> None:
+def export_judgement(judgement: RunJudgement, directory: Path) -> None:
     """Write `summary.json` and `junit.xml`. Raises `RecordingError` if that fails."""
     write_file(directory / "summary.json", encode_summary(judgement))
     write_file(directory / "junit.xml", encode_junit(judgement))

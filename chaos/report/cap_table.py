@@ -9,7 +9,7 @@ from math import ceil, floor
 from statistics import fmean
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import CapDot, Interval
+from chaos.checkers.findings import CapMapPoint, Interval
 from chaos.checkers.recordings.modes import LINEARIZABLE_NAME
 from chaos.checkers.support.uncertainty import CONFIDENCE_PERCENT
 from chaos.report.tables import TextTable, format_table
@@ -24,8 +24,8 @@ LWW: Final = " lww"
 class CostColumn(NamedTuple):
     """One column of costs. `percent_of` gives None for what was not measured."""
 
-    percent_of: Callable[[CapDot], float | None]
-    interval_of: Callable[[CapDot], Interval | None]
+    percent_of: Callable[[CapMapPoint], float | None]
+    interval_of: Callable[[CapMapPoint], Interval | None]
     name: str
     heading: str
     subtitle: str
@@ -60,17 +60,17 @@ COLUMNS: Final = (
 )
 
 
-def dots_under_faults(dots: Sequence[CapDot]) -> list[CapDot]:
+def results_under_faults(dots: Sequence[CapMapPoint]) -> list[CapMapPoint]:
     """The results of the trials with a fault; if there are none, those of the fault-free trial."""
     return [dot for dot in dots if dot.fault != QUIET] or list(dots)
 
 
-def quorum_of(dot: CapDot) -> str:
+def quorum_of(dot: CapMapPoint) -> str:
     """The name of the result's mode without the suffix for last-write-wins, e.g. `sloppy 2/2`."""
     return dot.mode.removesuffix(LWW)
 
 
-def rank_quorums(dots: Sequence[CapDot]) -> list[str]:
+def rank_quorums(dots: Sequence[CapMapPoint]) -> list[str]:
     """Order the quorums, the least available over all faults first; in a tie, the least stale."""
 
     def costs(quorum: str) -> tuple[int, float]:
@@ -86,7 +86,7 @@ def format_percent(percent: float | None) -> str:
     return format_number(percent if percent is None or percent < 1 else round(percent), "%")
 
 
-def describe_cap_map(dots: Sequence[CapDot]) -> str:
+def describe_cap_map(dots: Sequence[CapMapPoint]) -> str:
     """Name the worst mode for each cost, and say so if the modes with siblings lost nothing."""
     text = []
     for column in COLUMNS:
@@ -102,7 +102,7 @@ def describe_cap_map(dots: Sequence[CapDot]) -> str:
     return " ".join(text)
 
 
-def describe_sample(dots: Sequence[CapDot]) -> str:
+def describe_sample(dots: Sequence[CapMapPoint]) -> str:
     """A sentence that gives the sample size: how many requests and keys each row is based on."""
     asked = [dot for dot in dots if dot.requests] or dots
     keys, requests = fmean(dot.keys for dot in asked), fmean(dot.requests for dot in asked)
@@ -112,18 +112,18 @@ def describe_sample(dots: Sequence[CapDot]) -> str:
     )
 
 
-def format_cost(dot: CapDot, column: CostColumn) -> str:
+def format_cost(dot: CapMapPoint, column: CostColumn) -> str:
     """Format one percentage. Lost writes also show their sample size, which differs by row."""
     has_count = column is COLUMNS[-1] and dot.lost_interval is not None
     return format_percent(column.percent_of(dot)) + f" of {dot.additions:,}" * has_count
 
 
-def format_cells(dot: CapDot) -> dict[str, str]:
+def format_cells(dot: CapMapPoint) -> dict[str, str]:
     """The table cells of one result: each percentage with its interval, such as `45 % (36-54)`."""
     return {column.name: _cell(dot, column) for column in COLUMNS}
 
 
-def _cell(dot: CapDot | None, column: CostColumn) -> str:
+def _cell(dot: CapMapPoint | None, column: CostColumn) -> str:
     if dot is None:
         return NOTHING
     interval = column.interval_of(dot)
@@ -131,16 +131,16 @@ def _cell(dot: CapDot | None, column: CostColumn) -> str:
     return format_cost(dot, column) + bounds
 
 
-def make_cap_tables(dots: Sequence[CapDot]) -> list[TextTable]:
+def make_cap_tables(dots: Sequence[CapMapPoint]) -> list[TextTable]:
     """A table for each fault, with the same rows as the chart."""
-    shown = dots_under_faults(dots)
+    shown = results_under_faults(dots)
     faults = dict.fromkeys(dot.fault for dot in shown)
     return [
         _table([dot for dot in shown if dot.fault == one], rank_quorums(shown)) for one in faults
     ]
 
 
-def _table(dots: Sequence[CapDot], rows: Sequence[str]) -> TextTable:
+def _table(dots: Sequence[CapMapPoint], rows: Sequence[str]) -> TextTable:
     by_mode = {dot.mode: dot for dot in dots}
 
     def row(quorum: str) -> dict[str, str]:

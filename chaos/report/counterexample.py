@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import Judgement
+from chaos.checkers.findings import RunJudgement
 from chaos.checkers.outcomes import Breach, RuleOutcome, deciding_outcomes
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Recording, Trial
 from chaos.checkers.recordings.windows import Window
@@ -61,7 +61,7 @@ class Counterexample:
     events: tuple[TimelineEntry, ...]
 
 
-def find_counterexamples(recording: Recording, judgement: Judgement) -> list[Counterexample]:
+def find_counterexamples(recording: Recording, judgement: RunJudgement) -> list[Counterexample]:
     """A counterexample for each rule that decides a FAIL and names a key or a request."""
     trials = {trial.name: trial for trial in recording.trials}
     found: dict[str, Counterexample] = {}
@@ -115,7 +115,7 @@ class _Case:
     def _key(self) -> str:
         head = self.trial.head
         text = [key_path(self.place), *dict.fromkeys(f"mode {one.mode}" for one in self.history)]
-        when = "" if head.mark_s("ordered") is None else " after the move"
+        when = "" if head.event_time_s("ordered") is None else " after the move"
         text += [
             f"primaries{when} {' '.join(one.primaries)}"
             for one in head.placements
@@ -193,7 +193,7 @@ class _Case:
         return " ".join(text)
 
     def _is_moving(self, at_s: float) -> bool:
-        ordered_s, moved_s = map(self.trial.head.mark_s, ("ordered", "moved"))
+        ordered_s, moved_s = map(self.trial.head.event_time_s, ("ordered", "moved"))
         return ordered_s is not None and ordered_s <= at_s <= (moved_s or math.inf)
 
     def _changes(self) -> list[TimelineEntry]:

@@ -6,14 +6,14 @@ from xml.etree import ElementTree
 import msgspec
 from msgspec.structs import astuple
 
-from chaos.checkers.findings import Judgement
+from chaos.checkers.findings import RunJudgement
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.report.sentences import describe_comparison, describe_findings, describe_outcome
 from chaos.report.tables import format_table
 from chaos.report.words import explain_verdict, label_of, make_printable, unit_of
 
 
-def encode_summary(judgement: Judgement) -> bytes:
+def encode_summary(judgement: RunJudgement) -> bytes:
     """The whole judgement as indented JSON, with the report's words beside the fields."""
     summary, found = msgspec.to_builtins(judgement), judgement.findings
     encoded = summary["findings"]
@@ -30,7 +30,7 @@ def encode_summary(judgement: Judgement) -> bytes:
     return msgspec.json.format(msgspec.json.encode(summary), indent=1) + b"\n"
 
 
-def encode_junit(judgement: Judgement) -> bytes:
+def encode_junit(judgement: RunJudgement) -> bytes:
     """A test case for the verdict, and one for each rule and each comparison with a prediction.
 
     FAIL becomes a failure and INVALID an error. In a run that is invalid as a whole, numbers that
@@ -59,7 +59,7 @@ def encode_junit(judgement: Judgement) -> bytes:
     return document + b"\n"
 
 
-def _cases(judgement: Judgement) -> Iterator[RuleOutcome]:
+def _cases(judgement: RunJudgement) -> Iterator[RuleOutcome]:
     found = judgement.findings
     text = f"{explain_verdict(judgement.verdict, found.rules)} {describe_findings(found)}"
     yield RuleOutcome(rule="verdict", verdict=judgement.verdict, remark=text)
@@ -70,15 +70,15 @@ def _cases(judgement: Judgement) -> Iterator[RuleOutcome]:
         yield RuleOutcome(rule=name, trial=one.trial, verdict=verdict, remark=text)
 
 
-def _is_skipped(case: RuleOutcome, judgement: Judgement) -> bool:
+def _is_skipped(case: RuleOutcome, judgement: RunJudgement) -> bool:
     return judgement.verdict is Verdict.INVALID and case.verdict is Verdict.FAIL
 
 
-def _is_failure(case: RuleOutcome, judgement: Judgement) -> bool:
+def _is_failure(case: RuleOutcome, judgement: RunJudgement) -> bool:
     return case.verdict is Verdict.FAIL and not _is_skipped(case, judgement)
 
 
-def _add(suite: ElementTree.Element, case: RuleOutcome, judgement: Judgement) -> None:
+def _add(suite: ElementTree.Element, case: RuleOutcome, judgement: RunJudgement) -> None:
     place = ".".join(part for part in ("chaos", judgement.experiment, case.trial) if part)
     element = ElementTree.SubElement(
         suite, "testcase", classname=make_printable(place), name=make_printable(case.rule)

@@ -3,12 +3,12 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
-from chaos.checkers.findings import Anomalies, Judgement
+from chaos.checkers.findings import Anomalies, RunJudgement
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.report.charts.availability import draw_availability
 from chaos.report.charts.cap_map import draw_cap_map
 from chaos.report.charts.costs import draw_costs
-from chaos.report.charts.lanes import draw_lanes
+from chaos.report.charts.lanes import draw_request_diagram
 from chaos.report.charts.staleness import draw_staleness
 from chaos.report.charts.timeline import draw_timeline
 from chaos.report.style import Chart
@@ -34,7 +34,7 @@ class Gallery:
 
 
 def draw_gallery(
-    recording: Recording, judgement: Judgement, notes: Mapping[str, Anomalies]
+    recording: Recording, judgement: RunJudgement, notes: Mapping[str, Anomalies]
 ) -> Gallery:
     """Draw every chart for which the run has data."""
     found = judgement.findings
@@ -53,10 +53,10 @@ def draw_gallery(
     )
 
 
-def _charts_of(trial: Trial, judgement: Judgement, notes: Anomalies) -> Iterator[Chart]:
+def _charts_of(trial: Trial, judgement: RunJudgement, notes: Anomalies) -> Iterator[Chart]:
     shown = [one for one in judgement.findings.lanes if one.trial == trial.name]
     charts = (
-        *(draw_lanes(trial, one, number) for number, one in enumerate(shown, start=1)),
+        *(draw_request_diagram(trial, one, number) for number, one in enumerate(shown, start=1)),
         draw_timeline(trial, notes),
     )
     return (chart for chart in charts if chart is not None)

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from chaos.checkers.findings import Judgement
+from chaos.checkers.findings import RunJudgement
 from chaos.checkers.outcomes import deciding_outcomes, worst_verdict
 from chaos.checkers.recordings.recording import write_file
 from chaos.report.build import PAGE
@@ -14,7 +14,7 @@ from chaos.report.words import explain_verdict
 OVERVIEW: Final = "index.html"
 
 
-def build_overview(title: str, judgements: Sequence[Judgement], directory: Path) -> Path:
+def build_overview(title: str, judgements: Sequence[RunJudgement], directory: Path) -> Path:
     """Write the overview into the directory with the experiments' folders, and return its path.
 
     Raises:

@@ -8,7 +8,7 @@ import jinja2
 from markupsafe import Markup
 from msgspec.structs import astuple
 
-from chaos.checkers.findings import Judgement, Measurement
+from chaos.checkers.findings import Measurement, RunJudgement
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.faults.links import PAST, CutKind
@@ -24,8 +24,8 @@ from chaos.report.words import (
     SIGNS,
     SIMULATED_RUN_NOTE,
     explain_verdict,
-    format_error,
     format_number,
+    format_prediction_error,
     label_of,
     make_printable,
     unit_of,
@@ -66,7 +66,7 @@ class _Section:
     problems: tuple[str, ...]
 
 
-def render_page(recording: Recording, judgement: Judgement, gallery: Gallery) -> str:
+def render_page(recording: Recording, judgement: RunJudgement, gallery: Gallery) -> str:
     """The whole page; all text from outside is escaped."""
     found = judgement.findings
     return (
@@ -99,7 +99,9 @@ def make_jinja_environment() -> jinja2.Environment:
         trim_blocks=True,
         lstrip_blocks=True,
     )
-    made.filters.update(number=format_number, apart=format_error, label=label_of, unit=unit_of)
+    made.filters.update(
+        number=format_number, apart=format_prediction_error, label=label_of, unit=unit_of
+    )
     made.filters.update(sentence=describe_outcome, observed=describe_findings)
     made.globals.update(
         css=Markup(files("chaos.report").joinpath("page.css").read_text()), sign=SIGNS
@@ -128,7 +130,7 @@ def _pictures(charts: Iterable[Chart], gallery: Gallery) -> tuple[_Picture, ...]
     return tuple(_picture(chart) for chart in charts if chart is not gallery.lead_chart)
 
 
-def _facts(recording: Recording, judgement: Judgement) -> dict[str, str]:
+def _facts(recording: Recording, judgement: RunJudgement) -> dict[str, str]:
     operations = sum(len(trial.operations) for trial in recording.trials)
     return {
         "experiment": judgement.experiment,
@@ -139,7 +141,9 @@ def _facts(recording: Recording, judgement: Judgement) -> dict[str, str]:
     }
 
 
-def _sections(recording: Recording, judgement: Judgement, gallery: Gallery) -> Iterator[_Section]:
+def _sections(
+    recording: Recording, judgement: RunJudgement, gallery: Gallery
+) -> Iterator[_Section]:
     few = len(recording.trials) <= _OPEN_TRIALS_MAX
     for number_, trial in enumerate(recording.trials):
         outcomes = [one for one in judgement.findings.rules if one.trial == trial.name]

@@ -15,7 +15,7 @@ from chaos.report.style import Chart, LegendLine
 from chaos.report.tables import TextTable, format_table
 from dynamo.core.cluster.placement import Replicas
 from dynamo.core.ids import NodeId
-from dynamo.core.rebalancing.assignment import MemberLoad, assign_partitions
+from dynamo.core.rebalancing.assignment import MemberWeightAndDomains, assign_partitions
 
 PARTITIONS: Final = 256
 REPLICAS: Final = 3
@@ -41,7 +41,7 @@ class MovedPercentages(NamedTuple):
     least: float
 
 
-def compute_moves(size: int) -> dict[str, MovedPercentages]:
+def compute_moved_percentages(size: int) -> dict[str, MovedPercentages]:
     """What moves if a cluster of this size gains a node, or loses the one that holds most."""
     *nodes, newcomer = (NodeId(f"n{number}") for number in range(1, size + 2))
     ring = _dealt([()] * PARTITIONS, nodes)
@@ -60,7 +60,7 @@ def compute_moves(size: int) -> dict[str, MovedPercentages]:
 
 
 def _dealt(now: Sequence[Replicas], nodes: Sequence[NodeId]) -> list[Replicas]:
-    return assign_partitions(now, dict.fromkeys(nodes, MemberLoad()), REPLICAS)
+    return assign_partitions(now, dict.fromkeys(nodes, MemberWeightAndDomains()), REPLICAS)
 
 
 def _modulo(nodes: Sequence[NodeId]) -> list[Replicas]:
@@ -77,7 +77,7 @@ def _percent_new(before: Sequence[Replicas], after: Sequence[Replicas]) -> float
 @style.chart_style()
 def draw_rebalancing() -> tuple[Chart, list[TextTable]]:
     """The picture for all `SIZES`, and a table for each change."""
-    found = [compute_moves(size) for size in SIZES]
+    found = [compute_moved_percentages(size) for size in SIZES]
     figure, tables = style.make_figure(3.7), []
     for place, change in enumerate((ADDED, LOST)):
         title, shares = f"Replicas that move when {change}", [one[change] for one in found]

@@ -10,7 +10,7 @@ from rich.panel import Panel
 from rich.table import Table
 from rich.text import Text
 
-from chaos.checkers.findings import Availability, Judgement, Measurement
+from chaos.checkers.findings import Availability, Measurement, RunJudgement
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.report import times
@@ -22,8 +22,8 @@ from chaos.report.words import (
     NOTHING,
     SIGNS,
     explain_verdict,
-    format_error,
     format_number,
+    format_prediction_error,
     label_of,
     make_printable,
     unit_of,
@@ -40,7 +40,7 @@ _TRIALS_MAX = 3
 
 
 def show_judgement(
-    console: Console, recording: Recording, judgement: Judgement, page: Path | None
+    console: Console, recording: Recording, judgement: RunJudgement, page: Path | None
 ) -> None:
     """Print the verdict and what it rests on."""
     body = Group(*_body(recording, judgement))
@@ -57,7 +57,7 @@ def show_judgement(
 
 
 def show_overview(
-    console: Console, title: str, judgements: Sequence[Judgement], overview: Path
+    console: Console, title: str, judgements: Sequence[RunJudgement], overview: Path
 ) -> None:
     """Print a line for each of several runs."""
     table = _plain_table()
@@ -72,7 +72,7 @@ def show_overview(
     console.print(_line("page   ", str(overview)), soft_wrap=True)
 
 
-def _verdict(judgement: Judgement) -> Text:
+def _verdict(judgement: RunJudgement) -> Text:
     sign, colour = SIGNS[judgement.verdict], _COLOURS[judgement.verdict]
     text = Text(f"{sign} {judgement.verdict.upper()} ", style=f"bold {colour}")
     return text.append(make_printable(judgement.title), style="bold")
@@ -82,7 +82,7 @@ def _line(name: str, text: str) -> Text:
     return Text(name, style="dim").append(make_printable(text), style="not dim")
 
 
-def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType]:
+def _body(recording: Recording, judgement: RunJudgement) -> Iterator[RenderableType]:
     found = judgement.findings
     story = {
         "": explain_verdict(judgement.verdict, found.rules),
@@ -113,7 +113,7 @@ def _body(recording: Recording, judgement: Judgement) -> Iterator[RenderableType
     yield from _cap_map(judgement)
 
 
-def _cap_map(judgement: Judgement) -> Iterator[RenderableType]:
+def _cap_map(judgement: RunJudgement) -> Iterator[RenderableType]:
     for found in make_cap_tables(judgement.findings.cap):
         yield _heading(found.title + " (simulated)" * judgement.simulated)
         table = Table(*found.columns, box=None, pad_edge=False, header_style="dim")
@@ -140,7 +140,7 @@ def _facts(facts: Mapping[str, str]) -> Table:
     return table
 
 
-def _rules(judgement: Judgement) -> RenderableType:
+def _rules(judgement: RunJudgement) -> RenderableType:
     rules = summarize_rules(judgement.findings.rules)
     if not rules:
         return Text("no rule was checked", style="dim")
@@ -169,7 +169,7 @@ def _figures(figures: Sequence[Measurement], *, several: bool) -> Table:
             Text(make_printable(name)),
             format_number(figure.measured, unit_of(figure)),
             format_number(figure.predicted, unit_of(figure)),
-            format_error(figure),
+            format_prediction_error(figure),
         )
     return table
 

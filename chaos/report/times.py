@@ -77,7 +77,7 @@ class CountedWindows:
         return any(span.contains(at_s) for span in self.spans)
 
 
-def choose_windows(trial: Trial) -> CountedWindows:
+def choose_counted_windows(trial: Trial) -> CountedWindows:
     """When answers count: from a single fault's detection to its end; else during all faults."""
     spans, known = fault_spans(trial), detected_window(trial)
     if not spans:

@@ -60,7 +60,7 @@ def percent(part: int, whole: int) -> float | None:
     return 100 * part / whole if whole else None
 
 
-def format_error(figure: Measurement) -> str:
+def format_prediction_error(figure: Measurement) -> str:
     """The signed difference from the prediction."""
     if figure.measured is None or figure.predicted is None:
         return NOTHING

@@ -24,13 +24,13 @@ from weakref import WeakKeyDictionary
 import aiohttp.connector
 from aiohttp.resolver import ThreadedResolver
 
-from chaos.simulation.connection import Endpoint, Host, Tap
+from chaos.simulation.connection import ConnectionObserver, Endpoint, Host
 from chaos.simulation.interception import Handler, InterceptedFunction, intercept_functions
 from chaos.simulation.patched_stdlib import replace_attribute, simulated_time_and_randomness
 from chaos.simulation.process import Process, process_in
 from chaos.simulation.sockets import SimulatedServer, SocketInfo
 from chaos.simulation.world import World
-from dynamo.client.network.names import NameResolver
+from dynamo.client.network.names import ThreadedDnsResolver
 from dynamo.core.ids import Address
 from dynamo.rpc.wire import ProtocolFactory
 
@@ -56,13 +56,13 @@ class Application:
 
     Attributes:
         watch: called before each connection to a node, with the node's address and the node given
-            to `beside` ("" if none). It returns a `Tap` that observes the connection, and is also
-            told if connecting fails.
+            to `beside` ("" if none). It returns a `ConnectionObserver` that observes the
+            connection, and is also told if connecting fails.
         node_ports: the ports on loopback that lead to a node, with its address.
     """
 
     def __init__(self, world: World) -> None:
-        self.watch: Callable[[Address, str], Tap] | None = None
+        self.watch: Callable[[Address, str], ConnectionObserver] | None = None
         self.node_ports: Mapping[int, Address] = {}
         self._world = world
         self._addresses: WeakKeyDictionary[socket.socket, Address] = WeakKeyDictionary()
@@ -89,7 +89,7 @@ class Application:
         network = self._world.network
         host = network.host(_host_name.get())
         if host.process is None:
-            network.boot(process := Process(self._world.loop, host.name))
+            network.attach_process(process := Process(self._world.loop, host.name))
             self._world.loop.application_processes.add(process)
         return host
 
@@ -214,8 +214,8 @@ class Application:
                 InterceptedFunction(socket.socket, name, f"socket.{name}"): one
                 for name, one in of_sockets.items()
             },
-            # `NameResolver` uses threads, and aiohttp's default prefers aiodns.
-            InterceptedFunction(NameResolver, "resolve", "NameResolver.resolve"): (
+            # `ThreadedDnsResolver` uses threads, and aiohttp's default prefers aiodns.
+            InterceptedFunction(ThreadedDnsResolver, "resolve", "NameResolver.resolve"): (
                 lambda _, _self, *args, **options: ThreadedResolver().resolve(*args, **options)
             ),
             InterceptedFunction(aiohttp.connector, "DefaultResolver", "aiohttp.DefaultResolver"): (

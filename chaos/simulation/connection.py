@@ -38,7 +38,7 @@ Travelling = bytes | PipeSignal
 _OF_NO_PROCESS = Context()
 
 
-class Tap(Protocol):
+class ConnectionObserver(Protocol):
     """Observes the bytes that one end of a connection sends and receives, and its closing."""
 
     def on_opened(self, end: "Endpoint") -> None: ...
@@ -159,7 +159,7 @@ class Pipe:
             self.link.stalled.append(self._arrive)
             return
         if cut is Cut.DROP:
-            self._trace.mark(f"{self._name} lost")
+            self._trace.add_to_digest(f"{self._name} lost")
             self.stop()
             return
         now_s = self._loop.time()
@@ -191,7 +191,7 @@ class Endpoint(asyncio.Transport):
         super().__init__({"sockname": tuple(here), "peername": tuple(there)})
         self.process = process
         self.gone = False
-        self.tap: Tap | None = None
+        self.tap: ConnectionObserver | None = None
         self._loop = loop
         self._host = host
         self._out = out
@@ -208,7 +208,7 @@ class Endpoint(asyncio.Transport):
         self._writing_paused = False
         self._low_bytes, self._high_bytes = DEFAULT_HIGH_BYTES // 4, DEFAULT_HIGH_BYTES
 
-    def join(self, pipe: Pipe, protocol: asyncio.Protocol) -> None:
+    def attach_protocol(self, pipe: Pipe, protocol: asyncio.Protocol) -> None:
         """Read from `pipe`, for `protocol`."""
         self._in = pipe
         self._protocol = protocol
@@ -361,8 +361,8 @@ class Endpoint(asyncio.Transport):
             data = bytes(self._inbox[: self._in.link.draw_piece_size(len(self._inbox))])
             del self._inbox[: len(data)]
             self._in.bytes_under_way -= len(data)
-            self._trace.mark(f"{self._name} {len(data)} {zlib.crc32(data):08x}")
-            self._in.sender.note_bytes_read()
+            self._trace.add_to_digest(f"{self._name} {len(data)} {zlib.crc32(data):08x}")
+            self._in.sender.on_peer_read()
             if self.tap:
                 self.tap.on_received(data)
             self._tell(self._protocol.data_received, data)
@@ -382,7 +382,7 @@ class Endpoint(asyncio.Transport):
             self.abort()
             return True
 
-    def note_bytes_read(self) -> None:
+    def on_peer_read(self) -> None:
         """The peer has read some of this end's bytes, so finish closing or resume writing."""
         if self._closing and self.get_write_buffer_size() == 0 and not self.gone:
             self._finish()

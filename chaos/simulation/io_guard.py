@@ -4,7 +4,7 @@ A simulation is worth something only if its seed decides everything. Accidental 
 and show up months later as a failure that does not replay. So the standard library's functions for
 it are replaced while a simulation runs, for its thread only, and each call raises `RealIoError`
 with the caller's name. Code that swallows the error is found anyway: the guard (`loop.seal`)
-records it, and `IoGuard.check` raises it at the end.
+records it, and `IoGuard.raise_first_violation` raises it at the end.
 
 Not seen: a function that was imported by name before (`from time import monotonic`), and what C
 code asks for by itself (`datetime.now`). Lint rules and the comparison of traces cover those.
@@ -91,7 +91,7 @@ class IoGuard:
         self.escapes.append(escape)
         return escape
 
-    def check(self) -> None:
+    def raise_first_violation(self) -> None:
         """Raise the error of the first attempt at real IO, if there was one."""
         if self.escapes:
             raise self.escapes[0]

@@ -265,7 +265,7 @@ class VirtualLoop(ProcessLoop):
                 return
         self.run_until_complete(self.shutdown_asyncgens())
 
-    def check(self) -> None:
+    def raise_unhandled_error(self) -> None:
         """Raise if an error has reached the loop's exception handler.
 
         Raises:
@@ -295,8 +295,8 @@ def simulate(
             gc.collect()  # a task reports an unretrieved exception when it is collected
         finally:
             shut_down(loop)
-    seal.check()
-    loop.check()
+    seal.raise_first_violation()
+    loop.raise_unhandled_error()
     return result
 
 

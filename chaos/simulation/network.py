@@ -59,7 +59,7 @@ class Network:
         """The request and reply streams of the connections that `dialler` opens to `listener`."""
         return self._streams.setdefault((dialler, listener), (Stream(), Stream()))
 
-    def limit_rates(self, bytes_per_s: float) -> None:
+    def limit_bandwidth(self, bytes_per_s: float) -> None:
         """Limit the bandwidth of every link from now on, including links that are created later."""
         self._bytes_per_s = bytes_per_s
         for link in self._links.values():
@@ -75,7 +75,7 @@ class Network:
         """The links between these hosts that have been used or cut."""
         return [link for (a, b), link in self._links.items() if a in names and b in names]
 
-    def boot(self, process: Process) -> "HostWire":
+    def attach_process(self, process: Process) -> "HostWire":
         """Attach a process to the host of the same name, and return its `Wire`."""
         host = self.host(process.name)
         assert host.process is None, f"{host.name} runs already"
@@ -180,10 +180,10 @@ class Network:
         back_in.sender, back_in.receiver = server, client
         source.track_connection(client)
         target.track_connection(server)
-        self.trace.mark(f"{name} connected")
+        self.trace.add_to_digest(f"{name} connected")
         accepting = target.process.context
-        self.loop.call_soon(lambda: server.join(out, accept()), context=accepting)
-        client.join(back_in, factory())
+        self.loop.call_soon(lambda: server.attach_protocol(out, accept()), context=accepting)
+        client.attach_protocol(back_in, factory())
         return client
 
     async def _pass(self, links: Iterable[Link], target: Host) -> None:

@@ -67,7 +67,7 @@ class Process:
         return self._loop.create_task(work, context=self.context.copy())
 
     @contextmanager
-    def adopt_task(self) -> Iterator[None]:
+    def adopt_current_task(self) -> Iterator[None]:
         """Inside the block, the running task pauses with this process, as do those it starts."""
         token = _current.set(self)
         try:

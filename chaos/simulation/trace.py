@@ -25,16 +25,16 @@ class Trace:
         self._keep_all = keep_all
         self._hash = hashlib.blake2b(digest_size=16)
 
-    def note(self, text: str) -> None:
+    def note_readable_event(self, text: str) -> None:
         """Record an event as readable text, and add it to the digest."""
         now_s = self._now_s()
         self.events.append((now_s, text))
         self._hash.update(f"{now_s!r} {text}\n".encode())
 
-    def mark(self, text: str) -> None:
+    def add_to_digest(self, text: str) -> None:
         """Add a frequent event to the digest. Its text is kept only with `keep_all`."""
         if self._keep_all:
-            self.note(text)
+            self.note_readable_event(text)
         else:
             self._hash.update(_TIME.pack(self._now_s()) + text.encode())
 

@@ -29,7 +29,7 @@ from chaos.simulation.network import Network
 from chaos.simulation.process import Process, ProcessDied
 from chaos.simulation.trace import Trace
 from dynamo.api.api import Api
-from dynamo.core.cluster.backups import Backup
+from dynamo.core.cluster.backups import BackupInterval
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.cluster.placement import PlacementRole
@@ -41,9 +41,9 @@ from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
 from dynamo.rpc.wire import Wire
 from dynamo.settings.schema import ClusterConfig, NodeConfig, Seed
-from dynamo.storage.disk.lineage import LineageMemory
-from dynamo.storage.level_lock import MemoryLevelLock
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.disk.lineage import MemoryLineageStore
+from dynamo.storage.level_lock import MemoryFeatureLevelLock
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
 
 T = TypeVar("T")
@@ -58,7 +58,7 @@ EPOCH_MS = 1_700_000_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Options:
+class WorldOptions:
     """The configuration of a simulated cluster.
 
     Attributes:
@@ -97,7 +97,7 @@ class Options:
     keep_all: bool = False
 
 
-def with_slow_heartbeats(options: Options) -> Options:
+def with_slow_heartbeats(options: WorldOptions) -> WorldOptions:
     """The options with rarer heartbeats and gossip, which take most of an idle cluster's CPU."""
     settings = replace(options.settings, heartbeat_interval_s=2.0, gossip_interval_s=2.0)
     return replace(options, settings=settings)
@@ -149,10 +149,10 @@ class Machine:
     def __init__(self, name: NodeId, node_id: NodeId | None = None) -> None:
         self.name = name
         self.node_id = node_id or name
-        self.disk = Disk()
-        self.lineage = LineageMemory()
-        self.backup: Backup | None = None
-        self.level_lock = MemoryLevelLock()
+        self.disk = SimulatedDisk()
+        self.lineage = MemoryLineageStore()
+        self.backup: BackupInterval | None = None
+        self.level_lock = MemoryFeatureLevelLock()
         self.level_max = LEVEL_MAX
         self.seeds: dict[NodeId, str] | None = None
         self.node: Node | None = None
@@ -197,7 +197,7 @@ class World:
     """
 
     def __init__(
-        self, loop: VirtualLoop, seed: int, options: Options, beside: "World | None" = None
+        self, loop: VirtualLoop, seed: int, options: WorldOptions, beside: "World | None" = None
     ) -> None:
         """`beside` is another cluster, whose network and trace this one shares."""
         self.loop = loop
@@ -233,7 +233,7 @@ class World:
 
     def note_fault(self, name: str, text: str) -> None:
         """Record in the trace and in `changed_s` that a fault of a machine begins or ends."""
-        self.trace.note(text)
+        self.trace.note_readable_event(text)
         machine = self.machines[NodeId(name)]
         machine.changed_s = max(machine.changed_s, self.loop.time())
 
@@ -262,7 +262,7 @@ class World:
         label = f"{name}/{machine.starts}"
         self.note_fault(name, f"{name} starts")
         machine.process = process = Process(self.loop, name)
-        wire = self.network.boot(process)
+        wire = self.network.attach_process(process)
         disk_rng = self.rng(f"disk/{label}")
         engine = MemoryEngine(
             machine.disk,
@@ -312,7 +312,9 @@ class World:
             known.add(placement.to_fact())
             seats = " ".join(f"{n}:{seat.state.name}" for n, seat in placement.members.items())
             moving = len(placement.targets)
-            self.trace.note(f"{machine.name} uses epoch {placement.epoch}: {moving} move, {seats}")
+            self.trace.note_readable_event(
+                f"{machine.name} uses epoch {placement.epoch}: {moving} move, {seats}"
+            )
 
     async def _serve(self, machine: Machine) -> None:
         """Wait until the node has joined and is removed, as `dynamo serve` does; note a failure."""
@@ -324,13 +326,13 @@ class World:
         except StartupError as error:
             machine.gave_up = str(error)
 
-    async def supervise(self) -> None:
+    async def restart_exited_nodes(self) -> None:
         """Restart the nodes that gave up, as a supervisor would, and retire the removed ones."""
         for machine in list(self.machines.values()):
             if machine.node is not None and machine.node.view.is_removed(machine.node_id):
                 self.retire(machine.name)
             elif machine.gave_up is not None and machine.process is not None:
-                self.trace.note(machine.gave_up)
+                self.trace.note_readable_event(machine.gave_up)
                 self.crash(machine.name)
                 with contextlib.suppress(ProcessDied):
                     await self.start(machine.name)
@@ -375,7 +377,7 @@ class World:
 
     async def stop(self, name: str) -> None:
         """Shut the node down as an operator would."""
-        self.trace.note(f"{name} stops")
+        self.trace.note_readable_event(f"{name} stops")
         await self.call(name, lambda node: node.stop())
         self.crash(name)
 
@@ -392,7 +394,7 @@ class World:
         machine = self.machines[NodeId(name)]
         if machine.process is not None:
             self.crash(name)
-        self.trace.note(f"{name} is retired")
+        self.trace.note_readable_event(f"{name} is retired")
         machine.is_retired = True
         machine.lost_s = self.loop.time()
 
@@ -400,25 +402,25 @@ class World:
         """Empty the disk of a node that does not run."""
         machine = self.machines[NodeId(name)]
         assert machine.process is None, f"{name} runs"
-        self.trace.note(f"{name} loses its disk")
+        self.trace.note_readable_event(f"{name} loses its disk")
         machine.disk.wipe()
-        machine.lineage = LineageMemory()
+        machine.lineage = MemoryLineageStore()
         machine.backup = None
-        machine.level_lock = MemoryLevelLock()
+        machine.level_lock = MemoryFeatureLevelLock()
         machine.lies = False
         machine.lost_s = self.loop.time()
 
-    def make_disk_lie(self, name: str) -> None:
+    def make_disk_ignore_syncs(self, name: str) -> None:
         """Make the disk ignore syncs: the next power cut loses all that is stored from now on."""
         machine = self.machines[NodeId(name)]
-        self.trace.note(f"the disk of {name} lies")
+        self.trace.note_readable_event(f"the disk of {name} lies")
         machine.disk.start_losing_fsyncs()
         machine.lies = True
 
     def lose_unsynced_commits(self, name: str) -> None:
-        """Drop all that the machine's disk has stored since `make_disk_lie`."""
+        """Drop all that the machine's disk has stored since `make_disk_ignore_syncs`."""
         machine = self.machines[NodeId(name)]
-        self.trace.note(f"{machine.name} loses the tail of its disk")
+        self.trace.note_readable_event(f"{machine.name} loses the tail of its disk")
         machine.disk.lose_unsynced_commits()
         machine.lies = False
         machine.lost_s = self.loop.time()
@@ -426,7 +428,7 @@ class World:
     def corrupt(self, name: str, table: Table, key: bytes, rng: random.Random) -> None:
         """Let a bit of a stored record flip."""
         machine = self.machines[NodeId(name)]
-        self.trace.note(f"a record in {table.value} of {name} rots")
+        self.trace.note_readable_event(f"a record in {table.value} of {name} rots")
         machine.disk.corrupt(table, key, rng)
         machine.lost_s = self.loop.time()
 
@@ -452,7 +454,7 @@ class World:
 
     def suspend_all(self, for_s: float) -> None:
         """Suspend all machines, as a laptop does: only their wall clocks advance."""
-        self.trace.note(f"all machines are suspended for {for_s:.1f} s")
+        self.trace.note_readable_event(f"all machines are suspended for {for_s:.1f} s")
         self.slept_s += for_s
         for machine in self.machines.values():
             machine.changed_s = max(machine.changed_s, self.loop.time())
@@ -464,7 +466,7 @@ class World:
 
     async def end_faults(self) -> None:
         """End all faults: heal links, thaw processes, set clocks right, start what is down."""
-        self.trace.note("calm")
+        self.trace.note_readable_event("calm")
         self.network.heal_all()
         for machine in self.machines.values():
             machine.skew_ms = 0
@@ -472,7 +474,7 @@ class World:
             if machine.is_paused:
                 self.resume(machine.name)
         await asyncio.sleep(SUPERVISED_S)  # by then, all failures due to a full disk have happened
-        await self.supervise()
+        await self.restart_exited_nodes()
         await self._start_stopped()
 
     def add_duplicate_node(self, of: str, *, copied: bool = False) -> NodeId:
@@ -565,9 +567,9 @@ class World:
         ]
         if len(self.view_hashes()) > 1:
             found.append("the nodes know different facts")
-        return found + self.describe_unsettled()
+        return found + self.describe_unfinished_moves()
 
-    def describe_unsettled(self) -> list[str]:
+    def describe_unfinished_moves(self) -> list[str]:
         """Describe the unfinished joins and partition moves that do not wait for a stopped node."""
         found = []
         running = {node.view.me for node in self.running_nodes()}
@@ -580,7 +582,7 @@ class World:
             seat = placement.members.get(node.view.me)
             if seat is None or seat.state is not PlacementRole.STAYS:
                 found.append(f"{node.view.me} is not taken in, or has not left yet")
-            if node.view.removed_members() or node.rebalancing.voter.is_undecided:
+            if node.view.removed_members() or node.rebalancing.voter.has_pending_proposal:
                 found.append(f"{node.view.me} waits for the next placement")
             if node.view.replica_count_overrides.is_changing:
                 found.append(f"{node.view.me} knows of an n_val that is not placed yet")

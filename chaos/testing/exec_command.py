@@ -30,7 +30,7 @@ _STOP_S_MAX: Final = 5.0
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 
 
-def name_variables(
+def make_node_environment(
     urls: Iterable[str], redis_urls: Iterable[str], recover_url: str
 ) -> dict[str, str]:
     """The environment variables from which a command learns where the nodes are."""
@@ -108,7 +108,7 @@ class CommandRun:
 
         async with _serve_callback(recovered) as recover_url:
             redis_urls = map(control.redis_url, control.nodes)
-            variables = name_variables(control.urls(), redis_urls, recover_url)
+            variables = make_node_environment(control.urls(), redis_urls, recover_url)
             breaking = asyncio.create_task(self._inject_until_recovery(control))
             try:
                 self._process = process = await asyncio.create_subprocess_exec(

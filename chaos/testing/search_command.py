@@ -13,14 +13,14 @@ from typing import IO, Final
 
 from chaos.clusters.local.ports import HOST
 from chaos.errors import LabError, SettingError
-from chaos.testing.exec_command import name_variables
+from chaos.testing.exec_command import make_node_environment
 from chaos.testing.runs.cases import Outcome, Run, parse_replay
 from chaos.testing.runs.failures import Hang
 from chaos.testing.runs.fixture import SimulationFixture
 from chaos.testing.runs.forks import read_real_clock_s
 from chaos.testing.runs.injector import FaultInjector
 from chaos.testing.runs.runner import Runner
-from chaos.testing.runs.stage import Stage
+from chaos.testing.runs.stage import RunEnvironment
 from chaos.testing.search import report
 from chaos.testing.search.search import Coverage, Search
 from chaos.testing.search.settings import SearchSettings
@@ -42,7 +42,7 @@ class CommandTest:
     setup: str = ""
     check: str = ""
 
-    def __call__(self, stage: Stage) -> Outcome:
+    def __call__(self, stage: RunEnvironment) -> Outcome:
         assert stage.fixture is not None
         with tempfile.TemporaryFile() as output:
             outcome = self._run_commands(stage.fixture, output)
@@ -53,7 +53,7 @@ class CommandTest:
         return replace(outcome, display=tail.decode(errors="replace"))
 
     def _run_commands(self, cluster: SimulationFixture, output: IO[bytes]) -> Outcome:
-        variables = os.environ | name_variables(
+        variables = os.environ | make_node_environment(
             map(cluster.url, cluster.nodes),
             map(cluster.redis_url, cluster.nodes),
             _serve_callback(lambda: cluster.send_order(FaultInjector.end_work)),

@@ -10,7 +10,7 @@ from chaos.checkers.recordings import expiry as ttls
 from chaos.checkers.recordings.expiry import EARLY, LATE, SLACK_S, TOUCHED_S, TTL_S, WRITTEN
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome
-from chaos.workloads.clients.lab_client import LabClient, Target
+from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget
 from chaos.workloads.workload import PRELOAD, Workload, assign_writers
 
 _LONG_S: Final = 3600.0
@@ -79,7 +79,7 @@ class ExpiringValues(_KeyAfterKey):
         if (key := self._next(intended_s)) is None:
             return
 
-        def anywhere() -> Target:
+        def anywhere() -> LabRequestTarget:
             return self.target(key, client.draw_node(rng))
 
         old = await client.get(anywhere(), intended_s=intended_s)

@@ -6,7 +6,7 @@ from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import CONDITION_FAILED, Action, Outcome
-from chaos.workloads.clients.lab_client import LabClient, Target
+from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget
 from chaos.workloads.redis_clients import send_command
 from chaos.workloads.workload import Workload
 
@@ -36,7 +36,7 @@ class Logins(Workload):
 
 
 async def send_to_master(
-    client: LabClient, action: Action, target: Target, intended_s: float | None = None
+    client: LabClient, action: Action, target: LabRequestTarget, intended_s: float | None = None
 ) -> bool:
     """Send and record a GET, SET or DEL, through the master. Returns whether it succeeded."""
     key, target = target.key, target._replace(node=await client.redis.master())

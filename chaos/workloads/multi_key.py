@@ -47,7 +47,7 @@ class LongKeyLists(KeyLists):
         await self._preload(assign_writers(self.keys, clients), returning=False)
 
 
-class Batches(Deletes):
+class BulkReadsAndWrites(Deletes):
     """Each step makes three bulk requests: it reads several keys, writes some and deletes some."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int, name: str = "batches") -> None:

@@ -14,7 +14,7 @@ from typing import ClassVar, Final
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.clusters.observer import ObjectKey
 from chaos.errors import ClusterError
-from chaos.workloads.clients.lab_client import LabClient, Reply, Target
+from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, Reply
 from dynamo.core.cluster.ring import hash_of
 from dynamo.core.ids import Key, encode_key
 
@@ -52,16 +52,16 @@ class Workload(ABC):
         """Bucket type, bucket and key of each of its objects."""
         return tuple((self.mode.bucket_type, self.bucket, key) for key in self.keys)
 
-    def target(self, key: str, node: str) -> Target:
+    def target(self, key: str, node: str) -> LabRequestTarget:
         """The target of a request for one of its keys through a node."""
-        return Target(self.mode, self.name, self.bucket, key, node)
+        return LabRequestTarget(self.mode, self.name, self.bucket, key, node)
 
     def hash_of(self, key: str) -> int:
         """Where a key is on the ring."""
         names = self.mode.bucket_type, self.bucket, key
         return hash_of(encode_key(Key(*map(str.encode, names))))
 
-    def place_keys(self, rng: Random, partitions: int) -> None:
+    def rename_keys_into_partitions(self, rng: Random, partitions: int) -> None:
         """Rename the keys, so that each hashes to a partition that is drawn from `rng`.
 
         With equal seeds, workloads in different buckets then have keys with the same primaries.

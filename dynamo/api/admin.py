@@ -19,16 +19,16 @@ from dynamo.core.cluster.ring import Slot
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
 from dynamo.core.objects.views import ObjectView
-from dynamo.core.reports.divergence import Comparison, comparison_of
+from dynamo.core.reports.divergence import ComparisonCounts, count_compared_partitions
 from dynamo.core.reports.gossip import GossipReport
 from dynamo.core.reports.key_clocks import KeyClocks, siblings_and_clock_of
 from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.local_copies import Hints, LocalCopyReport, report_local_copy
 from dynamo.core.reports.members import (
-    Holder,
     KeyLocation,
     Member,
     MemberList,
+    PreferenceListNode,
     RingTable,
     ring_table_of,
 )
@@ -175,9 +175,9 @@ class AdminReports:
             },
         )
 
-    async def _compare_replicas(self) -> Comparison:
+    async def _compare_replicas(self) -> ComparisonCounts:
         report = await self.divergence.report(keys_max=0, timeout_s=COMPARISON_S_MAX)
-        return comparison_of(report, self._node.wall_ms())
+        return count_compared_partitions(report, self._node.wall_ms())
 
     # -- one key; all but `local_copy` raise `UnknownBucketType`
     # -----------------------------------------
@@ -204,10 +204,10 @@ class AdminReports:
         terms = await self._node.reports.report_requests.ask("term", int, encode_key(key))
         return max(((term, node) for node, term in terms.items() if term), default=(0, None))
 
-    def _describe_holder(self, node: NodeId) -> Holder:
+    def _describe_holder(self, node: NodeId) -> PreferenceListNode:
         record = self._view.membership.get(node)
         http = None if record is None else str(record.http)
-        return Holder(node=node, http=http, opinion=self._liveness_of(node))
+        return PreferenceListNode(node=node, http=http, opinion=self._liveness_of(node))
 
     def serving_nodes(self, key: Key) -> tuple[int, Sequence[Slot]]:
         """The partition of a key, its primaries that are up, and the stand-ins for the others."""
@@ -233,13 +233,13 @@ class AdminReports:
         ]
         return replace(held, context=self._bind_context(key, held.context), hints=hints)
 
-    async def copies(self, key: Key) -> KeyCopies:
+    async def key_copies_report(self, key: Key) -> KeyCopies:
         """What each node holds for a key. Unlike a read, this repairs nothing."""
         properties = self._buckets.properties(key.bucket_type, key.bucket)
         copies = await self._node.reports.copies(self._view.generations.encode_key(key), properties)
         return replace(copies, context=self._bind_context(key, copies.context))
 
-    def clocks(self, key: Key, read: ObjectView) -> KeyClocks:
+    def key_clocks_report(self, key: Key, read: ObjectView) -> KeyClocks:
         """The dots and the vector clock that a read of a key has seen."""
         conflicts = self._buckets.properties(key.bucket_type, key.bucket).conflicts
         origins, now_ms = self._node.reports.actor_owners(), read.now_ms or self._node.cluster_ms()

@@ -75,12 +75,12 @@ class AdmissionControl:
         self._capacity_per_s = 0.0
 
     @property
-    def is_closed(self) -> bool:
+    def is_at_adaptive_limit(self) -> bool:
         """Whether the adaptive limit is reached, so that requests for data are refused."""
         return self.in_flight >= self.limit
 
     @property
-    def is_full(self) -> bool:
+    def is_at_fixed_limit(self) -> bool:
         """Whether the fixed limit is reached, so that all requests are refused."""
         return self.in_flight >= self.in_flight_max
 

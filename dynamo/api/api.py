@@ -30,7 +30,7 @@ from dynamo.api.readiness import ReadinessCheck
 from dynamo.api.scripts import ScriptStore
 from dynamo.api.users import UserAdmin
 from dynamo.node.node import Node
-from dynamo.process.ticks import until_tick_s
+from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.tls.certificates import Certificates
 
 _LARGEST_AT_ONCE_MIN: Final = 4
@@ -182,5 +182,5 @@ class Api:
     def _on_idle_tick(self) -> None:
         """The slow tick of an idle node: only sample the statistics, until the next request."""
         loop, self.admission.on_request = asyncio.get_running_loop(), self.start
-        self._tick_timer = loop.call_later(until_tick_s(_IDLE_TICK_S), self._on_idle_tick)
+        self._tick_timer = loop.call_later(time_to_next_tick_s(_IDLE_TICK_S), self._on_idle_tick)
         self._node.statistics.last_minute.take_sample(loop.time())

@@ -75,7 +75,7 @@ class BulkRequests:
                 request.query_results.size_bytes if request.query_results else 0
             )
             take(sizes_bytes.setdefault(request.key.key, size_bytes), _ANSWER_SLACK_BYTES)
-            return self._objects.count_read(request)
+            return self._objects.view_of_finished_read(request)
 
         def get(at: int, left_s: float) -> Work[ObjectView]:
             take(0)

@@ -20,7 +20,7 @@ def condition_for_key(key: Key, condition: Condition) -> Condition:
     return replace(condition, if_not_modified=dict(context_for_key(key, condition.if_not_modified)))
 
 
-def replace_operation(
+def make_replace_operation(
     key: Key,
     value: bytes,
     context: Context | None,

@@ -112,7 +112,7 @@ class DatabaseService:
             some = names[start : start + AT_ONCE_MAX]
             steps = [(Key(*database, name), [READ_KEY]) for name in some]
             try:
-                seen = await self.run_steps(steps, deadline_s, memory)
+                seen = await self.run_key_operations(steps, deadline_s, memory)
             finally:
                 memory.release()
             kinds = [one.found and one.found.kind for one in seen]
@@ -191,7 +191,7 @@ class DatabaseService:
                 async with aclosing(self._key_pages(database, deadline_s)) as pages:
                     async for page in pages:
                         steps = [(Key(*database, name), [Delete()]) for name in page]
-                        deleted += len(await self.run_steps(steps, deadline_s))
+                        deleted += len(await self.run_key_operations(steps, deadline_s))
         except DynamoError as error:
             if not deleted:
                 raise
@@ -214,7 +214,7 @@ class DatabaseService:
             prefix=prefix or None,
         )
 
-    async def run_steps(
+    async def run_key_operations(
         self, steps: Sequence[Step], deadline_s: float, memory: AnswerMemory | None = None
     ) -> list[Outcome]:
         """Run single-key reads and updates. Returns the outcome of each one's first operation.

@@ -12,7 +12,7 @@ from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects import ObjectService, Trace
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.cluster.features import Feature
-from dynamo.core.commands.scripts import require_script_count_within_limit
+from dynamo.core.commands.scripts import require_scripts_within_size
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import plain_object_placeholder
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery, MemberQueryResult
@@ -23,11 +23,11 @@ from dynamo.core.datatypes.operations import (
     ReadKey,
     Refusal,
     Update,
-    feature_needing_order,
-    feature_of_level_3,
+    feature_needing_level_3,
+    feature_needing_ordered_db,
     has_absolute_expiry,
     is_plain_set,
-    touch_from_now,
+    touch_with_remaining_ttl,
 )
 from dynamo.core.encoding.codec import bind_context, encode_context
 from dynamo.core.encoding.session_tokens import SessionState
@@ -106,7 +106,7 @@ class DatatypeService:
         content, selected = view.content, view.selected
         if content is not None and selected is None and query is not EVERY_MEMBER:
             selected = select_members(content.root, content.kind, query)
-            content = selected.as_part_of(content)
+            content = selected.content_with_selected(content)
         if content is None and view.exists:
             content = plain_object_placeholder([value for _, value in view.values], view.now_ms)
         at_ms = None if content is None else content.expires_at_ms
@@ -140,12 +140,12 @@ class DatatypeService:
         """
         view = self._node.view
         if len(update.operations) > 1:
-            require_script_count_within_limit(update.operations)
+            require_scripts_within_size(update.operations)
         for operation in update.operations if view.level < Feature.ORDERING.level else ():
             view.require_feature(Feature.DATA_TYPES)
-            if feature := feature_needing_order(operation):
+            if feature := feature_needing_ordered_db(operation):
                 view.require_feature(Feature.ORDERING, feature)
-            if feature := feature_of_level_3(operation):
+            if feature := feature_needing_level_3(operation):
                 view.require_feature(Feature.SORTED_SETS, feature)
         read, write = _update_quorums(self._properties(key.bucket_type, key.bucket), asked)
         # In an ordered (linearizable) Redis database, the coordinator itself decides whether the
@@ -192,7 +192,7 @@ class DatatypeService:
         if return_content:
             operations += (ReadKey(EVERY_MEMBER),)
         if is_touched := at_ms is not None or asked.ttl_s == 0:
-            operations += (touch_from_now(at_ms, node.cluster_ms()),)
+            operations += (touch_with_remaining_ttl(at_ms, node.cluster_ms()),)
         known = (
             {}
             if session is None
@@ -218,7 +218,7 @@ class DatatypeService:
         looked, seen = applied.results[len(update.operations)], applied.version_vector()
         content, selected = looked.found, looked.selected_members(EVERY_MEMBER)
         if content is not None and selected is not None:
-            content = selected.as_part_of(content)
+            content = selected.content_with_selected(content)
         if content is not None and not is_touched:
             at_ms = content.expires_at_ms
         if all(seen.get(actor, 0) >= counter for actor, counter in known.items()):

@@ -64,8 +64,8 @@ class DumpService:
         Raises:
             BadRequest: the selection is not valid, or its type is not active.
         """
-        wanted = selection.encoded_prefixes()
-        for prefix in self._view.regions.region_config.closed_prefixes:
+        wanted = selection.encoded_key_prefix()
+        for prefix in self._view.regions.region_config.not_yet_served_prefixes:
             # If this region does not serve the bucket now, its dump would be incomplete.
             if prefixes_overlap(prefix, wanted):
                 self._view.regions.check_bucket_is_served(prefix)
@@ -130,7 +130,7 @@ class DumpService:
             for state, encoded in zip(checked, given.states, strict=True):
                 states.append(state)
                 work_counter.steps += len(encoded) // DECODED_BYTES_PER_STEP
-                if work_counter.is_due:
+                if work_counter.is_pause_due:
                     await work_counter.pause()
             for key in given.keys if self._view.regions.fenced else ():
                 self._view.regions.check_bucket_is_served(key)

@@ -142,7 +142,7 @@ class _MultiKeyRun(Generic[_T]):
     async def step(self, at_once: int) -> int:
         """Start ready requests and collect results. Returns how many requests have ended."""
         count, work_counter = 0, self._work_budget
-        while self._ready_lanes and len(self._running) < at_once and not work_counter.is_due:
+        while self._ready_lanes and len(self._running) < at_once and not work_counter.is_pause_due:
             work_counter.steps += _KEY_REQUEST_STEPS
             try:
                 self._begin(lane := self._ready_lanes.popleft())
@@ -153,7 +153,7 @@ class _MultiKeyRun(Generic[_T]):
         if self._running and not self._ended_requests:
             self._wakeup = self._loop.create_future()
             await self._wakeup
-        while self._ended_requests and not work_counter.is_due:
+        while self._ended_requests and not work_counter.is_pause_due:
             one = self._ended_requests.popleft()
             if isinstance(one, KeyRequest):
                 work_counter.steps += one.size_bytes // DECODED_BYTES_PER_STEP

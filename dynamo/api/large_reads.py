@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 from msgspec import structs
 
-from dynamo.core.encoding.codec import decode_value, split_value
+from dynamo.core.encoding.codec import decode_value, split_header_and_body
 from dynamo.core.ids import Dot, Key
 from dynamo.core.objects.views import ObjectView, view_of
 from dynamo.core.quorums.quorum import Conflicts
@@ -86,7 +86,7 @@ async def decode_view_in_steps(
     bodies: dict[Dot, memoryview] = {}
 
     def without_body(dot: Dot, encoded: Encoded) -> Encoded:
-        rest, body = split_value(encoded)
+        rest, body = split_header_and_body(encoded)
         if len(body) <= _STEP_BYTES or decode_value(rest).datatype_state:
             return encoded
         bodies[dot] = body

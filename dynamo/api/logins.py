@@ -72,7 +72,7 @@ class LoginCredentials(NamedTuple):
     password: bytes
 
     def __repr__(self) -> str:
-        return f"Credentials({self.user!r}, ...)"
+        return f"LoginCredentials({self.user!r}, ...)"
 
 
 class LoginChecker:
@@ -176,7 +176,7 @@ class LoginChecker:
             name, limit = user.info.name, user.info.requests_per_s
             self._requests.charge(name, limit, self._clock_s(), 1)
 
-    def check_rate(
+    def count_keys_within_rate(
         self, credentials: LoginCredentials | None, keys: int
     ) -> tuple[int, TooManyRequests | None]:
         """Charge the rate limit key by key, for a bulk request; `check` has charged the first.

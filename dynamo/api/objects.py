@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
 from dynamo.api.buckets import BucketService
-from dynamo.api.conditions import condition_for_key, replace_operation
+from dynamo.api.conditions import condition_for_key, make_replace_operation
 from dynamo.api.contexts import ContextBinder, context_for_key, is_foreign
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.keys import KeyRequest, Work
@@ -120,7 +120,14 @@ class ObjectService:
     ) -> Work[ObjectView]:
         """Read an object, and count it as a hit or a miss. `query` is for a large collection."""
         return self.read(
-            key, asked, timeout_s, self.count_read, trace, session, self._read_in_steps, (query,)
+            key,
+            asked,
+            timeout_s,
+            self.view_of_finished_read,
+            trace,
+            session,
+            self._read_in_steps,
+            (query,),
         )
 
     def read(
@@ -157,7 +164,9 @@ class ObjectService:
             else request
         )
 
-    def count_read(self, request: KeyRequest[Any], view: ObjectView | None = None) -> ObjectView:
+    def view_of_finished_read(
+        self, request: KeyRequest[Any], view: ObjectView | None = None
+    ) -> ObjectView:
         """The object that a finished `read` found. Counts a hit or a miss."""
         if view is None:
             view = view_of(
@@ -185,7 +194,7 @@ class ObjectService:
         return view
 
     async def _read_in_steps(self, request: KeyRequest[Any]) -> ObjectView:
-        return self.count_read(request, await self._read_uncounted(request))
+        return self.view_of_finished_read(request, await self._read_uncounted(request))
 
     async def _read_uncounted(self, request: KeyRequest[Any]) -> ObjectView:
         seen = request.state, request.conflicts, self._sure_ms, not request.primaries
@@ -226,7 +235,7 @@ class ObjectService:
 
         Raises:
             ConditionFailed: the condition does not hold.
-            QuorumError: see `ObjectView.require_known_absence`.
+            QuorumError: see `ObjectView.refuse_if_absence_unconfirmed`.
         """
         return (await self._check_by_read(key, condition, asked, timeout_s, trace, session))[0]
 
@@ -243,7 +252,7 @@ class ObjectService:
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + timeout_s
         view = await self.read(
-            key, asked, timeout_s, self.count_read, trace, session, self._read_uncounted
+            key, asked, timeout_s, self.view_of_finished_read, trace, session, self._read_uncounted
         )
         remaining_s = deadline_s - clock_s()
         if remaining_s <= 0:
@@ -253,7 +262,7 @@ class ObjectService:
         require_match(
             mismatch, is_from_stand_ins=view.is_from_stand_ins, is_consistent=properties.consistent
         )
-        view.require_known_absence(properties.conflicts)
+        view.refuse_if_absence_unconfirmed(properties.conflicts)
         return remaining_s, view.is_from_stand_ins and not view.exists
 
     def put(
@@ -291,7 +300,7 @@ class ObjectService:
         if condition is not None or properties.consistent:
             encoded = encode_value(value, compress=compress, policy=properties.conflicts)
             read = properties.read_quorum(asked)
-            operation = replace_operation(
+            operation = make_replace_operation(
                 key, encoded, context, condition, properties, read, returns_state=return_object
             )
             terms = asked, timeout_s, trace, session
@@ -439,7 +448,7 @@ class ObjectService:
             now_ms, (read, write, conflicts) = self._node.wall_ms(), terms
             tombstone = Value(body=b"", content_type="", modified_at_ms=now_ms, deleted=True)
             encoded = encode_value(tombstone, policy=conflicts)
-            operation = replace_operation(key, encoded, context, condition, properties, read)
+            operation = make_replace_operation(key, encoded, context, condition, properties, read)
             result = await self._object_requests.update(
                 key, operation, read, write, timeout_s, trace, session
             )

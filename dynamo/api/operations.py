@@ -14,7 +14,7 @@ from dynamo.api.keys import KeyRequest, MultiKeyRunner, Work
 from dynamo.api.objects import ObjectService
 from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.datatypes.bulk import extra_time_s
+from dynamo.core.datatypes.bulk import extra_timeout_s
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.queries import MemberQuery
@@ -142,7 +142,7 @@ class OperationRunner:
             return None
         if not isinstance(work, KeyRequest):
             work.close()
-        elif not self._admission.is_closed:
+        elif not self._admission.is_at_adaptive_limit:
             self._admission.count_started()
             work.begin(on_done)
             return work
@@ -183,7 +183,7 @@ class OperationRunner:
             self._datatypes.require_strict_quorums(key)
         if memory is not None and Pop in map(type, operations):
             memory.admit_pop()
-        timeout_s += extra_time_s(operations)
+        timeout_s += extra_timeout_s(operations)
         request = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
         request.make_result = partial(self._update_results, operations, memory)
         return request

@@ -15,7 +15,7 @@ from functools import cached_property, partial
 from hmac import compare_digest
 from typing import Final, TypeVar
 
-from dynamo.core.users.passwords import hash_chosen, hash_generated, salt_of
+from dynamo.core.users.passwords import hash_chosen_password, hash_generated_password, salt_of
 from dynamo.core.users.rates import RateLimiter
 from dynamo.errors import Overloaded, TooManyRequests
 
@@ -55,7 +55,7 @@ class PasswordChecker:
             if form in self._recognised_hashes:
                 if compare_digest(self._recognised_hashes[form], self._keyed_hash(password)):
                     return True
-            elif compare_digest(form, hash_generated(password)):
+            elif compare_digest(form, hash_generated_password(password)):
                 return True
         return False
 
@@ -95,7 +95,7 @@ class PasswordChecker:
             if len(self._pending_hashes) >= HASHES_MAX:
                 raise Overloaded(f"{HASHES_MAX} passwords are being checked; try again")
             loop = asyncio.get_running_loop()
-            hashing = loop.run_in_executor(self._thread, hash_chosen, password, salt)
+            hashing = loop.run_in_executor(self._thread, hash_chosen_password, password, salt)
             self._pending_hashes.add(hashing)
             hashing.add_done_callback(partial(self._on_hashed, name))
             _remember(self._hashes, name, hashing)

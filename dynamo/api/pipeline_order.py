@@ -20,7 +20,7 @@ class PipelineOrderViolation(Exception):
     """
 
 
-def withheld_error() -> DynamoError:
+def earlier_write_failed_error() -> DynamoError:
     """The error for a push or message that is dropped because an earlier write has failed."""
     return NotReady("an earlier write of its pipeline has failed; send both again")
 
@@ -58,10 +58,10 @@ class PipelineOrder:
     def queue_for_retry(self, at: int) -> None:
         """Queue a request that raised `PipelineOrderViolation`, for a retry after the earlier ones.
 
-        Raises `withheld_error()` if an earlier write has failed.
+        Raises `earlier_write_failed_error()` if an earlier write has failed.
         """
         if self._first_failed_write < self._ends[at]:
-            raise withheld_error()
+            raise earlier_write_failed_error()
         self._waiting_steps.add(at)
 
     def record_end(self, at: int, *, is_failed_write: bool) -> None:

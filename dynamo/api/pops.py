@@ -119,7 +119,7 @@ class PopRunner:
         """The keys that exist. Reads can run concurrently, whereas pops must run one by one."""
         steps, deadline_s = [(key, [READ_KEY]) for key in keys], self._clock_s() + client.timeout_s
         try:
-            seen = await self._databases.run_steps(steps, deadline_s, client.memory)
+            seen = await self._databases.run_key_operations(steps, deadline_s, client.memory)
         finally:
             client.memory.release()
         return [key for key, one in zip(keys, seen, strict=True) if one.found is not None]
@@ -145,7 +145,7 @@ class PopRunner:
             client.probe()
         _require_present(client.waiter)
         steps, deadline_s = [(key, [request.operation])], self._clock_s() + client.timeout_s
-        (outcome,) = await self._databases.run_steps(steps, deadline_s, client.memory)
+        (outcome,) = await self._databases.run_key_operations(steps, deadline_s, client.memory)
         return PopResult(key, outcome) if outcome.number or outcome.refusal else None
 
 

@@ -33,7 +33,7 @@ class TermFilter:
             if self._pattern.is_found_in(term_in(field, row)):
                 found.append(row)
             work_counter.steps += 1 + len(row) * self._pattern.items // _MATCHED_PER_STEP
-            if work_counter.is_due:
+            if work_counter.is_pause_due:
                 await work_counter.pause()
         return found
 

@@ -133,7 +133,7 @@ class ReadinessCheck:
             return {self._view.me: addresses.own}
         return ready
 
-    def databases_to_leave(self) -> set[Bucket]:
+    def databases_to_redirect(self) -> set[Bucket]:
         """The Redis databases whose clients should switch nodes: this one lags or has no quorum."""
         me = self._view.me
         if me in self._view.avoided_nodes() and self.redis_nodes().keys() - {me}:

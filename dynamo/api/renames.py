@@ -127,4 +127,4 @@ def _content_to_copy(seen: Outcome) -> Content:
         raise BadRequest("the key holds a plain object, which cannot be renamed")
     if selected is not None and selected.is_too_large:
         raise BadRequest(f"RENAME copies the key, and {TOO_MANY}; copy it in pages instead")
-    return found if selected is None else selected.as_part_of(found)
+    return found if selected is None else selected.content_with_selected(found)

@@ -86,14 +86,14 @@ class ScriptStore:
                 dropped.append(name)
         # Write the script even if the read found it: it may be on only one replica.
         operations = Remove(Kind.HASH, tuple(dropped)), Assign(Kind.HASH, {sha: source})
-        (removed,) = await self._databases.run_steps([(key, operations)], deadline_s)
+        (removed,) = await self._databases.run_key_operations([(key, operations)], deadline_s)
         if removed.refusal is not None:
             raise BadRequest("the bucket redis/scripts holds other values; send SCRIPT FLUSH")
 
     async def flush(self, timeout_s: float) -> None:
         """Delete all stored scripts. Other nodes may go on running those that they have cached."""
         steps = [(_key(number), [Delete()]) for number in range(HASHES)]
-        await self._databases.run_steps(steps, self._clock_s() + timeout_s)
+        await self._databases.run_key_operations(steps, self._clock_s() + timeout_s)
         self._cache.clear()
         self._cache_bytes = 0
 
@@ -110,7 +110,7 @@ class ScriptStore:
         return result
 
     async def _read(self, key: Key, deadline_s: float) -> dict[bytes, content.ContentNode]:
-        (seen,) = await self._databases.run_steps([(key, [READ_KEY])], deadline_s)
+        (seen,) = await self._databases.run_key_operations([(key, [READ_KEY])], deadline_s)
         return {} if seen.found is None else dict(seen.found.root.children)
 
     def _cache_source(self, sha: bytes, source: bytes) -> None:

@@ -12,7 +12,7 @@ from dynamo.core.users.passwords import (
     GENERATED_BYTES,
     SALT_BYTES,
     generate_password,
-    hash_generated,
+    hash_generated_password,
     is_generated,
 )
 from dynamo.core.users.permissions import OF_CHANNELS, Permission
@@ -67,11 +67,11 @@ class UserAdmin:
         """Returns (the generated password, or None if `change` gives one; the hash to store)."""
         if change.password is None:
             password = generate_password(self._secret_bytes(GENERATED_BYTES))
-            return password, hash_generated(password.encode())
+            return password, hash_generated_password(password.encode())
         if change.generate_password:
             raise BadRequest("give either password or generate_password")
         if is_generated(change.password):
-            return None, hash_generated(change.password.encode())
+            return None, hash_generated_password(change.password.encode())
         salt = self._secret_bytes(SALT_BYTES)
         return None, await self._passwords.slow_hash(change.password.encode(), salt)
 

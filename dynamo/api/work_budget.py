@@ -21,13 +21,13 @@ class WorkBudget(WorkCounter):
         self._is_pausing = False
 
     @property
-    def is_due(self) -> bool:
+    def is_pause_due(self) -> bool:
         """Whether the budget for this event loop iteration is used up, so `pause` is needed."""
         return self.steps >= self._due_at
 
     async def pause(self) -> None:
         """If the budget is used up, yield to the event loop until it is renewed."""
-        while self.is_due:
+        while self.is_pause_due:
             if not self._is_pausing:
                 self._is_pausing = True
                 asyncio.get_running_loop().call_soon(self._begin_turn)

@@ -17,13 +17,13 @@ from dynamo.bench.report import to_json, to_table
 from dynamo.bench.run import BenchEnvironment, run
 from dynamo.credentials import find_credentials
 from dynamo.errors import DynamoError
-from dynamo.net.open_files import raise_limit
+from dynamo.net.open_files import raise_open_file_limit
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import (
     STANDARD_OUTPUT,
     FiniteRange,
     OutputPath,
-    credentials,
+    credential_options,
     validate_quorum,
     with_node_options,
 )
@@ -221,9 +221,9 @@ def bench(
         preload=preload,
         seed=seed,
         direct=direct,
-        credentials=find_credentials(**credentials()),
+        credentials=find_credentials(**credential_options()),
     )
-    if (files := raise_limit(connections + _OWN_FILES)) < connections + _OWN_FILES:
+    if (files := raise_open_file_limit(connections + _OWN_FILES)) < connections + _OWN_FILES:
         raise click.ClickException(
             f"{connections} connections need {connections + _OWN_FILES} open files,"
             f" and the system allows {files} (ulimit -n)"

@@ -75,7 +75,7 @@ class BenchConnection(asyncio.Protocol):
         else:
             self._start_request(choice, began_s, now_s)
 
-    def give_up(self, reason: str) -> None:
+    def abort_request(self, reason: str) -> None:
         """End the connection during a request, which then counts as failed for `reason`."""
         self._failure_reason = reason
         if self._transport is not None:
@@ -99,7 +99,7 @@ class BenchConnection(asyncio.Protocol):
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserError:
-            self.give_up("not HTTP")
+            self.abort_request("not HTTP")
 
     def connection_lost(self, error: Exception | None) -> None:
         self._phase.idle.discard(self._requests, self)
@@ -116,7 +116,7 @@ class BenchConnection(asyncio.Protocol):
 
     def on_message_complete(self) -> None:
         if self.sent_s is None:
-            self.give_up("not HTTP")
+            self.abort_request("not HTTP")
             return
         now_s = self._phase.now_s()
         self.sent_s = None

@@ -53,7 +53,7 @@ class NodeSelector:
         self._paused_until_s = [0.0] * nodes
         self._pause_s = [REST_S_MIN] * nodes
 
-    def pick(self, now_s: float) -> tuple[int, float]:
+    def pick_node(self, now_s: float) -> tuple[int, float]:
         """The node to dial next, and the seconds to wait first: 0 unless all are in backoff."""
         node = min(self._order, key=lambda node: max(0.0, self._paused_until_s[node] - now_s))
         return node, max(0.0, self._paused_until_s[node] - now_s)
@@ -109,7 +109,7 @@ class LoadPhase:
     async def _run_connection(self, route: NodeSelector) -> None:
         """Keep up one connection, and dial again whenever it ends."""
         while True:
-            node, wait_s = route.pick(self._phase.now_s())
+            node, wait_s = route.pick_node(self._phase.now_s())
             await asyncio.sleep(wait_s)
             connection = await self._dial(node, self._phases[route.home % len(self._phases)])
             if connection is None:
@@ -155,10 +155,10 @@ class LoadPhase:
                 connection.leave = route.should_return_home(node, now_s)
                 sent_s = connection.sent_s
                 if sent_s is not None and now_s - sent_s > self._plan.timeout_s:
-                    connection.give_up("timeout")
+                    connection.abort_request("timeout")
                 elif connection.leave and sent_s is None:
                     connection.close()
-            self._phase.tally.fold_samples()
+            self._phase.tally.merge_into_histogram()
             await asyncio.sleep(self.sweep_s)
 
     async def _send_due(self) -> None:

@@ -91,7 +91,7 @@ class BenchPlan:
 
     def __post_init__(self) -> None:
         for node in self.nodes:
-            self.credentials.require_safe(node.url)
+            self.credentials.require_safe_to_send_to(node.url)
 
     @property
     def bucket_path(self) -> str:

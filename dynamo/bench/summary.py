@@ -70,7 +70,7 @@ class CpuPerOperation:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SecondCounts:
+class AnswersInSecond:
     """The answers that arrived in one second of the measured time."""
 
     second: int
@@ -99,7 +99,7 @@ class BenchSummary:
     dials_failed: Mapping[str, int]
     cpu: CpuPerOperation
     rss_bytes_max: Mapping[int, int]
-    seconds: tuple[SecondCounts, ...]
+    seconds: tuple[AnswersInSecond, ...]
 
 
 def summarize(
@@ -171,11 +171,11 @@ def _summarize_latencies(counts: Mapping[int, int]) -> BenchLatencies:
     )
 
 
-def _counts_by_second(tally: BenchResults, duration_s: float) -> tuple[SecondCounts, ...]:
+def _counts_by_second(tally: BenchResults, duration_s: float) -> tuple[AnswersInSecond, ...]:
     # The last answers may arrive after the end, and count in the second of their arrival.
     last = max([ceil(duration_s) - 1, *tally.ok_by_second, *tally.failed_by_second])
     return tuple(
-        SecondCounts(
+        AnswersInSecond(
             second=second,
             ok=tally.ok_by_second[second],
             failed=tally.failed_by_second[second],

@@ -29,14 +29,14 @@ class OperationTally:
         self.failures: Counter[str] = Counter()
         self._counts_by_latency: Counter[int] = Counter()
 
-    def fold_samples(self) -> None:
+    def merge_into_histogram(self) -> None:
         """Merge the raw latency samples into the histogram, to bound memory."""
         self._counts_by_latency.update(self.latencies_us)
         del self.latencies_us[:]
 
     def latency_counts(self) -> dict[int, int]:
         """The number of successful requests by latency in microseconds."""
-        self.fold_samples()
+        self.merge_into_histogram()
         return dict(self._counts_by_latency)
 
 
@@ -87,11 +87,11 @@ class BenchResults:
             self._operations[is_write].failures[reason] += 1
             self.failed_by_second[int(now_s - self.start_s)] += 1
 
-    def fold_samples(self) -> None:
+    def merge_into_histogram(self) -> None:
         """Merge large arrays of latency samples into histograms. Call regularly to bound memory."""
         for operation in self._operations:
             if len(operation.latencies_us) > _FOLD_AT:
-                operation.fold_samples()
+                operation.merge_into_histogram()
 
     def describe_failures(self) -> str:
         """A list of all failures and their numbers, as text; "" if there are none."""

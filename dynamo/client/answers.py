@@ -26,9 +26,9 @@ from dynamo.client.headers import (
     FOREIGN_CONTEXT,
     PRIMARIES,
     WARNING,
-    read_context,
-    read_ttl_s,
-    read_value,
+    parse_context,
+    parse_ttl_s,
+    parse_value,
 )
 from dynamo.client.multipart import boundary_of, split_parts
 from dynamo.client.values import Found, Resolver
@@ -56,7 +56,7 @@ _REMEDIES = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answer:
+class HttpAnswer:
     """One complete answer of a server.
 
     Attributes:
@@ -68,7 +68,7 @@ class Answer:
     body: bytes
 
 
-def server_error(answer: Answer, *, read: bool) -> ClientError | RequestError | None:
+def server_error(answer: HttpAnswer, *, read: bool) -> ClientError | RequestError | None:
     """The error for an answer with a status of 500 or more; None for others."""
     if answer.status < 500:
         return None
@@ -95,7 +95,7 @@ def server_error(answer: Answer, *, read: bool) -> ClientError | RequestError | 
 
 
 def parse_get_result(
-    answer: Answer, *, read: bool, resolve: Resolver[T] | None, codec: Codec[T] = NO_CODEC
+    answer: HttpAnswer, *, read: bool, resolve: Resolver[T] | None, codec: Codec[T] = NO_CODEC
 ) -> Found[T]:
     """The result of a read, or of a write that returns the value.
 
@@ -106,9 +106,9 @@ def parse_get_result(
     try:
         parts = _sibling_parts(answer)
         return Found(
-            siblings=tuple(read_value(*part) for part in parts),
-            ttls_s=tuple(read_ttl_s(headers) for headers, _ in parts),
-            context=read_context(answer.headers),
+            siblings=tuple(parse_value(*part) for part in parts),
+            ttls_s=tuple(parse_ttl_s(headers) for headers, _ in parts),
+            context=parse_context(answer.headers),
             etag=answer.headers.get("etag", "").strip('"') or None,
             reached_primary=has_reached_primary(answer),
             resolve=resolve,
@@ -119,7 +119,7 @@ def parse_get_result(
         raise
 
 
-def did_key_exist(answer: Answer) -> bool:
+def did_key_exist(answer: HttpAnswer) -> bool:
     """Whether a delete or a touch found a value.
 
     Raises:
@@ -135,7 +135,7 @@ def did_key_exist(answer: Answer) -> bool:
     return FOREIGN_CONTEXT not in answer.headers.get(WARNING, "")
 
 
-def require_route(answer: Answer, feature: str) -> Answer:
+def require_route(answer: HttpAnswer, feature: str) -> HttpAnswer:
     """Return the answer, after checking that the node knows the request's path.
 
     Raises:
@@ -146,24 +146,24 @@ def require_route(answer: Answer, feature: str) -> Answer:
     return answer
 
 
-def is_not_found(answer: Answer) -> bool:
+def is_not_found(answer: HttpAnswer) -> bool:
     """Whether the answer is a 404 for a missing key, not for an unknown bucket type or path."""
     return answer.status == 404 and (
         DELETED in answer.headers or _NOT_FOUND.fullmatch(answer.body.strip()) is not None
     )
 
 
-def has_reached_primary(answer: Answer) -> bool:
+def has_reached_primary(answer: HttpAnswer) -> bool:
     """Whether a primary of the key took part; False if only stand-in (fallback) nodes did."""
     return answer.headers.get(PRIMARIES) != "0"
 
 
-def is_served(answer: Answer) -> bool:
+def was_carried_out(answer: HttpAnswer) -> bool:
     """Whether the server carried out a request for a key. "Not found" counts as carried out."""
     return answer.status <= 300 or is_not_found(answer)
 
 
-def expect_status(answer: Answer, *statuses: int, read: bool) -> None:
+def expect_status(answer: HttpAnswer, *statuses: int, read: bool) -> None:
     """Check that the status is one of these.
 
     Raises:
@@ -188,7 +188,7 @@ def expect_status(answer: Answer, *statuses: int, read: bool) -> None:
     raise BadAnswer(f"unexpected status {answer.status}: {_body_text(answer)}", definite=read)
 
 
-def json_object(answer: Answer, *, read: bool = True) -> JsonObject:
+def parse_json_object(answer: HttpAnswer, *, read: bool = True) -> JsonObject:
     """The JSON object in an answer with status 200.
 
     Raises:
@@ -205,7 +205,7 @@ def json_object(answer: Answer, *, read: bool = True) -> JsonObject:
     return parsed
 
 
-def _sibling_parts(answer: Answer) -> Sequence[tuple[Mapping[str, str], bytes]]:
+def _sibling_parts(answer: HttpAnswer) -> Sequence[tuple[Mapping[str, str], bytes]]:
     """The headers and the body of each sibling."""
     if is_not_found(answer):
         return ()
@@ -219,9 +219,9 @@ def _sibling_parts(answer: Answer) -> Sequence[tuple[Mapping[str, str], bytes]]:
     return list(split_parts(answer.body, boundary))
 
 
-def _is_unknown_path(answer: Answer) -> bool:
+def _is_unknown_path(answer: HttpAnswer) -> bool:
     return answer.status == 404 and answer.headers.get("content-type") == "text/html"
 
 
-def _body_text(answer: Answer) -> str:
+def _body_text(answer: HttpAnswer) -> str:
     return answer.body.decode("utf-8", "replace").strip()[:_TEXT_MAX]

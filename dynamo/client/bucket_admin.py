@@ -8,19 +8,19 @@ from dynamo.client.answers import (
     Json,
     JsonObject,
     expect_status,
-    json_object,
+    parse_json_object,
 )
 from dynamo.client.bucket_requests import LISTING_S, BucketRequests
 from dynamo.client.errors import BadAnswer, Denied, Unsupported
-from dynamo.client.indexes import Page, Query, Term
+from dynamo.client.indexes import IndexQuery, Page, Term
 from dynamo.client.options import ReadOptions
 from dynamo.client.paths import Name, admin_path, bucket_path, name_bytes
 from dynamo.client.requests import ClientRequest
 from dynamo.client.usage_warnings import (
     warn_of_dropped_expiry,
-    warn_of_idle_resolver,
     warn_of_misspelt_properties,
     warn_of_stand_ins,
+    warn_of_unused_resolver,
     why_no_siblings,
 )
 from dynamo.errors import DynamoError
@@ -56,7 +56,7 @@ class BucketAdmin:
     async def count_keys(self, *, timeout_s: float = LISTING_S) -> int:
         """The number of keys. The nodes read the whole bucket for it."""
         request = ClientRequest(method="GET", path=f"{self._path}/count")
-        document = json_object(await self._client_parts.exchange(request, timeout_s))
+        document = parse_json_object(await self._client_parts.exchange(request, timeout_s))
         if not isinstance(count := document.get("count"), int):
             raise BadAnswer("a count of keys without 'count'", definite=True)
         if document.get("primaries") == 0:
@@ -76,7 +76,7 @@ class BucketAdmin:
         They are sorted by term and then by key, and come once for each term that matches. The field
         `$key` has the keys themselves as its terms. `timeout_s` applies to each page.
         """
-        return Query(self._client_parts, self._path, field, first, last).keys(timeout_s)
+        return IndexQuery(self._client_parts, self._path, field, first, last).keys(timeout_s)
 
     async def query_page(
         self,
@@ -89,13 +89,15 @@ class BucketAdmin:
         timeout_s: float | None = None,
     ) -> Page:
         """One page of `query`, with its terms. Pass a page's `continuation` to get the next."""
-        query = Query(self._client_parts, self._path, field, first, last)
+        query = IndexQuery(self._client_parts, self._path, field, first, last)
         return await query.page(size, continuation, timeout_s)
 
     async def properties(self, *, timeout_s: float | None = None) -> JsonObject:
         """The bucket's properties, by name."""
         request = ClientRequest(method="GET", path=f"{self._path}/props")
-        properties = json_object(await self._client_parts.exchange(request, timeout_s)).get("props")
+        properties = parse_json_object(await self._client_parts.exchange(request, timeout_s)).get(
+            "props"
+        )
         if not isinstance(properties, dict):
             raise BadAnswer("bucket properties without 'props'", definite=True)
         return properties
@@ -137,11 +139,11 @@ class BucketAdmin:
         answer = await self._requests.send_request(full_key, request, options, ReadOptions)
         if answer.status == 404 and b"bucket type" not in answer.body:
             raise Unsupported("clocks cannot be shown", definite=True)
-        return json_object(answer)
+        return parse_json_object(answer)
 
     async def _get_report(self, report: str, key: Name) -> JsonObject:
         path = admin_path(report, self._requests.key(key))
-        return json_object(
+        return parse_json_object(
             await self._client_parts.exchange(ClientRequest(method="GET", path=path))
         )
 
@@ -170,7 +172,7 @@ class BucketAdmin:
         except DynamoError:
             checked.discard(bucket)  # check again at the next write; this write goes ahead
         else:
-            warn_of_idle_resolver(bucket.bucket.decode(errors="replace"), properties)
+            warn_of_unused_resolver(bucket.bucket.decode(errors="replace"), properties)
 
     def _warn_of_dropped_expiry(self) -> None:
         bucket, warned = self._requests.bucket, self._client_parts.warned

@@ -4,13 +4,13 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import dataclass, field, replace
 
-from dynamo.client.answers import Answer, is_served
+from dynamo.client.answers import HttpAnswer, was_carried_out
 from dynamo.client.errors import BadAnswer, Unsupported
-from dynamo.client.headers import RECEIPT, SESSION, TTL, WARNING, id_header
-from dynamo.client.listing import NameStream
+from dynamo.client.headers import RECEIPT, SESSION, TTL, WARNING, request_id_header
+from dynamo.client.listing import ListingParser
 from dynamo.client.loading import SingleFlightLoads
 from dynamo.client.network.connections import Connections
-from dynamo.client.options import KeyOptions, parameters_of
+from dynamo.client.options import KeyOptions, query_parameters_of
 from dynamo.client.paths import Name, Option, name_bytes
 from dynamo.client.requests import ClientRequest
 from dynamo.client.usage_warnings import warn, warn_of_stand_ins
@@ -43,7 +43,7 @@ class SharedClientState:
     checked: set[Bucket] = field(default_factory=set)
     warned: set[Bucket] = field(default_factory=set)
 
-    async def exchange(self, request: ClientRequest, timeout_s: float | None = None) -> Answer:
+    async def exchange(self, request: ClientRequest, timeout_s: float | None = None) -> HttpAnswer:
         """Send a request with failover, and return the first answer with a status below 500."""
         time_s = self.timeout_s if timeout_s is None else timeout_s
         return await self.connections.exchange(request, time_s)
@@ -52,7 +52,7 @@ class SharedClientState:
         self, path: str, what: str, timeout_s: float, *options: Option
     ) -> AsyncIterator[str]:
         """The streamed listing of `what`, "keys" or "buckets", below `path`."""
-        listing = NameStream(what)
+        listing = ListingParser(what)
         request = ClientRequest(
             method="GET", path=f"{path}/{what}", options=[(what, "stream"), *options]
         )
@@ -79,13 +79,13 @@ class BucketRequests:
 
     async def send_request(
         self, key: Key, request: ClientRequest, options: KeyOptions, kind: type[KeyOptions]
-    ) -> Answer:
+    ) -> HttpAnswer:
         """Send a request for `key`. `kind` is the TypedDict that lists the allowed `options`.
 
         Raises:
             Unsupported: the node ignored the expiry or the session.
         """
-        parameters = [*request.options, *parameters_of(options, kind)]
+        parameters = [*request.options, *query_parameters_of(options, kind)]
         request = replace(request, options=parameters, encoded_key=encode_key(key))
         session = options.get("session")
         sent = () if session is None else session.parts()
@@ -94,9 +94,9 @@ class BucketRequests:
                 request, headers={**request.headers, SESSION: ",".join(sent) or "new"}
             )
         if (request_id := options.get("request_id")) is not None:
-            request = replace(request, headers={**request.headers, **id_header(request_id)})
+            request = replace(request, headers={**request.headers, **request_id_header(request_id)})
         answer = await self._exchange_traced(request, options.get("timeout_s"))
-        if session is not None and is_served(answer):
+        if session is not None and was_carried_out(answer):
             if SESSION not in answer.headers:
                 raise Unsupported("the session was ignored", definite=request.is_read)
             session.advance(sent, answer.headers[SESSION])
@@ -106,7 +106,7 @@ class BucketRequests:
             warn(answer.headers[WARNING])
         return answer
 
-    async def _exchange_traced(self, request: ClientRequest, timeout_s: float | None) -> Answer:
+    async def _exchange_traced(self, request: ClientRequest, timeout_s: float | None) -> HttpAnswer:
         if self.on_receipt is None:
             return await self.client_parts.exchange(request, timeout_s)
         request = replace(request, options=[*request.options, ("trace", True)])

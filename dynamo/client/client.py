@@ -17,7 +17,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, ClassVar, Literal, Self
 from urllib.parse import quote
 
-from dynamo.client.answers import JsonObject, expect_status, json_object
+from dynamo.client.answers import JsonObject, expect_status, parse_json_object
 from dynamo.client.bucket_requests import LISTING_S, BucketRequests, OnReceipt, SharedClientState
 from dynamo.client.buckets import BucketClient
 from dynamo.client.codecs import NO_CODEC, Codec, T
@@ -93,7 +93,7 @@ class Client:
             raise ConfigError("all_members needs direct=True")
         credentials = find_credentials(user, password, login_file, ca_file)
         for url in known.urls:
-            credentials.require_safe(url)
+            credentials.require_safe_to_send_to(url)
         connect = partial(Transport, known, credentials, direct=direct, all_members=all_members)
         connections = self._connections_type(connect)
         self._client_parts = SharedClientState(
@@ -274,7 +274,7 @@ class Client:
             is_idempotent=is_idempotent,
         )
         answer = await self._client_parts.exchange(request)
-        return json_object(answer, read=False)
+        return parse_json_object(answer, read=False)
 
     async def divergence(self, *, keys_max: int) -> JsonObject:
         """Whether the replicas of each partition are equal, and some of the keys that differ."""
@@ -317,7 +317,7 @@ class Client:
         path = f"{_admin_type_path(name)}/activate"
         request = ClientRequest(method="POST", path=path, is_idempotent=True)
         answer = await self._client_parts.exchange(request)
-        return json_object(answer, read=False).get("was_active") is not True
+        return parse_json_object(answer, read=False).get("was_active") is not True
 
     async def update_bucket_type(
         self, name: str, properties: JsonObject, *, allow_unknown: bool = False
@@ -354,7 +354,7 @@ class Client:
 
     async def _get_report(self, path: str, *options: Option) -> JsonObject:
         request = ClientRequest(method="GET", path=path, options=options)
-        return json_object(await self._client_parts.exchange(request))
+        return parse_json_object(await self._client_parts.exchange(request))
 
 
 def _admin_type_path(name: str) -> str:

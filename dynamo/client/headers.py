@@ -34,7 +34,7 @@ _SECONDS = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?")
 _UNSENDABLE = re.compile(r"[\r\n\0]")
 
 
-def write_headers(value: Value, context: Context | None) -> dict[str, str]:
+def headers_for_put(value: Value, context: Context | None) -> dict[str, str]:
     """The headers of a request that stores `value` and replaces what `context` covers.
 
     Raises:
@@ -56,7 +56,7 @@ def write_headers(value: Value, context: Context | None) -> dict[str, str]:
     return headers
 
 
-def id_header(request_id: object) -> dict[str, str]:
+def request_id_header(request_id: object) -> dict[str, str]:
     """The header with the id of a request, which may be a UUID or a number too.
 
     Raises:
@@ -66,7 +66,7 @@ def id_header(request_id: object) -> dict[str, str]:
     return {REQUEST_ID: str(request_id)}
 
 
-def read_value(headers: Mapping[str, str], body: bytes) -> Value:
+def parse_value(headers: Mapping[str, str], body: bytes) -> Value:
     """The value with these headers and this body.
 
     Raises:
@@ -96,7 +96,7 @@ def read_value(headers: Mapping[str, str], body: bytes) -> Value:
     )
 
 
-def read_context(headers: Mapping[str, str]) -> Context | None:
+def parse_context(headers: Mapping[str, str]) -> Context | None:
     """The context in these headers; None if there is none.
 
     Raises:
@@ -111,7 +111,7 @@ def read_context(headers: Mapping[str, str]) -> Context | None:
         raise BadAnswer(f"X-Riak-Vclock is {error}") from error
 
 
-def read_ttl_s(headers: Mapping[str, str]) -> float | None:
+def parse_ttl_s(headers: Mapping[str, str]) -> float | None:
     """The seconds until the value with these headers expires; None if it does not.
 
     Raises:

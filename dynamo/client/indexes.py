@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
-from dynamo.client.answers import json_object
+from dynamo.client.answers import parse_json_object
 from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.codecs import NO_CODEC, Codec, T, encode_with
 from dynamo.client.errors import BadAnswer
@@ -90,7 +90,7 @@ def _term_text(field: str, term: object) -> str:
     return text
 
 
-class Query:
+class IndexQuery:
     """A secondary index query of one bucket. `bucket` is the bucket's URL path."""
 
     def __init__(
@@ -107,7 +107,7 @@ class Query:
         """The first page, or the page after `continuation`."""
         options = [("max_results", size), ("continuation", continuation), ("return_terms", True)]
         request = ClientRequest(method="GET", path=self._path, options=options)
-        document = json_object(await self._client_parts.exchange(request, timeout_s))
+        document = parse_json_object(await self._client_parts.exchange(request, timeout_s))
         match document.get("keys"), document.get("results"), document.get("continuation"):
             case [*keys], None, str() | None as following:
                 pairs = [(key, key) for key in keys]

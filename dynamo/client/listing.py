@@ -10,7 +10,7 @@ _OBJECT_CHARACTERS_MAX = 64 * 1024 * 1024
 """The longest object accepted; servers send about 100 keys in one."""
 
 
-class NameStream:
+class ListingParser:
     """Parses a listing chunk by chunk, and yields each key or bucket name once it is complete.
 
     Attributes:

@@ -94,7 +94,7 @@ def select_options(options: KeyOptions, kind: type[_O]) -> _O:
     return cast("_O", {name: value for name, value in options.items() if name in known})
 
 
-def parameters_of(options: KeyOptions, kind: type[KeyOptions]) -> list[Option]:
+def query_parameters_of(options: KeyOptions, kind: type[KeyOptions]) -> list[Option]:
     """The query parameters for `options`, after `check_options`."""
     check_options(options, kind)
     return [

@@ -9,18 +9,18 @@ import msgspec
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.errors import BadAnswer
-from dynamo.core.reports.members import Holder, Member, MemberList
 from dynamo.core.reports.members import KeyLocation as Located
+from dynamo.core.reports.members import Member, MemberList, PreferenceListNode
 
 __all__ = [
     "HintUsage",
-    "Holder",
     "Located",
     "Member",
     "MemberList",
+    "PreferenceListNode",
     "RequestLoad",
     "count_peers_reaching",
-    "members_of",
+    "fetch_member_list",
     "parse_report",
 ]
 
@@ -55,7 +55,7 @@ class HintUsage:
     hints_refused_total: int
 
 
-async def members_of(client: Client) -> MemberList:
+async def fetch_member_list(client: Client) -> MemberList:
     """The members of the cluster, as seen by the node that answers.
 
     Raises:

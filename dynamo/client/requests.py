@@ -43,7 +43,7 @@ class ClientRequest:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Attempt:
+class EndpointAttempt:
     """One attempt to send a request to an endpoint.
 
     Attributes:

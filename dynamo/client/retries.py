@@ -14,7 +14,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from dynamo.client.answers import Answer, expect_status
+from dynamo.client.answers import HttpAnswer, expect_status
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.network.connections import Connections
 from dynamo.client.requests import checked_timeout_s
@@ -71,9 +71,9 @@ class UpdateRetries:
 
     async def write_at_most_once(
         self,
-        send: Callable[[], Awaitable[Answer]],
+        send: Callable[[], Awaitable[HttpAnswer]],
         may_resend: Callable[[], Awaitable[bool]] | None,
-    ) -> Answer | ConditionFailed:
+    ) -> HttpAnswer | ConditionFailed:
         """Send a write. Returns its answer, or `ConditionFailed` if it lost to another write.
 
         Raises:
@@ -92,7 +92,7 @@ class UpdateRetries:
             raise
         return answer
 
-    async def _resend(self, send: Callable[[], Awaitable[Answer]]) -> Answer | None:
+    async def _resend(self, send: Callable[[], Awaitable[HttpAnswer]]) -> HttpAnswer | None:
         """Resend a write. Returns its answer on success, or None: the outcome is still unknown."""
         while await self._pause():
             try:

@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import Generic, Unpack
 
 from dynamo.client.answers import (
-    Answer,
+    HttpAnswer,
     did_key_exist,
     expect_status,
     has_reached_primary,
@@ -15,7 +15,7 @@ from dynamo.client.bucket_admin import BucketAdmin
 from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.codecs import Codec, T, encode_with
 from dynamo.client.conditions import Expected, condition_headers
-from dynamo.client.headers import VCLOCK, write_headers
+from dynamo.client.headers import VCLOCK, headers_for_put
 from dynamo.client.indexes import Indexes, with_indexes
 from dynamo.client.options import (
     DeleteOptions,
@@ -158,13 +158,13 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         *,
         returns: bool = False,
         expires_at_s: float | None = None,
-    ) -> Answer:
+    ) -> HttpAnswer:
         full_key = self._requests.key(key)
         request = ClientRequest(
             method="PUT",
             path=key_path(full_key),
             options=[("returnbody", returns or None)],
-            headers={**_ACCEPT, **conditions, **write_headers(value, None)},
+            headers={**_ACCEPT, **conditions, **headers_for_put(value, None)},
             body=value.body,
             expires_at_s=expires_at_s,
         )

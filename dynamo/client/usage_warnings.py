@@ -5,7 +5,7 @@ import warnings
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from dynamo.core.buckets.property_rules import known_names
+from dynamo.core.buckets.property_rules import known_property_names
 from dynamo.core.support.typos import probably_meant_name
 
 UNDELETED: Final = "an older value may outlive the delete"
@@ -25,7 +25,7 @@ class StandInWarning(UserWarning):
 
 def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:
     """The unknown property names, each with the known name that was probably meant, or None."""
-    known = known_names() | {"name"}  # reads include "name", and a user may write it back
+    known = known_property_names() | {"name"}  # reads include "name", and a user may write it back
     return {name: probably_meant_name(str(name), known) for name in names if name not in known}
 
 
@@ -47,7 +47,7 @@ def why_no_siblings(properties: Mapping[str, object]) -> str | None:
     return None if properties.get("allow_mult") else "allow_mult=false"
 
 
-def warn_of_idle_resolver(bucket: str, properties: Mapping[str, object]) -> None:
+def warn_of_unused_resolver(bucket: str, properties: Mapping[str, object]) -> None:
     """Warn if the bucket keeps no siblings, so that its resolver is never called."""
     if not properties.get("consistent") and (reason := why_no_siblings(properties)):
         warn(

@@ -27,7 +27,7 @@ from rich.progress import (
     TimeRemainingColumn,
 )
 
-from dynamo.core.cluster.backups import Backup
+from dynamo.core.cluster.backups import BackupInterval
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.errors import StartupError, StorageError
 from dynamo.files.private_files import DIRECTORY_MODE, private_opener
@@ -186,7 +186,7 @@ def _copy_nodes(
                 _write(copy / node / ENGINE / name, [content])
             lineage = detached_lineage(LineageFile(source / node).read(), os.urandom(ID_BYTES))
             _write(copy / node / LINEAGE_FILE, [encode_lineage(lineage)])
-            backup = Backup(changed_at_ms=store.changed_at_ms, made_at_ms=made_at_ms)
+            backup = BackupInterval(changed_at_ms=store.changed_at_ms, made_at_ms=made_at_ms)
             _write(copy / node / BACKUP_FILE, [encode_backup(backup)])
             # Copy the format file last, so that a node refuses an unfinished backup.
             files = [path for path in (source / node).iterdir() if path.suffix != ".new"]

@@ -18,15 +18,15 @@ from dynamo.commands.key_options import help_examples
 from dynamo.commands.printing import ExitStatus, print_json
 from dynamo.commands.properties_option import (
     allows_unknown,
-    check_names,
+    check_property_names,
     explain_refusal,
     parse_properties,
     print_properties,
-    reason_of,
+    refusal_reason_of,
     server_message_of,
 )
 from dynamo.errors import BadRequest
-from dynamo.terminal.options import command_line, credentials, with_node_options
+from dynamo.terminal.options import credential_options, suggested_command_line, with_node_options
 
 ANSWER_S_MAX = 30.0
 """The request timeout. It is long, because an activation waits for all nodes to answer."""
@@ -103,7 +103,7 @@ def create(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
     it from a file. A type that is not active yet can be created again with other properties.
     """
     if not allow_unknown:
-        check_names(properties)
+        check_property_names(properties)
     _run(_create(urls, name, properties))
 
 
@@ -131,7 +131,7 @@ def update(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
     change applies to all buckets of the type that do not set the property themselves.
     """
     if not allow_unknown:
-        check_names(properties)
+        check_property_names(properties)
     _run(_update(urls, name, properties))
 
 
@@ -171,31 +171,34 @@ async def _without_http_status(work: Coroutine[object, object, ExitStatus]) -> E
 
 
 async def _create(urls: Sequence[str], name: str, properties: JsonObject) -> ExitStatus:
-    async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **credential_options()) as client:
         await client.create_bucket_type(name, properties, allow_unknown=True)
-    click.echo(f"{name} created; `{command_line('bucket-type', 'activate', name)}` makes it usable")
+    click.echo(
+        f"{name} created; `{suggested_command_line('bucket-type', 'activate', name)}`"
+        " makes it usable"
+    )
     return ExitStatus.DONE
 
 
 async def _activate(urls: Sequence[str], name: str) -> ExitStatus:
-    async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **credential_options()) as client:
         is_new = await client.activate_bucket_type(name)
     click.echo(f"{name} has been activated" if is_new else f"{name} is active already")
     return ExitStatus.DONE
 
 
 async def _update(urls: Sequence[str], name: str, properties: JsonObject) -> ExitStatus:
-    async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **credential_options()) as client:
         try:
             await client.update_bucket_type(name, properties, allow_unknown=True)
         except Refused as refused:
-            raise BadRequest(f"{name} is not updated: {reason_of(refused)}") from refused
+            raise BadRequest(f"{name} is not updated: {refusal_reason_of(refused)}") from refused
     click.echo(f"{name} updated")
     return ExitStatus.DONE
 
 
 async def _status(urls: Sequence[str], name: str, *, as_json: bool) -> ExitStatus:
-    async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **credential_options()) as client:
         try:
             report = await client.bucket_type(name)
         except Refused as refused:
@@ -229,7 +232,7 @@ def _describe(seen: BucketTypeStatus) -> str:
 
 
 async def _list(urls: Sequence[str], *, as_json: bool) -> ExitStatus:
-    async with Client(urls, timeout_s=ANSWER_S_MAX, **credentials()) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **credential_options()) as client:
         report = await client.bucket_types()
     seen = parse_report(report, TypeListReply)
     if as_json:

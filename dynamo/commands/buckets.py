@@ -15,14 +15,14 @@ from dynamo.commands.key_options import help_examples
 from dynamo.commands.printing import as_one_line, print_json
 from dynamo.commands.properties_option import (
     allows_unknown,
-    check_names,
+    check_property_names,
     parse_properties,
     print_properties,
-    reason_of,
+    refusal_reason_of,
 )
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.errors import BadRequest
-from dynamo.terminal.options import credentials, with_node_options
+from dynamo.terminal.options import credential_options, with_node_options
 
 
 def _warn_of_missing_type(ctx: click.Context, _param: click.Parameter, name: str) -> str:
@@ -78,7 +78,7 @@ def keys(
         raise click.UsageError("give either --prefix or one --index")
     if last is not None and not entries:
         raise click.UsageError("--to needs --index FIELD=TERM, which begins the range")
-    with SyncClient(urls, **credentials()) as client:
+    with SyncClient(urls, **credential_options()) as client:
         asked = client.bucket(name, bucket_type=bucket_type)
         if entries:
             listed = asked.query(*entries[0], last, timeout_s=timeout_s)
@@ -97,7 +97,7 @@ def buckets(urls: list[str], bucket_type: str, timeout_s: float, as_json: bool) 
 
     Prints those of one bucket type, like `dynamo keys`. `dynamo bucket-type list` shows the types.
     """
-    with SyncClient(urls, **credentials()) as client:
+    with SyncClient(urls, **credential_options()) as client:
         listed = client.list_buckets(bucket_type=bucket_type, timeout_s=timeout_s)
         _print_names(listed, as_json=as_json)
 
@@ -127,7 +127,7 @@ def bucket() -> None:
 @_name
 def show(urls: list[str], bucket_type: str, as_json: bool, name: str) -> None:
     """Print all properties of a bucket."""
-    with SyncClient(urls, **credentials()) as client:
+    with SyncClient(urls, **credential_options()) as client:
         properties = client.bucket(name, bucket_type=bucket_type).properties()
     (print_json if as_json else print_properties)(properties)
 
@@ -146,14 +146,14 @@ def update(
     PROPERTIES is a JSON object with the properties to change, or @FILE to read it from a file.
     """
     if not allow_unknown:
-        check_names(properties)
-    with SyncClient(urls, **credentials()) as client:
+        check_property_names(properties)
+    with SyncClient(urls, **credential_options()) as client:
         changed = client.bucket(name, bucket_type=bucket_type)
         try:
             changed.set_properties(properties, allow_unknown=True)
         except Refused as refused:
             raise BadRequest(
-                f"{as_one_line(name)} is not updated: {reason_of(refused)}"
+                f"{as_one_line(name)} is not updated: {refusal_reason_of(refused)}"
             ) from refused
     click.echo(f"{as_one_line(name)} updated")
 
@@ -164,7 +164,7 @@ def update(
 @_name
 def reset(urls: list[str], bucket_type: str, name: str) -> None:
     """Give a bucket the properties of its type again. Its keys stay."""
-    with SyncClient(urls, **credentials()) as client:
+    with SyncClient(urls, **credential_options()) as client:
         client.bucket(name, bucket_type=bucket_type).reset_properties()
     click.echo(f"{as_one_line(name)} has the properties of its type")
 
@@ -178,7 +178,7 @@ def reset(urls: list[str], bucket_type: str, name: str) -> None:
 @_name
 def count(urls: list[str], bucket_type: str, timeout_s: float, name: str) -> None:
     """Print the number of keys in a bucket. The nodes read all of it."""
-    with SyncClient(urls, **credentials()) as client:
+    with SyncClient(urls, **credential_options()) as client:
         click.echo(client.bucket(name, bucket_type=bucket_type).count_keys(timeout_s=timeout_s))
 
 
@@ -196,7 +196,7 @@ def flush(urls: list[str], bucket_type: str, yes: bool, name: str) -> None:
     a dump brings the keys back.
     """
     named = f"{as_one_line(name)} (type {as_one_line(bucket_type)})"
-    with SyncClient(urls, **credentials()) as client:
+    with SyncClient(urls, **credential_options()) as client:
         flushed = client.bucket(name, bucket_type=bucket_type)
         if not yes:
             if not (sys.stdin and sys.stdin.isatty()):

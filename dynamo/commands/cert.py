@@ -9,7 +9,12 @@ import click
 from dynamo.commands.prepare.texts import INSTALL
 from dynamo.core.ids import PROCESSES_MAX, is_node_id, process_node_id
 from dynamo.errors import ConfigError
-from dynamo.tls.authority import CA_KEY_FILE, Authority, host_name, why_invalid_cluster_name
+from dynamo.tls.authority import (
+    CA_KEY_FILE,
+    Authority,
+    subject_alt_name_of,
+    why_invalid_cluster_name,
+)
 from dynamo.tls.names import CA_FILE
 
 
@@ -98,5 +103,5 @@ def _node(given: str) -> tuple[str, list[str]]:
         raise click.BadParameter(f"{node!r} is not the name of a node", param_hint="NODE")
     hosts = listed.split(",") if equals else []
     for host in hosts:
-        host_name(host)
+        subject_alt_name_of(host)
     return node, hosts

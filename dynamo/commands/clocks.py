@@ -8,7 +8,7 @@ from rich.console import Console
 from dynamo.client.paths import Quorum
 from dynamo.client.reports import parse_report
 from dynamo.client.values import Context
-from dynamo.commands.key_requests import KeyTarget, print_how_to_resolve, read_exit_status
+from dynamo.commands.key_requests import KeyTarget, exit_status_of_read, print_how_to_resolve
 from dynamo.commands.printing import ExitStatus, as_one_line, new_table, print_json, printable_text
 from dynamo.core.reports.key_clocks import KeyClocks
 from dynamo.core.reports.key_copies import Sibling
@@ -37,7 +37,7 @@ async def get_clocks(
             click.echo("not found", err=True)
         elif seen.values > 1:
             print_how_to_resolve(target, seen.values, Context(seen.context or b""))
-    return read_exit_status(seen.values, reached_primary=seen.reached_primary)
+    return exit_status_of_read(seen.values, reached_primary=seen.reached_primary)
 
 
 def _print(seen: KeyClocks) -> None:

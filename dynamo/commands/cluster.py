@@ -14,11 +14,11 @@ from dynamo.commands.printing import ExitStatus, print_json
 from dynamo.commands.upgrade import upgrade
 from dynamo.core.cluster.placement import WEIGHT_MAX
 from dynamo.core.ids import is_node_id
-from dynamo.core.rebalancing.report import MoveStatus, Preview
+from dynamo.core.rebalancing.report import MoveStatus, PlanPreview
 from dynamo.terminal.options import (
     FiniteRange,
-    command_line,
-    credentials,
+    credential_options,
+    suggested_command_line,
     with_connection_options,
     with_node_options,
 )
@@ -148,7 +148,7 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
         raise click.UsageError("--commit takes the changes from its plan: leave the others out")
     else:
         answer = _ask(urls, lambda client: client.commit_plan(plan))
-    preview = parse_report(answer, Preview)
+    preview = parse_report(answer, PlanPreview)
     if as_json:
         print_json(answer)
     elif plan is None:
@@ -196,7 +196,7 @@ def abort(urls: list[str]) -> None:
 
 def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]) -> JsonObject:
     async def asked() -> JsonObject:
-        async with Client(urls, timeout_s=TIMEOUT_S, **credentials()) as client:
+        async with Client(urls, timeout_s=TIMEOUT_S, **credential_options()) as client:
             return await request(client)
 
     return asyncio.run(asked())
@@ -218,4 +218,4 @@ def _is_settled(now: MoveStatus) -> bool:
 
 def _suggested_command(*arguments: str) -> str:
     """A `dynamo cluster` command line to suggest, with this command's connection options."""
-    return command_line("cluster", *arguments)
+    return suggested_command_line("cluster", *arguments)

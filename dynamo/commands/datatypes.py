@@ -15,7 +15,7 @@ from dynamo.commands import key_options as options
 from dynamo.commands.key_options import Command, help_examples
 from dynamo.commands.key_requests import KeyTarget, expiry_text, warn_of_stand_ins, write_options
 from dynamo.commands.printing import ExitStatus, as_one_line, print_json
-from dynamo.terminal.options import credentials
+from dynamo.terminal.options import credential_options
 
 _members = click.argument("members", metavar="MEMBER...", nargs=-1, required=True)
 _amount = click.argument("amount", type=click.IntRange(min=0), default=1)
@@ -28,7 +28,7 @@ def _update_options(command: Command) -> Command:
 @contextmanager
 def _open_bucket(target: KeyTarget) -> Iterator[SyncBucketClient]:
     with SyncClient(
-        target.urls, timeout_s=target.timeout_s, direct=False, **credentials()
+        target.urls, timeout_s=target.timeout_s, direct=False, **credential_options()
     ) as client:
         yield client.bucket(target.bucket, bucket_type=target.bucket_type)
 

@@ -15,7 +15,7 @@ from dynamo.commands import key_options as options
 from dynamo.commands.printing import ExitStatus, new_table, print_json, printable_text
 from dynamo.core.reports.divergence import ComparedPartition, Divergence
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import credentials, with_node_options
+from dynamo.terminal.options import credential_options, with_node_options
 
 TIMEOUT_S: Final = 65.0
 """A node needs up to a minute to compare all replicas."""
@@ -52,7 +52,7 @@ def divergence(urls: list[str], keys_max: int, as_json: bool) -> None:
 
 
 async def _ask(urls: Sequence[str], keys_max: int) -> JsonObject:
-    async with Client(urls, timeout_s=TIMEOUT_S, **credentials()) as client:
+    async with Client(urls, timeout_s=TIMEOUT_S, **credential_options()) as client:
         return await client.divergence(keys_max=keys_max)
 
 

@@ -18,8 +18,8 @@ from dynamo.commands.dump_requests import (
     DumpClient,
     ProgressLine,
     dump_options,
-    explain_older_nodes,
-    selection_of,
+    key_selection_of,
+    urls_supporting_route,
     with_retries,
 )
 from dynamo.commands.key_options import help_examples
@@ -87,7 +87,7 @@ def dump(
     FILE gets every write that was acknowledged before, with bucket types and properties, but no
     users. `-` is standard output. `dynamo restore` reads it into any cluster.
     """
-    selection = selection_of(bucket_type, bucket, prefix)
+    selection = key_selection_of(bucket_type, bucket, prefix)
 
     def write(out: BinaryIO, written: _DumpProgress) -> None:
         asyncio.run(_dump(urls, selection, out, written, retry_s, best_effort))
@@ -107,7 +107,7 @@ def dump(
         ProgressLine.print_message(
             "warning: too few nodes answered, so acknowledged writes may be missing"
         )
-    if not written.keys and selection.encoded_prefixes():
+    if not written.keys and selection.encoded_key_prefix():
         ProgressLine.print_message(
             "warning: no key has this --type, --bucket and --prefix; check the names"
         )
@@ -178,7 +178,7 @@ async def _dump(
         )
         return await client.post("/admin/dump/pages", wanted, DumpPage)
 
-    async with DumpClient(await explain_older_nodes(urls, "/admin/dump")) as client:
+    async with DumpClient(await urls_supporting_route(urls, "/admin/dump")) as client:
         begun = await client.post("/admin/dump", selection, DumpStart)
         header, behind = written.header or begun.header, begun.behind
         if (header.origin, header.selection) != (begun.header.origin, selection):

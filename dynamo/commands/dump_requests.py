@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from dynamo.client.answers import Answer, expect_status, require_route
+from dynamo.client.answers import HttpAnswer, expect_status, require_route
 from dynamo.client.client import Client
 from dynamo.client.errors import BadAnswer, RateLimited, Unsupported
 from dynamo.client.paths import name_bytes
@@ -20,7 +20,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.reports.wording import pluralize
 from dynamo.credentials import CredentialOptions
 from dynamo.errors import BadRequest, DynamoError
-from dynamo.terminal.options import FiniteRange, credentials, repeated_command
+from dynamo.terminal.options import FiniteRange, credential_options, current_command_with_option
 from dynamo.terminal.text import unescaped_stream
 
 _T = TypeVar("_T")
@@ -61,7 +61,9 @@ def dump_options(command: _F) -> _F:
     return command
 
 
-def selection_of(bucket_type: str | None, bucket: str | None, prefix: str | None) -> KeySelection:
+def key_selection_of(
+    bucket_type: str | None, bucket: str | None, prefix: str | None
+) -> KeySelection:
     """The selection of keys that `--type`, `--bucket` and `--prefix` describe.
 
     Raises:
@@ -73,7 +75,7 @@ def selection_of(bucket_type: str | None, bucket: str | None, prefix: str | None
         raise click.UsageError("--prefix needs --bucket")
     of_type = name_bytes(bucket_type or (DEFAULT_BUCKET_TYPE if bucket else b""))
     selection = KeySelection(of_type, name_bytes(bucket or b""), name_bytes(prefix or b""))
-    selection.encoded_prefixes()
+    selection.encoded_key_prefix()
     return selection
 
 
@@ -81,11 +83,13 @@ class DumpClient(Client):
     """A client for internal endpoints that only the CLI uses, such as dump and restore."""
 
     def __init__(self, urls: Sequence[str], login: CredentialOptions | None = None) -> None:
-        super().__init__(urls, timeout_s=ANSWER_S_MAX, direct=False, **(login or credentials()))
+        super().__init__(
+            urls, timeout_s=ANSWER_S_MAX, direct=False, **(login or credential_options())
+        )
 
     async def send_request(
         self, request: ClientRequest, feature: str, timeout_s: float | None = None
-    ) -> Answer:
+    ) -> HttpAnswer:
         """Send a request, with failover. Raises `Unsupported` if the node's release is too old."""
         return require_route(await self._client_parts.exchange(request, timeout_s), feature)
 
@@ -117,11 +121,11 @@ class KeysInConflict(click.ClickException):
     def __init__(self, count: int) -> None:
         super().__init__(
             f"{pluralize(count, 'key is', 'keys are')} in conflict, and unchanged. To overwrite the"
-            f" cluster's values with the file's, run:\n  {repeated_command('--replace')}"
+            f" cluster's values with the file's, run:\n  {current_command_with_option('--replace')}"
         )
 
 
-async def explain_older_nodes(urls: list[str], path: str) -> list[str]:
+async def urls_supporting_route(urls: list[str], path: str) -> list[str]:
     """The URLs without those of nodes too old to have the route `path`; all URLs if all are.
 
     During a rolling upgrade, only some nodes may have the route.

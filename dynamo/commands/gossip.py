@@ -17,7 +17,7 @@ from rich.table import Table
 
 from dynamo.client.client import Client
 from dynamo.client.errors import Refused
-from dynamo.client.reports import members_of, parse_report
+from dynamo.client.reports import fetch_member_list, parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import ANSWER_S_MAX
 from dynamo.commands.printing import new_table, print_json, printable_text
@@ -25,9 +25,9 @@ from dynamo.core.ids import NodeId
 from dynamo.core.reports.gossip import GossipReport, LearnedChange, PeerStatusReport
 from dynamo.core.reports.wording import format_duration
 from dynamo.errors import DynamoError
-from dynamo.local.discovery import local_peers
+from dynamo.local.discovery import urls_of_local_cluster
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import credentials, with_node_options
+from dynamo.terminal.options import credential_options, with_node_options
 
 _COLUMNS_MAX: Final = 9
 """The most nodes that get a table column each. A larger cluster gets summaries."""
@@ -53,7 +53,7 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
     To see both sides of a split, give a node of each. All nodes of a local cluster are asked
     anyway.
     """
-    reports = asyncio.run(_ask([*local_peers(urls).values()] or urls))
+    reports = asyncio.run(_ask([*urls_of_local_cluster(urls).values()] or urls))
     nodes = _in_order(one.node for report in reports.values() for one in report.members)
     if as_json:
         print_json(msgspec.to_builtins({node: reports.get(node) for node in nodes}))
@@ -82,7 +82,7 @@ async def _ask(urls: Sequence[str]) -> _Reports:
     for url, report in asked.items():
         if report.digest and not (reached := _believed_up(report)) <= tried:
             with suppress(DynamoError):
-                async with Client([url], timeout_s=ANSWER_S_MAX, **credentials()) as client:
+                async with Client([url], timeout_s=ANSWER_S_MAX, **credential_options()) as client:
                     each = parse_report(
                         await client.each("gossip"), dict[NodeId, GossipReport | None]
                     )
@@ -93,11 +93,11 @@ async def _ask(urls: Sequence[str]) -> _Reports:
 
 async def _report_of_node(url: str) -> GossipReport | DynamoError:
     """One node's gossip report. Nodes before release 0.5.0 report only which members are up."""
-    async with Client([url], timeout_s=ANSWER_S_MAX, **credentials()) as client:
+    async with Client([url], timeout_s=ANSWER_S_MAX, **credential_options()) as client:
         try:
             with suppress(Refused):
                 return parse_report(await client.gossip(), GossipReport)
-            known = await members_of(client)
+            known = await fetch_member_list(client)
         except DynamoError as error:
             return error
     members = [

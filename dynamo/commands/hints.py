@@ -17,9 +17,14 @@ from dynamo.core.ids import NodeId
 from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.wording import subject_and_verb
 from dynamo.errors import DynamoError
-from dynamo.local.discovery import local_peers
+from dynamo.local.discovery import urls_of_local_cluster
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import FiniteRange, credentials, repeated_options, with_node_options
+from dynamo.terminal.options import (
+    FiniteRange,
+    connection_options,
+    credential_options,
+    with_node_options,
+)
 
 OLD_AGE_S_MAX: Final = 2.8
 """How stale a hints report of release 0.1.0 can be: 1 s to collect, plus 1.8 s in its cache."""
@@ -41,7 +46,7 @@ def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
     A write that cannot reach a node is kept as a hint on another until it returns.
     """
     if ctx.invoked_subcommand is not None:
-        if as_json or repeated_options():
+        if as_json or connection_options():
             raise click.UsageError(f"options go after `{ctx.invoked_subcommand}`")
         return
     each = asyncio.run(_ask(urls))
@@ -55,7 +60,9 @@ async def _ask(urls: Sequence[str]) -> _HintsByNode:
     async with connect_to_one_node(urls) as asked:
         each = parse_report(await asked.reports_by_member("hints"), _HintsByNode)
     # The nodes of a local cluster can be asked directly, also across a split.
-    silent = [url for node, url in local_peers(urls).items() if node in each and not each[node]]
+    silent = [
+        url for node, url in urls_of_local_cluster(urls).items() if node in each and not each[node]
+    ]
     return each | {
         one.node: one for one in await asyncio.gather(*map(_hints_of_node, silent)) if one
     }
@@ -63,7 +70,7 @@ async def _ask(urls: Sequence[str]) -> _HintsByNode:
 
 async def _hints_of_node(url: str) -> Hints | None:
     with suppress(DynamoError):
-        async with Client([url], timeout_s=PING_S_MAX, **credentials()) as client:
+        async with Client([url], timeout_s=PING_S_MAX, **credential_options()) as client:
             return parse_report(await client.hints(), Hints)
     return None
 

@@ -23,13 +23,13 @@ from dynamo.client.errors import ConditionFailed
 from dynamo.client.indexes import Indexes
 from dynamo.client.options import PutOptions
 from dynamo.client.paths import Quorum
-from dynamo.client.reports import Holder, Located, parse_report
+from dynamo.client.reports import Located, PreferenceListNode, parse_report
 from dynamo.client.values import Context, Found
 from dynamo.commands.printing import ExitStatus, as_one_line, new_table, print_json, print_receipt
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError
-from dynamo.terminal.options import credentials, repeated_options
+from dynamo.terminal.options import connection_options, credential_options
 
 _LOCATE_S_MAX = 1.0
 
@@ -56,7 +56,7 @@ class KeyTarget:
 
     def new_client(self) -> Client:
         """A new client, to be used with `async with`."""
-        return Client(self.urls, timeout_s=self.timeout_s, direct=False, **credentials())
+        return Client(self.urls, timeout_s=self.timeout_s, direct=False, **credential_options())
 
     def bucket_of(self, client: Client, trace: Console | None = None) -> BucketClient:
         """The bucket of the key. Receipts of its requests are printed to `trace`."""
@@ -78,7 +78,7 @@ class KeyTarget:
                         error.add_note(note)
                 raise
 
-    def _missed_quorum_notes(self, primaries: Sequence[Holder]) -> Iterator[str]:
+    def _missed_quorum_notes(self, primaries: Sequence[PreferenceListNode]) -> Iterator[str]:
         if not (lost := [one.node for one in primaries if one.opinion != "up"]):
             return
         names = ", ".join(one.node for one in primaries)
@@ -113,7 +113,7 @@ async def locate(target: KeyTarget, console: Console, *, as_json: bool) -> ExitS
     return ExitStatus.DONE
 
 
-def _row(holder: Holder, role: str) -> tuple[str, str, str, str]:
+def _row(holder: PreferenceListNode, role: str) -> tuple[str, str, str, str]:
     return holder.node, role, holder.http or "?", holder.opinion
 
 
@@ -144,12 +144,12 @@ async def get(
             click.echo(expiry_text(found.ttl_s), err=True)
     else:
         _print_siblings(target, found)
-    return read_exit_status(
+    return exit_status_of_read(
         len(found.siblings) if found else 0, reached_primary=found.reached_primary
     )
 
 
-def read_exit_status(siblings: int, *, reached_primary: bool) -> ExitStatus:
+def exit_status_of_read(siblings: int, *, reached_primary: bool) -> ExitStatus:
     """The exit status of a read, after a warning if only stand-ins answered it."""
     if not reached_primary:
         warn_of_stand_ins(has_value=siblings > 0)
@@ -178,7 +178,7 @@ def _print_siblings(target: KeyTarget, found: Found) -> None:
 def print_how_to_resolve(target: KeyTarget, count: int, context: Context | None) -> None:
     """Print the command that replaces `count` siblings."""
     click.echo(f"--- {count} concurrent writes; a write with this context replaces them:")
-    options = [*repeated_options(), "--context", str(context)]
+    options = [*connection_options(), "--context", str(context)]
     if target.bucket_type != DEFAULT_BUCKET_TYPE.decode():
         options += ["--type", target.bucket_type]
     if target.bucket.startswith("-") or target.key.startswith("-"):

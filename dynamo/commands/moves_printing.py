@@ -6,15 +6,15 @@ from typing import Final
 from rich.filesize import decimal
 
 from dynamo.commands.printing import new_table, printable_text
-from dynamo.core.rebalancing.report import MoveStatus, NodeShare, Preview, State
+from dynamo.core.rebalancing.report import MoveStatus, NodeShare, PlanPreview, State
 from dynamo.core.reports.wording import format_duration, group_by_machine
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import command_line, with_connection_options
+from dynamo.terminal.options import suggested_command_line, with_connection_options
 
 _PARTITIONS_SHOWN_MAX: Final = 12
 
 
-def print_preview(preview: Preview, commit: str) -> None:
+def print_preview(preview: PlanPreview, commit: str) -> None:
     """Print what a planned membership change would move, and the command that starts it."""
     headline = f"plan {preview.plan}   {preview.copies_moving} of {preview.copies} copies move"
     if preview.copies_moving:
@@ -36,7 +36,7 @@ def print_status(status: MoveStatus) -> None:
         for held_up in [f" with {wait.partitions} partitions"]
     ]
     if any(wait.reason == "does not answer" for wait in status.waits):
-        dead = command_line("cluster", "change", "--dead", "NODE")
+        dead = suggested_command_line("cluster", "change", "--dead", "NODE")
         notes.append(("", f"if a node will never return: {dead}"))
     needed, reached = status.majority.needed, status.majority.reached
     if reached < needed:
@@ -46,7 +46,7 @@ def print_status(status: MoveStatus) -> None:
         if silent := ",".join(node.node for node in status.nodes if node.bytes_now is None):
             notes.append(("", f"no answer from {silent}"))
     if waiting := ",".join(sorted({*status.waiting} - {*_nodes_in_state(status, "joining")})):
-        join = command_line("cluster", "change", "--join", waiting)
+        join = suggested_command_line("cluster", "change", "--join", waiting)
         notes.append(("not taken in", f"{waiting}: {join}"))
     if shared := status.zones_shared:
         shown = " ".join(map(str, shared[:_PARTITIONS_SHOWN_MAX]))

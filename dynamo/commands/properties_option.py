@@ -15,7 +15,7 @@ from dynamo.client.errors import Refused
 from dynamo.client.usage_warnings import unknown_properties
 from dynamo.commands.printing import as_one_line
 from dynamo.core.buckets.property_rules import allowed_values
-from dynamo.files.text_files import NotText, read_text
+from dynamo.files.text_files import NotTextError, read_text
 
 _CODE = re.compile(r"\b(\w+): not_\w+")
 """Riak's refusal of a value, such as `n_val: not_integer`."""
@@ -44,7 +44,7 @@ def _read_file(file: str) -> str:
     try:
         with open(file, "rb") as opened:
             return read_text(opened)
-    except NotText as error:
+    except NotTextError as error:
         raise click.BadParameter(f"cannot read {file}: {error}") from error
     except OSError as error:
         raise click.BadParameter(f"cannot read {file}: {error.strerror}") from error
@@ -57,7 +57,7 @@ allows_unknown = click.option(
 )
 
 
-def check_names(properties: JsonObject) -> None:
+def check_property_names(properties: JsonObject) -> None:
     """Warn of unknown property names, which the server stores but ignores.
 
     Raises:
@@ -85,7 +85,7 @@ def server_message_of(refused: Refused) -> str:
     return str(refused).removeprefix(f"{refused.status}: ")
 
 
-def reason_of(refused: Refused) -> str:
+def refusal_reason_of(refused: Refused) -> str:
     """The reason for a refusal, which Riak sends as a JSON string or an object by property."""
     text = server_message_of(refused)
     try:

@@ -38,10 +38,10 @@ def print_status(report: Regions) -> None:
     for line in (*_notes(report), *problems_in(report)):
         console.print(printable_text(with_connection_options(line)))
     for it in report.shares:
-        warn_of_other_deletes(it)
+        warn_of_delete_policy_mismatch(it)
 
 
-def warn_of_other_deletes(share: ShareStatus) -> None:
+def warn_of_delete_policy_mismatch(share: ShareStatus) -> None:
     """Warn if another region is known to have a different `--deletes` for a shared bucket."""
     if share.other_deletes:
         warning = (

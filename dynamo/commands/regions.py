@@ -14,12 +14,12 @@ from dynamo.client.regions import RegionAdmin
 from dynamo.commands.key_options import as_json, help_examples
 from dynamo.commands.printing import ExitStatus, print_json, printable_text
 from dynamo.commands.region_options import validate_region_name, validate_region_names
-from dynamo.commands.region_status import print_status, problems_in, warn_of_other_deletes
-from dynamo.core.regions.changes import takeover_warning, unshare_warning
+from dynamo.commands.region_status import print_status, problems_in, warn_of_delete_policy_mismatch
+from dynamo.core.regions.changes import claims_takeover_warning, unshare_warning
 from dynamo.core.regions.region_config import Card, Deletes
 from dynamo.core.reports.regions import Regions
-from dynamo.files.text_files import NotText, read_text
-from dynamo.terminal.options import credentials, with_connection_options, with_node_options
+from dynamo.files.text_files import NotTextError, read_text
+from dynamo.terminal.options import credential_options, with_connection_options, with_node_options
 
 TIMEOUT_S: Final = 60.0
 CARD_BYTES_MAX: Final = 64 * 1024
@@ -61,7 +61,7 @@ def region() -> None:
 
 def _ask(urls: Sequence[str], request: Callable[[RegionAdmin], Awaitable[_T]]) -> _T:
     async def asked() -> _T:
-        async with Client(urls, timeout_s=TIMEOUT_S, **credentials()) as client:
+        async with Client(urls, timeout_s=TIMEOUT_S, **credential_options()) as client:
             return await request(client.regions)
 
     try:
@@ -92,7 +92,7 @@ def _confirm_change(
             risks["leaving"] = f"{risk} Stop sharing {name} with {' and '.join(left)}?"
         paused = [one.name for one in report.regions if one.state == "paused" and one.name in among]
         if paused and before.claims != claims == here:
-            risks["takeover"] = f"{takeover_warning(paused)} Take the claims over?"
+            risks["takeover"] = f"{claims_takeover_warning(paused)} Take the claims over?"
     for question in risks.values():
         click.confirm(printable_text(question), abort=True)
     return {*risks}
@@ -129,7 +129,7 @@ def add(urls: list[str], file: BinaryIO) -> None:
     """Link with the region of a card. A newer card of the same region replaces its addresses."""
     try:
         theirs = msgspec.json.decode(read_text(file, CARD_BYTES_MAX), type=Card)
-    except (msgspec.DecodeError, RecursionError, NotText) as error:
+    except (msgspec.DecodeError, RecursionError, NotTextError) as error:
         why = f"that is no card ({error!s:.100}); `dynamo region card` prints one"
         raise click.ClickException(why) from error
     here = _ask(urls, lambda regions: regions.add(theirs)).name
@@ -227,7 +227,7 @@ def share(
     _warn(report, confirmed)
     for shared in report.shares:
         if shared.name == _share_name(named, bucket):
-            warn_of_other_deletes(shared)
+            warn_of_delete_policy_mismatch(shared)
     here = report.name
     others = ", ".join(name for name in among if name != here)
     click.echo(

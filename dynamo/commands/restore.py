@@ -16,8 +16,8 @@ from dynamo.commands.dump_requests import (
     KeysInConflict,
     ProgressLine,
     dump_options,
-    explain_older_nodes,
-    selection_of,
+    key_selection_of,
+    urls_supporting_route,
     with_retries,
 )
 from dynamo.commands.key_options import help_examples
@@ -37,7 +37,7 @@ from dynamo.core.dumps.tries import ChunkOrderCheck
 from dynamo.core.ids import decode_key
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
-from dynamo.terminal.options import RepeatableCommand, command_line, with_node_options
+from dynamo.terminal.options import RepeatableCommand, suggested_command_line, with_node_options
 
 _OTHER_OUTCOMES: Final[dict[Outcome, tuple[str, str]]] = {
     "kept": ("key has this value or a newer one", "keys have these values or newer ones"),
@@ -93,7 +93,7 @@ def restore(
     A key that cannot be merged without a loss stays as it is, and is named. The exit status is
     then 3.
     """
-    selection = selection_of(bucket_type, bucket, prefix)
+    selection = key_selection_of(bucket_type, bucket, prefix)
     if file.isatty():
         raise click.UsageError("`-` needs a pipe: name a file")
     if check or file.seekable():
@@ -160,7 +160,7 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> str:
     Raises:
         CodecError: it is truncated or altered, or has a key whose state a node would refuse.
     """
-    header, keys, prefix, may_lack = reader.header, 0, selection.encoded_prefixes(), False
+    header, keys, prefix, may_lack = reader.header, 0, selection.encoded_key_prefix(), False
     progress, tries = ProgressLine("checking", header.partitions), ChunkOrderCheck()
     for page in reader.read_pages():
         tries.add(page)
@@ -204,11 +204,11 @@ async def _restore(
         )
         return await client.restore(given)
 
-    header, prefix, may_lack = reader.header, selection.encoded_prefixes(), False
+    header, prefix, may_lack = reader.header, selection.encoded_key_prefix(), False
     if prefix:
         entries = [entry for entry in header.buckets if selection.includes(entry.name)]
         header = replace(header, selection=selection, buckets=entries)
-    async with DumpClient(await explain_older_nodes(urls, "/admin/restore")) as client:
+    async with DumpClient(await urls_supporting_route(urls, "/admin/restore")) as client:
         _print_notes(
             await client.post(
                 "/admin/restore", RestorePreparation(header, keep_properties), RestoreNotes
@@ -241,8 +241,9 @@ def _print_notes(prepared: RestoreNotes) -> None:
                 [
                     "nothing was restored, because reads would not return what was dumped:",
                     *(f"  {printable_text(conflict)}" for conflict in prepared.conflicts),
-                    f"Change that with `{command_line('bucket-type', 'update')}` or"
-                    f" `{command_line('bucket', 'update')}`, or accept it with --keep-properties.",
+                    f"Change that with `{suggested_command_line('bucket-type', 'update')}` or"
+                    f" `{suggested_command_line('bucket', 'update')}`, or accept it with"
+                    " --keep-properties.",
                 ]
             )
         )

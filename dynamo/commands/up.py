@@ -22,7 +22,7 @@ from dynamo.client.reports import (
     MemberList,
     RequestLoad,
     count_peers_reaching,
-    members_of,
+    fetch_member_list,
     parse_report,
 )
 from dynamo.commands.up_first_steps import print_first_steps
@@ -35,7 +35,7 @@ from dynamo.local.cluster import LocalCluster
 from dynamo.local.cluster_directory import DATA
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.readiness import removed_nodes_in
-from dynamo.process.signals import on_stop_signals, run_unless_stopped
+from dynamo.process.signals import make_stop_signal_event, run_unless_stopped
 from dynamo.settings import advice
 from dynamo.storage.disk.directory import ENGINE
 
@@ -57,7 +57,7 @@ _COLOURS = {
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class NodeView:
+class NodeSnapshot:
     """The state of one node at one moment.
 
     Attributes:
@@ -101,7 +101,7 @@ async def run_up(cluster: LocalCluster, console: Console) -> int:
     Raises:
         ConfigError, StartupError: it cannot start.
     """
-    stopping = on_stop_signals()
+    stopping = make_stop_signal_event()
     console.print(f"starting nodes in {cluster.data_dir}")
     if not await run_unless_stopped(stopping, cluster.start()):
         return 0
@@ -149,7 +149,7 @@ def _print_advice(cluster: LocalCluster, console: Console) -> None:
 
 async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Event) -> int:
     """Show events until `stopping` is set (returns 0) or no node is left (returns 1)."""
-    before: dict[NodeId, NodeView] = {}
+    before: dict[NodeId, NodeSnapshot] = {}
     moves = MoveReporter()
     with ExitStack() as open_here:
         live = None
@@ -191,7 +191,9 @@ async def _move_lines(moves: MoveReporter, node: NodeProcess) -> list[str]:
     return moves.unreported_lines(report, asyncio.get_running_loop().time())
 
 
-async def _observe(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> dict[NodeId, NodeView]:
+async def _observe(
+    cluster: LocalCluster, nodes: Sequence[NodeProcess]
+) -> dict[NodeId, NodeSnapshot]:
     # Read the process states first: if a node has exited because it left the cluster, the later
     # answers then show that.
     states = {node_id: node.state for node_id, node in cluster.nodes.items()}
@@ -205,7 +207,7 @@ async def _observe(cluster: LocalCluster, nodes: Sequence[NodeProcess]) -> dict[
         answer = answers.get(node_id)
         died = state is ProcessState.DIED
         is_it = answer is not None and answer.members.node == node_id
-        views[node_id] = NodeView(
+        views[node_id] = NodeSnapshot(
             state=state,
             seen_up_by=up_by,
             asked=asked,
@@ -228,7 +230,7 @@ async def _ask(node: NodeProcess) -> _NodeSelfReport | None:
     try:
         # A new client each time, since a node gets a new `local-admin` password when it restarts.
         async with node.client(ASK_S_MAX) as client:
-            members, stats = await members_of(client), await client.stats()
+            members, stats = await fetch_member_list(client), await client.stats()
         pid = stats.get("os_pid")
         return _NodeSelfReport(
             members, parse_report(stats, RequestLoad), pid if isinstance(pid, int) else 0
@@ -237,7 +239,9 @@ async def _ask(node: NodeProcess) -> _NodeSelfReport | None:
         return None
 
 
-def state_change_lines(node: NodeProcess, before: NodeView | None, now: NodeView) -> list[str]:
+def state_change_lines(
+    node: NodeProcess, before: NodeSnapshot | None, now: NodeSnapshot
+) -> list[str]:
     """The event lines for a node whose state changed from `before` to `now`."""
     lines = []
     if now.state is ProcessState.DIED and (before is None or before.state is not now.state):
@@ -257,7 +261,9 @@ def _describe_exit(exit_status: int | None) -> str:
     return f"exit status {exit_status}"
 
 
-def node_table(cluster: LocalCluster, now: Mapping[NodeId, NodeView], console: Console) -> Group:
+def node_table(
+    cluster: LocalCluster, now: Mapping[NodeId, NodeSnapshot], console: Console
+) -> Group:
     """The table of nodes, with as many columns and rows as fit without truncating addresses."""
     rows_max = max(1, console.height - _TABLE_HEAD_ROWS)
     shown = list(cluster.nodes.values())
@@ -274,7 +280,7 @@ def node_table(cluster: LocalCluster, now: Mapping[NodeId, NodeView], console: C
 
 def _node_table(
     nodes: Sequence[NodeProcess],
-    now: Mapping[NodeId, NodeView],
+    now: Mapping[NodeId, NodeSnapshot],
     *,
     with_pid: bool,
     with_load: bool,

@@ -21,7 +21,7 @@ from dynamo.local.regions import (
     first_node_of,
     run_local_regions,
 )
-from dynamo.process.signals import on_stop_signals, run_unless_stopped
+from dynamo.process.signals import make_stop_signal_event, run_unless_stopped
 
 
 def up_regions(
@@ -50,7 +50,7 @@ async def _run(
     console: Console,
 ) -> int:
     """Start the regions, and report nodes that die. Stops and returns like `run_up`."""
-    stopping, regions = on_stop_signals(), dict[str, LocalCluster]()
+    stopping, regions = make_stop_signal_event(), dict[str, LocalCluster]()
     console.print(f"starting the regions {', '.join(names)} in {data_dir}")
     async with AsyncExitStack() as running:
 

@@ -18,13 +18,13 @@ from dynamo.core.users.changes import RATE_MAX, UserChanged, UserInfo
 from dynamo.core.users.passwords import CHOSEN_CHARS_MAX, CHOSEN_CHARS_MIN
 from dynamo.core.users.permissions import Permission
 from dynamo.credentials import trim_password, write_login
-from dynamo.files.text_files import NotText, text_of
+from dynamo.files.text_files import NotTextError, decode_text
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import (
     STANDARD_OUTPUT,
     OutputPath,
-    command_line,
-    credentials,
+    credential_options,
+    suggested_command_line,
     with_connection_options,
     with_node_options,
 )
@@ -206,7 +206,7 @@ def _parse_grant(words: Sequence[str], preposition: str) -> tuple[str, list[str]
 @contextmanager
 def _users_client(urls: Sequence[str]) -> Iterator[SyncUsers]:
     try:
-        with SyncClient(urls, **credentials()) as client:
+        with SyncClient(urls, **credential_options()) as client:
             yield client.users
     except Denied as error:
         error.add_note("On the machine of a node, --config with its settings file needs no login.")
@@ -229,8 +229,10 @@ def _prepare_password(choose: bool, save: Path | None) -> str | None:
         )
     else:
         try:  # a character takes up to 4 bytes
-            chosen = text_of(sys.stdin.buffer.readline(4 * (CHOSEN_CHARS_MAX + 3))).rstrip("\r\n")
-        except NotText as error:
+            chosen = decode_text(sys.stdin.buffer.readline(4 * (CHOSEN_CHARS_MAX + 3))).rstrip(
+                "\r\n"
+            )
+        except NotTextError as error:
             raise click.UsageError(f"cannot read the password: {error}") from None
         chosen = trim_password(chosen, "standard input")
     if not CHOSEN_CHARS_MIN <= len(chosen) <= CHOSEN_CHARS_MAX:
@@ -252,7 +254,7 @@ def _output_password(
         except OSError as error:
             raise click.ClickException(
                 f"the password of {name} is set, but {save} cannot be written: {error.strerror};"
-                f" set another with `{command_line('user', 'password', name)}`"
+                f" set another with `{suggested_command_line('user', 'password', name)}`"
             ) from error
         click.echo(f"the login is in {save}", err=True)
     elif changed.password:

@@ -30,12 +30,12 @@ from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import LATE_MS, UpdateOutcome
 from dynamo.core.dumps.restoring import restore_key
 from dynamo.core.encoding.codec import (
+    consistent_version_of,
     decode_siblings,
     encode_siblings,
     encode_value,
     is_tombstone,
     times_of,
-    version_of,
     with_stamp_and_version,
     with_times,
 )
@@ -44,7 +44,7 @@ from dynamo.core.ids import Actor, Dot
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
-from dynamo.core.versioning.conditions import ResourceState, find_mismatch, vtag
+from dynamo.core.versioning.conditions import ResourceState, etag_of_dot, find_mismatch
 from dynamo.core.versioning.siblings import Context, Encoded, Siblings, join_contexts
 from dynamo.errors import BadRequest
 
@@ -165,7 +165,7 @@ class _KeyInOrder:
         value = found.value
         if self.live is None and not is_tombstone(value):  # a slower clock must not revive it
             value = encode_value(Value(body=b"", modified_at_ms=self._now_ms, deleted=True))
-        elif self._position.can_keep_base(deletes=False):
+        elif self._position.can_skip_restamping(deletes=False):
             return UpdateOutcome(self._state, [result])
         return UpdateOutcome(self._write(value, found.version), [result], is_stamped=True)
 
@@ -176,7 +176,7 @@ class _KeyInOrder:
             is_deleted = found is not None and is_tombstone(found.value)
             return ResourceState(False, "", 0, [clock] if is_deleted else [])
         contexts = {found.version.actor: found.version.counter}, clock
-        return ResourceState(True, vtag(found.version), found.modified_at_ms, contexts)
+        return ResourceState(True, etag_of_dot(found.version), found.modified_at_ms, contexts)
 
     def _write(
         self, value: Encoded, version: Dot | None = None, covered: Context | None = None
@@ -195,7 +195,7 @@ def _object_in(state: Siblings, now_ms: int, remedy: str = _REMEDY_FOR_STORED) -
         BadRequest: the state holds a data type, or siblings that writing one object would destroy.
     """
     siblings = state.dots()
-    if len(siblings) == 1 and (version := version_of(value := siblings[0][1])):
+    if len(siblings) == 1 and (version := consistent_version_of(value := siblings[0][1])):
         return _Object(value, version, *times_of(value))
     if holds_datatype(state):
         raise BadRequest("a consistent bucket holds only plain objects, and this is a data type")
@@ -210,5 +210,5 @@ def _object_in(state: Siblings, now_ms: int, remedy: str = _REMEDY_FOR_STORED) -
                 " and replace them there by a write with their context"
             )
         value, times = dict(siblings)[dot], (shown.modified_at_ms, shown.expires_at_ms)
-        return _Object(with_times(value, *times), version_of(value) or dot, *times)
+        return _Object(with_times(value, *times), consistent_version_of(value) or dot, *times)
     return None

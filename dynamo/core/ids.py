@@ -117,14 +117,14 @@ def type_prefix(bucket_type: bytes) -> bytes:
     return bytes([len(bucket_type)]) + bucket_type
 
 
-def prefixes_of(encoded_key: bytes) -> tuple[bytes, bytes]:
+def bucket_and_type_prefixes(encoded_key: bytes) -> tuple[bytes, bytes]:
     """The prefixes of a valid key that name its bucket and its bucket type."""
     type_end = 1 + encoded_key[0]
     bucket_end = type_end + 2 + int.from_bytes(encoded_key[type_end : type_end + 2], "big")
     return encoded_key[:bucket_end], encoded_key[:type_end]
 
 
-def has_bucket(prefix: bytes) -> bool:
+def is_within_one_bucket(prefix: bytes) -> bool:
     """Whether all encoded keys with this prefix are of one bucket."""
     type_end = 1 + prefix[0] if prefix else 0
     return len(prefix) >= type_end + 2 + int.from_bytes(prefix[type_end : type_end + 2])
@@ -142,7 +142,7 @@ def generation_tag(number: int) -> bytes:
 
 def generation_of(encoded_key: bytes) -> tuple[bytes, int]:
     """The encoded bucket of a key, and the number of its generation."""
-    bucket = encoded_key and prefixes_of(encoded_key)[0]
+    bucket = encoded_key and bucket_and_type_prefixes(encoded_key)[0]
     if not encoded_key.startswith(TAG_START, at := len(bucket)):
         return bucket, 0
     return bucket, int.from_bytes(encoded_key[at + len(TAG_START) : at + _TAG_BYTES])
@@ -150,7 +150,7 @@ def generation_of(encoded_key: bytes) -> tuple[bytes, int]:
 
 def generation_prefix(encoded_key: bytes) -> bytes:
     """The part of a valid encoded key before its name: bucket type, bucket and tag."""
-    at = len(prefixes_of(encoded_key)[0])
+    at = len(bucket_and_type_prefixes(encoded_key)[0])
     return encoded_key[: at + _TAG_BYTES * encoded_key.startswith(TAG_START, at)]
 
 

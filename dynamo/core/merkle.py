@@ -125,7 +125,7 @@ class PositionSpan(NamedTuple):
     last: int
 
 
-class SharedTree:
+class CombinedHashTree:
     """The hash trees of the partitions that two replicas share, combined into one tree.
 
     Node 1 is the root; node i has the children 2i and 2i + 1.
@@ -192,7 +192,7 @@ class TreeDescent:
         """Start at the root.
 
         Args:
-            nodes: `SharedTree.nodes`.
+            nodes: `CombinedHashTree.nodes`.
             breadth_max: most nodes to descend into on one level; the others are skipped.
             turn: any number; different numbers skip different nodes.
         """

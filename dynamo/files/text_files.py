@@ -25,7 +25,7 @@ _MARKS: Final = {  # UTF-32 first: its little-endian mark begins with UTF-16's
 }
 
 
-class NotText(ValueError):
+class NotTextError(ValueError):
     """A file cannot be read as text. The message shows none of it, since it may be a secret."""
 
 
@@ -45,14 +45,14 @@ def encoding_of(start: bytes, named: str | None = None) -> str:
     return named
 
 
-def text_of(content: bytes) -> str:
-    """The text of a whole file, with the line ends that it has. Raises `NotText`."""
+def decode_text(content: bytes) -> str:
+    """The text of a whole file, with the line ends that it has. Raises `NotTextError`."""
     encoding = encoding_of(content[:4])
     try:
         return content.decode(encoding).lstrip(MARK).rstrip(END_OF_FILE)
     except UnicodeDecodeError as error:
         line = content[: error.start].decode(encoding).count("\n") + 1
-    raise NotText(f"line {line} is not {encoding[:6].upper()} text; save the file as UTF-8")
+    raise NotTextError(f"line {line} is not {encoding[:6].upper()} text; save the file as UTF-8")
 
 
 def read_text(file: IO[bytes], bytes_max: int = FILE_BYTES_MAX) -> str:
@@ -64,5 +64,7 @@ def read_text(file: IO[bytes], bytes_max: int = FILE_BYTES_MAX) -> str:
     """
     content = file.read(bytes_max + 1)
     if len(content) > bytes_max:
-        raise NotText(f"it has more than {bytes_max:,} bytes, so it is probably the wrong file")
-    return text_of(content)
+        raise NotTextError(
+            f"it has more than {bytes_max:,} bytes, so it is probably the wrong file"
+        )
+    return decode_text(content)

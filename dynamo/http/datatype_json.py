@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Final, TypeGuard
 
 from dynamo.core.datatypes.as_objects import to_json
-from dynamo.core.datatypes.content import ENABLED, NUMBERS, Kind, field_kind
+from dynamo.core.datatypes.content import ENABLED, NUMBERS, Kind, map_field_kind
 from dynamo.core.datatypes.operations import (
     Add,
     AddInteger,
@@ -208,7 +208,7 @@ def _string_bytes(json_value: object) -> bytes:
 
 
 def _kind_of(name: bytes) -> Kind:
-    kind = field_kind(name)
+    kind = map_field_kind(name)
     if kind is None:
         raise BadRequest(
             f"Invalid map field name '{name.decode()[:_QUOTED_CHARS_MAX]}'\n"

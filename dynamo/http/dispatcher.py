@@ -2,7 +2,7 @@
 
 A connection reads a `HttpRequest`, calls `admit` and `handle`, awaits `answer`, and sends what that
 returns. If the handler returns a single key request, the connection starts it without a task, and
-calls `answer_now` when it ends.
+calls `render_finished_request` when it ends.
 """
 
 import logging
@@ -14,7 +14,12 @@ from dynamo.api.large_answers import LARGE_BYTES
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import CodecError, DynamoError, NotReady, Overloaded, QuorumError
 from dynamo.http.epoch_header import EPOCH, known_epoch
-from dynamo.http.failures import WRITING, reply_to, with_retry_headers, without_challenge
+from dynamo.http.failures import (
+    WRITING,
+    reply_for_error,
+    with_retry_headers,
+    without_auth_challenge,
+)
 from dynamo.http.flow.compression import Compressor
 from dynamo.http.negotiation import accepts_gzip
 from dynamo.http.paths import is_data_path
@@ -118,7 +123,7 @@ class Dispatcher:
         except Exception as error:
             return as_awaitable(self._failure_reply(request, error))
 
-    def answer_now(
+    def render_finished_request(
         self, request: HttpRequest, ended: PendingReply
     ) -> HttpReply | Awaitable[HttpReply]:
         """Render the result of a finished single-key read or write.
@@ -141,7 +146,7 @@ class Dispatcher:
         reply = self.error_reply(error, request.method)
         error.__traceback__ = None  # the traceback keeps the value and the error's future alive
         is_script = reply.status == 401 and request.headers.get("X-Requested-With")
-        return without_challenge(reply) if is_script else reply
+        return without_auth_challenge(reply) if is_script else reply
 
     async def answer(
         self, request: HttpRequest, handled: Awaitable[HttpReply | StreamedReply]
@@ -218,7 +223,7 @@ class Dispatcher:
             return with_retry_headers(method, text_reply(500, "internal error\n"), None)
         if isinstance(error, QuorumError):
             self._api.cluster.explain_quorum_error(error)
-        reply = reply_to(error, method)
+        reply = reply_for_error(error, method)
         if isinstance(error, NotReady | Overloaded):
             self._refused_count += 1
         elif isinstance(error, CodecError):
@@ -269,7 +274,9 @@ class Dispatcher:
         ):
             self._requests += 1
             return reply
-        if admission.is_closed and (admission.is_full or is_data_path(request.raw_path)):
+        if admission.is_at_adaptive_limit and (
+            admission.is_at_fixed_limit or is_data_path(request.raw_path)
+        ):
             return self.refuse(method)
         self._requests += 1
         admission.count_started()
@@ -277,7 +284,7 @@ class Dispatcher:
 
     def refuse(self, method: str) -> HttpReply:
         """Count a request that is not admitted, and return its answer."""
-        is_full = self.admission.is_full
+        is_full = self.admission.is_at_fixed_limit
         self._requests += 1
         self._refused_count += 1
         self._shed_count += 1
@@ -289,7 +296,7 @@ class Dispatcher:
         return refusal
 
     def _overload_refusal(self, method: str) -> HttpReply:
-        if self.admission.is_full:
+        if self.admission.is_at_fixed_limit:
             reason = f"{self.admission.in_flight_max} requests are in flight, which is the limit\n"
         else:
             reason = f"requests would wait longer than {self._api.config.queue_s_max:g} s here\n"

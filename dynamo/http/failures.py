@@ -79,7 +79,7 @@ _NEEDS_TLS: Final = (
 )
 
 
-def reply_to(error: DynamoError, method: str) -> HttpReply:
+def reply_for_error(error: DynamoError, method: str) -> HttpReply:
     """The answer to a request that ended with `error`."""
     message = f"{error}\n"
     if isinstance(error, QuorumError) and error.reason:
@@ -139,7 +139,7 @@ def _access_refused(error: AccessRefused) -> HttpReply:
     return text_reply(403, str(error))
 
 
-def without_challenge(reply: HttpReply) -> HttpReply:
+def without_auth_challenge(reply: HttpReply) -> HttpReply:
     """A 401 without `WWW-Authenticate`, so that the browser shows no login dialog of its own."""
     return reply._replace(head=reply.head.replace(_CHALLENGE, ""))
 

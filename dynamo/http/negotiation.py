@@ -45,7 +45,7 @@ def negotiate_media_type(
         has_encoding: the value was stored with an encoding, which is sent whatever the client
             accepts.
     """
-    if not has_encoding and accepts_no_coding(headers.get("Accept-Encoding")):
+    if not has_encoding and rejects_every_encoding(headers.get("Accept-Encoding")):
         return None
     return choose_media_type(headers.get("Accept"), offers)
 
@@ -141,7 +141,7 @@ def accepts_gzip(accept_encoding: str | None) -> bool:
     return accept_encoding is not None and _coding_of(accept_encoding) == "gzip"
 
 
-def accepts_no_coding(accept_encoding: str | None) -> bool:
+def rejects_every_encoding(accept_encoding: str | None) -> bool:
     """Whether the client accepts neither a plain answer nor one with gzip."""
     return accept_encoding is not None and _coding_of(accept_encoding) is None
 

@@ -45,7 +45,7 @@ _CACHED_CHARS_MAX = 128  # longer queries are not cached
 # -- parameters ----------------------------------------------------------------------------------
 
 
-class Parameters(msgspec.Struct, frozen=True):
+class ObjectParameters(msgspec.Struct, frozen=True):
     """The query of a request for an object.
 
     Attributes:
@@ -68,7 +68,7 @@ class Parameters(msgspec.Struct, frozen=True):
     include_context: bool = True
     session: SessionState | None = None
 
-    def check_without_ttl(self) -> None:
+    def reject_ttl_parameters(self) -> None:
         """Refuse `ttl_s` and `ttl_jitter` on a request that cannot set an expiry.
 
         Raises:
@@ -93,7 +93,7 @@ class Parameters(msgspec.Struct, frozen=True):
         return min(self.timeout_ms / 1000, TIMEOUT_S_MAX)
 
 
-NO_PARAMETERS = Parameters()
+NO_PARAMETERS = ObjectParameters()
 
 
 def parse_query(query: str) -> dict[str, str]:
@@ -105,7 +105,7 @@ def parse_query(query: str) -> dict[str, str]:
     return found
 
 
-def parse_parameters(query: str) -> Parameters:
+def parse_parameters(query: str) -> ObjectParameters:
     """The parameters of a request for an object.
 
     Raises:
@@ -118,7 +118,7 @@ def parse_parameters(query: str) -> Parameters:
     return _parameters_cached(query)
 
 
-def _parameters(query: str) -> Parameters:
+def _parameters(query: str) -> ObjectParameters:
     given = parse_query(query)
     timeout_ms = timeout_of(given)
     wrong: list[str] = []
@@ -138,7 +138,7 @@ def _parameters(query: str) -> Parameters:
         ttl_s=lifetime.get("ttl_s"),
         ttl_jitter=lifetime.get("ttl_jitter"),
     )
-    return Parameters(
+    return ObjectParameters(
         asked=NO_OPTIONS if asked == NO_OPTIONS else asked,
         timeout_ms=timeout_ms,
         vtag=given.get("vtag"),

@@ -8,7 +8,7 @@ from urllib.parse import quote_plus
 
 from dynamo.core.ids import Dot
 from dynamo.core.values import Link, Value
-from dynamo.core.versioning.conditions import vtag
+from dynamo.core.versioning.conditions import etag_of_dot
 from dynamo.http.paths import PathNames, PathStyle
 
 _DIGITS: Final = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
@@ -61,7 +61,7 @@ def quote(name: bytes) -> str:
     return quote_plus(name)
 
 
-def location(target: PathNames) -> str:
+def object_path(target: PathNames) -> str:
     """The path of an object, in the style of the request's path."""
     path = _path(target.style, target.bucket, target.key)
     if target.style is PathStyle.TYPES:
@@ -95,7 +95,7 @@ def link_line(target: PathNames, links: Iterable[Link]) -> str:
 # -- values --------------------------------------------------------------------------------------
 
 
-def value_lines(value: Value, target: PathNames) -> str:
+def value_header_lines(value: Value, target: PathNames) -> str:
     """The header lines about a value, without ETag, time and context."""
     if value.deleted:
         return (
@@ -110,12 +110,12 @@ def value_lines(value: Value, target: PathNames) -> str:
     return lines
 
 
-def ttl_line(left_ms: int | None) -> str:
+def ttl_header_line(left_ms: int | None) -> str:
     """The header line with the seconds until a value expires; "" if it does not."""
     return "" if left_ms is None else f"X-Dynamo-TTL: {left_ms / 1000:.3f}\r\n"
 
 
-def index_lines(value: Value) -> str:
+def index_header_lines(value: Value) -> str:
     """The index header lines of a single value: one for each field."""
     if not value.indexes:
         return ""
@@ -127,7 +127,7 @@ def index_lines(value: Value) -> str:
 
 def siblings_text(dots: Iterable[Dot]) -> bytes:
     """The plain text body for siblings: their vtags, for use in `?vtag=`."""
-    return ("Siblings:\n" + "".join([f"{vtag(dot)}\n" for dot in dots])).encode()
+    return ("Siblings:\n" + "".join([f"{etag_of_dot(dot)}\n" for dot in dots])).encode()
 
 
 def siblings_multipart(
@@ -140,8 +140,9 @@ def siblings_multipart(
     pieces: list[bytes] = []
     for dot, value in siblings:
         head = (
-            f"\r\n--{boundary}\r\n{value_lines(value, target)}{ttl_line(value.left_ms(now_ms))}"
-            f"Etag: {vtag(dot)}\r\nLast-Modified: {http_date(value.modified_at_ms)}\r\n"
+            f"\r\n--{boundary}\r\n{value_header_lines(value, target)}"
+            f"{ttl_header_line(value.left_ms(now_ms))}"
+            f"Etag: {etag_of_dot(dot)}\r\nLast-Modified: {http_date(value.modified_at_ms)}\r\n"
             + "".join([f"x-riak-index-{field}: {term}\r\n" for field, term in value.indexes])
             + "\r\n"
         )

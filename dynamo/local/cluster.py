@@ -179,7 +179,7 @@ class LocalCluster:
             StartupError: a port is in use, or a node does not start. The others go on running.
         """
         directory = self._locked_directory()
-        node_ids = directory.unused_ids(count)
+        node_ids = directory.next_node_ids(count)
         of_nodes = [replace(one, node=adjust(one.node)) for one in self._settings(node_ids)]
         self._require_startable(of_nodes)
         self._issue_certificates(of_nodes)
@@ -293,7 +293,7 @@ class LocalCluster:
     def _require_startable(self, of_nodes: Sequence[Settings]) -> None:
         for settings in of_nodes:
             config = settings.node
-            self._locked_directory().require_idle(config.node_id)
+            self._locked_directory().require_node_not_running(config.node_id)
             for port, whom in ((http_port(config), "HTTP"), (rpc_port(config), "the peers")):
                 purpose = f"{whom} of {config.node_id}"
                 port._replace(purpose=purpose, port_setting="--base-port").require_free()

@@ -121,7 +121,7 @@ class ClusterDirectory:
         """The number of nodes at the first start."""
         return self._history.founders
 
-    def unused_ids(self, count: int) -> list[NodeId]:
+    def next_node_ids(self, count: int) -> list[NodeId]:
         """The ids for the next new nodes."""
         highest = max(map(node_number_of, [*self.node_ids, *self._history.removed]))
         return _ids(highest + count)[highest:]
@@ -172,7 +172,7 @@ class ClusterDirectory:
                         " --config, use another --data-dir, or delete the data with --fresh"
                     )
 
-    def require_idle(self, node_id: NodeId) -> None:
+    def require_node_not_running(self, node_id: NodeId) -> None:
         """Check that the node does not run already, started by a user.
 
         Raises:
@@ -287,7 +287,7 @@ class ClusterDirectory:
                 f" {','.join(self.node_ids[nodes:])}`, or delete the data with --fresh"
             )
         if nodes > self.node_count:
-            self.add(self.unused_ids(nodes - self.node_count))
+            self.add(self.next_node_ids(nodes - self.node_count))
 
 
 def _ids(count: int) -> list[NodeId]:

@@ -71,7 +71,7 @@ def node_urls(directory: Path) -> dict[str, str]:
     return urls
 
 
-def local_peers(urls: Collection[str]) -> dict[str, str]:
+def urls_of_local_cluster(urls: Collection[str]) -> dict[str, str]:
     """The `node_urls` of the running cluster that has all of `urls`; empty if there is none."""
     clusters = map(node_urls, running_clusters())
     return next((nodes for nodes in clusters if {*urls} <= {*nodes.values()}), {})

@@ -24,7 +24,7 @@ from dynamo.local.server_process import READY_S_MAX, STOP_S_MAX, ProcessState, S
 from dynamo.process.installation import dynamo_command
 from dynamo.settings.schema import NodeConfig
 from dynamo.settings.toml_files import Settings, write
-from dynamo.settings.variables import without_settings
+from dynamo.settings.variables import without_setting_variables
 
 __all__ = ["COMMAND", "READY_S_MAX", "STOP_S_MAX", "NodeProcess", "ProcessState"]
 
@@ -110,7 +110,7 @@ class NodeProcess(ServerProcess):
             stdin=asyncio.subprocess.PIPE,
             stdout=log_fd,
             stderr=asyncio.subprocess.STDOUT,
-            env=without_settings(os.environ) | _ENVIRONMENT,
+            env=without_setting_variables(os.environ) | _ENVIRONMENT,
             pass_fds=(self._lock_fd,),
             start_new_session=True,  # Ctrl-C on a terminal must reach only the parent
         )

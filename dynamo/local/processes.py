@@ -31,7 +31,7 @@ class MachineProcess(NamedTuple):
     among: int
 
 
-def configs_of(config: NodeConfig, processes: int) -> list[NodeConfig]:
+def configs_of_processes(config: NodeConfig, processes: int) -> list[NodeConfig]:
     """The settings of each process.
 
     Raises:
@@ -76,7 +76,7 @@ def _check_fit(config: NodeConfig, processes: int) -> None:
             )
 
 
-def require_all_run(config: NodeConfig, processes: int) -> None:
+def require_enough_processes(config: NodeConfig, processes: int) -> None:
     """Refuse to start fewer processes than have data here, which would silently lose replicas.
 
     Raises:

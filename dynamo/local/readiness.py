@@ -8,7 +8,7 @@ from collections.abc import Iterable, Set
 from contextlib import suppress
 from typing import Final
 
-from dynamo.client.reports import MemberList, members_of
+from dynamo.client.reports import MemberList, fetch_member_list
 from dynamo.core.cluster.routing_table import decode_table
 from dynamo.errors import DynamoError
 from dynamo.local.node_process import NodeProcess
@@ -29,7 +29,7 @@ async def ask_for_removed_nodes(nodes: Iterable[NodeProcess]) -> set[str]:
     for node in nodes:
         with suppress(DynamoError):
             async with node.client(_ASK_S_MAX) as client:
-                reports.append(await members_of(client))
+                reports.append(await fetch_member_list(client))
     return removed_nodes_in(reports)
 
 
@@ -38,7 +38,7 @@ async def wait_until_connected(node: NodeProcess, peers: Set[str]) -> None:
     while True:
         with suppress(DynamoError):
             async with node.client(_ASK_S_MAX) as client:
-                report = await members_of(client)
+                report = await fetch_member_list(client)
             if peers <= {one.node for one in report.members if one.opinion == "up"}:
                 return
         await asyncio.sleep(POLL_S)
@@ -55,7 +55,10 @@ async def why_unsettled(nodes: Iterable[NodeProcess], expected: Set[str]) -> str
     for node in nodes:
         try:
             async with node.client(_ASK_S_MAX) as client:
-                report, table = await members_of(client), decode_table(await client.placement())
+                report, table = (
+                    await fetch_member_list(client),
+                    decode_table(await client.placement()),
+                )
         except DynamoError as error:
             return f"{node.node_id} does not answer: {error}"
         if table.moving:

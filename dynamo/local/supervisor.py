@@ -17,7 +17,7 @@ from typing import Final
 from dynamo.core.ids import NodeId
 from dynamo.core.support.backoff import next_pause_s
 from dynamo.errors import StartupError
-from dynamo.local.processes import REMOVED_STATUS, configs_of, require_all_run
+from dynamo.local.processes import REMOVED_STATUS, configs_of_processes, require_enough_processes
 from dynamo.net.ports import require_free_ports
 from dynamo.process.installation import dynamo_command
 from dynamo.process.logs import log_to_stderr
@@ -54,9 +54,9 @@ def supervise(path: Path, processes: int, *, stop_on_eof: bool) -> None:
     """
     open_missing_streams()
     settings = load(path, os.environ)
-    configs = configs_of(settings.node, processes)
+    configs = configs_of_processes(settings.node, processes)
     # Check all nodes before starting any, so that no machine joins with only some of its nodes.
-    require_all_run(settings.node, processes)
+    require_enough_processes(settings.node, processes)
     for config in configs:
         require_free_ports(config)
         certificates_of(config, settings.cluster.name, lambda: time.time_ns() // 1_000_000)

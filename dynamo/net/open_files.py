@@ -30,7 +30,7 @@ def client_budget(files: int) -> ClientFileBudget:
     )
 
 
-def raise_limit(wanted: int) -> int:
+def raise_open_file_limit(wanted: int) -> int:
     """Raise the limit of open files to `wanted` if possible. Returns the number allowed.
 
     The soft limit is often only 1,024, for the sake of old programs. A process may raise it to the

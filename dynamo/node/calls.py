@@ -14,7 +14,7 @@ from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Done, R, Request
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet, ReplicaPut
 from dynamo.storage.engine import OnCommit
-from dynamo.storage.steps import StepRunner
+from dynamo.storage.steps import RestartableReadRunner
 
 DONE = Done()
 
@@ -66,7 +66,9 @@ async def await_commit(begin: Callable[[OnCommit], None]) -> None:
     raise_if_error(await ended)
 
 
-async def await_commit_in_step(steps: StepRunner, begin: Callable[[OnCommit], _T]) -> _T:
+async def await_restartable_commit(
+    steps: RestartableReadRunner, begin: Callable[[OnCommit], _T]
+) -> _T:
     """As `await_commit`, for a `begin` that reads from the disk before it commits.
 
     `steps` restarts `begin` if a page is not cached. Returns the result of `begin`.

@@ -10,7 +10,7 @@ import random
 from collections.abc import Callable
 from typing import Protocol
 
-from dynamo.core.cluster.backups import Backup
+from dynamo.core.cluster.backups import BackupInterval
 from dynamo.core.cluster.facts import MEMBER, PROPERTIES, TYPE, Fact
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.cluster.membership import member_fact_name
@@ -19,19 +19,19 @@ from dynamo.errors import (
     Overloaded,
     StartupError,
 )
-from dynamo.node.assembly.assembly import Assembly
+from dynamo.node.assembly.assembly import NodeAssembly
 from dynamo.node.context import new_context
 from dynamo.node.membership.clone_check import check_old_address, forget_original_starts
 from dynamo.node.placement.planner import PlacementPlanner
 from dynamo.node.tasks import wait_for_event
-from dynamo.process.ticks import until_tick_s
+from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
 from dynamo.rpc.wire import Wire
 from dynamo.settings.schema import ClusterConfig, NodeConfig, with_safe_timeout
 from dynamo.storage.disk.lineage import LineageStore
 from dynamo.storage.engine import Engine
-from dynamo.storage.level_lock import LevelLock
+from dynamo.storage.level_lock import FeatureLevelLock
 
 log = logging.getLogger(__name__)
 
@@ -66,7 +66,7 @@ class ClientServer(Protocol):
         """Stop listening, and close each connection once its current request is answered."""
 
 
-class Node(Assembly):
+class Node(NodeAssembly):
     """A node of the cluster, without the protocols of its clients.
 
     Attributes:
@@ -81,14 +81,14 @@ class Node(Assembly):
         *,
         engine: Engine,
         lineage: LineageStore,
-        level_lock: LevelLock,
+        level_lock: FeatureLevelLock,
         wire: Wire,
         rng: random.Random,
         wall_ms: Callable[[], int],
         stopwatch_s: Callable[[], float] | None = None,
         frame_bytes_max: int = FRAME_BYTES_MAX,
         level_max: int = LEVEL_MAX,
-        backup: Backup | None = None,
+        backup: BackupInterval | None = None,
         planner: PlacementPlanner | None = None,
         region_wire: RegionWire | None = None,
     ) -> None:
@@ -152,8 +152,8 @@ class Node(Assembly):
                 at another address.
             StorageError: the disk cannot be read.
         """
-        if self._own.why_displaced:
-            raise StartupError(self._own.why_displaced)
+        if self._own.why_node_refused:
+            raise StartupError(self._own.why_node_refused)
         await forget_original_starts(self._lineage_tracker, self._facts)
         for fact in self._facts.load():
             try:
@@ -190,7 +190,7 @@ class Node(Assembly):
     async def _join(self) -> None:
         try:
             await self._joiner.join()
-            await self._restore.compare()
+            await self._restore.verify_backup_age()
             await self._store_membership()
             await self.time.compare_clocks()
             # Wait for the peers to connect back. Until then they would send this node no messages,
@@ -247,8 +247,8 @@ class Node(Assembly):
                 "it has left the cluster or was removed, and its name cannot be used again; to"
                 " serve, it needs a new [node] node_id and an empty data_dir"
             )
-        if self._own.why_displaced:
-            return self._own.why_displaced
+        if self._own.why_node_refused:
+            return self._own.why_node_refused
         if self._restore.refusal:
             return self._restore.refusal
         if self.stores.engine.failure is not None:
@@ -275,7 +275,7 @@ class Node(Assembly):
                 for server in self.servers:
                     await server.start()
                 self.is_withdrawn = False
-            await asyncio.sleep(until_tick_s(CHECK_S))
+            await asyncio.sleep(time_to_next_tick_s(CHECK_S))
 
     async def drain(self) -> None:
         """Disconnect the clients, then stop serving. Every planned stop begins with this."""

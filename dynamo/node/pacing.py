@@ -151,7 +151,7 @@ class Pacer(Part):
         self._move_active_until_s = -math.inf
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"pacing": self.step}
+        return {"pacing": self.adapt_rate_after_window}
 
     def metrics(self) -> Sequence[Metric]:
         return [
@@ -261,7 +261,7 @@ class Pacer(Part):
         lull_units = min(units, max(self._lull_until_s - begin_s, 0.0) * RATE_MIN)
         return begin_s + lull_units / RATE_MIN + (units - lull_units) / self.rate
 
-    async def step(self) -> None:
+    async def adapt_rate_after_window(self) -> None:
         """Wait for the end of the measuring window, and adapt the rate to its latencies."""
         wall_s = self._wall_ms() / 1000
         next_window = round(wall_s / WINDOW_S) + 1

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.errors import StartupError
-from dynamo.net.open_files import FILES_WANTED, raise_limit
+from dynamo.net.open_files import FILES_WANTED, raise_open_file_limit
 from dynamo.settings.schema import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED, NodeConfig
 
 FILES_MIN: Final = 32
@@ -22,7 +22,7 @@ def require_sufficient_limits(config: NodeConfig) -> None:
     Raises:
         StartupError: it cannot; the text names the limit and how to raise it.
     """
-    if (files := raise_limit(FILES_WANTED)) < FILES_MIN:
+    if (files := raise_open_file_limit(FILES_WANTED)) < FILES_MIN:
         raise StartupError(
             f"the process may open only {files} files; allow {FILES_WANTED}"
             " (ulimit -n, LimitNOFILE in systemd)"

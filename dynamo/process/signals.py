@@ -43,7 +43,7 @@ def signal_when_parent_dies(number: signal.Signals) -> None:
             ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, number)
 
 
-def on_stop_signals() -> asyncio.Event:
+def make_stop_signal_event() -> asyncio.Event:
     """An event that is set by the signals that stop a local cluster."""
     stopping = asyncio.Event()
     loop = asyncio.get_running_loop()

@@ -7,7 +7,7 @@ _TIMER_EARLY_S_MAX: Final = 0.002
 """How early a timer may fire, since uvloop's timers count whole milliseconds."""
 
 
-def until_tick_s(period_s: float) -> float:
+def time_to_next_tick_s(period_s: float) -> float:
     """The seconds until the event loop's clock reaches the next multiple of `period_s`."""
     return (
         period_s

@@ -206,9 +206,11 @@ class RedisConnection(asyncio.Protocol):
         self._totals.clients[client.number] = client, partial(self._backlog, session)
         try:
             while not (self._is_broken or self._transport.is_closing()):
-                if not session.has_running_operation and (client.is_closing or self._is_over_limit):
+                if not session.has_unanswered_commands and (
+                    client.is_closing or self._is_over_limit
+                ):
                     break
-                if session.has_running_operation or session.has_input:
+                if session.has_unanswered_commands or session.has_input:
                     await self._answer_batch(session)
                     client.memory.release()
                 elif self._has_ended or (self._clients.is_draining and self._may_close(session)):
@@ -280,7 +282,7 @@ class RedisConnection(asyncio.Protocol):
         elif self._timer is None:
             self._set_timer(STALL_S_MAX)
         self._wakeup = self._loop.create_future()
-        self._is_idle = self._timer is None and not session.has_running_operation
+        self._is_idle = self._timer is None and not session.has_unanswered_commands
         await self._wakeup
 
     def _on_wait(self) -> None:

@@ -64,15 +64,15 @@ class SentinelFailover:
                 continue
             if nodes:
                 sentinel.send_events(client, self._nodes_before or nodes, nodes)
-            elif not subscriptions.needs_no_quorum(client):
+            elif not subscriptions.is_used_for_pubsub(client):
                 connection.close_gracefully()
 
     def _disconnect_clients(self) -> None:
         """Disconnect the clients of each database that this node cannot serve well.
 
-        A database must be in `ReadinessCheck.databases_to_leave` at two checks in a row.
+        A database must be in `ReadinessCheck.databases_to_redirect` at two checks in a row.
         """
-        lacking = self._readiness.databases_to_leave()
+        lacking = self._readiness.databases_to_redirect()
         given_up, self._lacking_quorum = lacking & self._lacking_quorum, lacking
         new, self._disconnected_databases = given_up - self._disconnected_databases, given_up
         if not new:
@@ -80,5 +80,5 @@ class SentinelFailover:
         log.warning("Redis clients are sent away, since this node lags or reaches too few replicas")
         for connection in self._connections():
             client = connection.client
-            if client.database in new and not subscriptions.needs_no_quorum(client):
+            if client.database in new and not subscriptions.is_used_for_pubsub(client):
                 connection.close_gracefully()

@@ -25,7 +25,7 @@ from dynamo.errors import (
 )
 
 
-def reply_to(error: DynamoError) -> Failure:
+def error_reply_for(error: DynamoError) -> Failure:
     """The reply to a command that ended with `error`."""
     if isinstance(error, OutOfSpace):
         if not error.definite:

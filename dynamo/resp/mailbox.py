@@ -44,7 +44,7 @@ class SubscriberConnection(Protocol):
         """Close the connection at once."""
 
 
-class MailboxMemory:
+class SubscriberBufferMemory:
     """The memory used by all mailboxes of a node. Bytes that several share count once.
 
     Attributes:
@@ -54,7 +54,7 @@ class MailboxMemory:
 
     def __init__(self) -> None:
         self.size_bytes = self.closed = 0
-        self.behind: dict[Mailbox, None] = {}
+        self.behind: dict[SubscriberBuffer, None] = {}
         self._holders = Counter[int]()
 
     def add(self, piece: bytes) -> None:
@@ -73,14 +73,14 @@ class MailboxMemory:
         return _REFERENCE_BYTES + (len(piece) + _OBJECT_BYTES if is_only else 0)
 
 
-class Mailbox:
+class SubscriberBuffer:
     """Buffers a subscriber's pub/sub messages, and writes them between the connection's replies.
 
     Attributes:
         size_bytes: the bytes that are queued because they could not be written at once.
     """
 
-    def __init__(self, outlet: SubscriberConnection, memory: MailboxMemory) -> None:
+    def __init__(self, outlet: SubscriberConnection, memory: SubscriberBufferMemory) -> None:
         self.size_bytes = 0
         self._outlet = outlet
         self._memory = memory

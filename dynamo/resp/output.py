@@ -49,7 +49,7 @@ async def encode_replies(
                     memory.add(end - memory.size_bytes)
                 for piece in pieces:
                     output += piece
-                if work_counter.is_due:
+                if work_counter.is_pause_due:
                     await work_counter.pause()
         except DynamoError as error:
             unknown = OutcomeUnknown(f"the command was run, but {error}")

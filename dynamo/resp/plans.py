@@ -11,7 +11,7 @@ from dynamo.core.datatypes.operations import Operation, Outcome, Script, is_list
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
-from dynamo.resp.failures import reply_to
+from dynamo.resp.failures import error_reply_for
 
 
 async def run(client: RedisClient, plans: Sequence[CommandPlan]) -> Iterable[Reply]:
@@ -72,7 +72,7 @@ def failure_reply(client: RedisClient, error: Failure | DynamoError) -> Failure:
         if client.api.readiness.databases_without_quorum([client.database]):
             # A disconnect makes the client look for another node; see failover.py.
             client.is_closing = True
-    return reply_to(error)
+    return error_reply_for(error)
 
 
 def _key_requests(plan: CommandPlan) -> list[Step]:

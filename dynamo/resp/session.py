@@ -88,7 +88,7 @@ class RedisSession:
         self._replies: list[Reply] | None = None  # set if the batch has run but is not encoded yet
 
     @property
-    def has_running_operation(self) -> bool:
+    def has_unanswered_commands(self) -> bool:
         """Whether commands were taken from the input, and are not answered yet."""
         return bool(self._batch or self._waiting_command)
 
@@ -131,7 +131,7 @@ class RedisSession:
         client, batch = self._client, self._batch
         self._collect_batch()
         if len(batch) == 1 == len(batch[0].steps) and not (
-            self._waiting_command or client.work_counter.is_due
+            self._waiting_command or client.work_counter.is_pause_due
         ):
             key, operation = batch[0].steps[0]
             self._key_request = self._operations.begin(
@@ -167,7 +167,7 @@ class RedisSession:
     async def answer_next_batch(self) -> bytearray:
         """Run the next batch, and return its encoded replies, charged to `RedisClient.memory`."""
         client, batch = self._client, self._batch
-        if not self.has_running_operation:
+        if not self.has_unanswered_commands:
             self._collect_batch()
         replies, self._replies = self._replies, None
         if self._waiting_command is not None:
@@ -232,7 +232,7 @@ class RedisSession:
                 self._add(command, words)
             except (Failure, DynamoError) as error:
                 self._refuse(command, words, error)
-            if not self._parser.has_input or client.is_closing or client.work_counter.is_due:
+            if not self._parser.has_input or client.is_closing or client.work_counter.is_pause_due:
                 return
 
     def _add(self, command: Command, words: Words) -> None:

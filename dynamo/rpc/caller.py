@@ -27,7 +27,7 @@ from dynamo.rpc.connection import PeerConnection, PeerConnections
 from dynamo.rpc.failures import to_error
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, FrameEncoder, parse_reply
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, HandshakeParty, PeerProcess
-from dynamo.rpc.instances import NodeIdHolder, PeerProcessRegistry
+from dynamo.rpc.instances import NodeIdClaim, PeerProcessRegistry
 from dynamo.rpc.messages.base import Failed, GoAway, R, Reply, Request
 
 log = logging.getLogger(__name__)
@@ -114,7 +114,7 @@ class OutgoingConnection(PeerConnection):
         self._hello_s = 0.0
         self._is_peer_stopping = False
         self._level_max = 1
-        self._id_holder: NodeIdHolder | None = None
+        self._id_holder: NodeIdClaim | None = None
 
     # -- handshake --
 
@@ -143,7 +143,7 @@ class OutgoingConnection(PeerConnection):
         if took_s > HANDSHAKE_S_MAX:
             # This process itself must have been paused, else the dial would have timed out.
             raise PeerUnreachable(f"{self.node} at {self.address} greeted after {took_s:.3g} s")
-        claim = NodeIdHolder(node=self.node, process=process, heard_s=now_s, end=self.abort)
+        claim = NodeIdClaim(node=self.node, process=process, heard_s=now_s, end=self.abort)
         rival = self._caller_owner.instances.register_connection(claim)
         if rival is not None:
             raise HandshakeRefused(

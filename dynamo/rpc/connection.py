@@ -13,7 +13,7 @@ from typing import cast
 from dynamo.errors import ProtocolError
 from dynamo.rpc.frames import Body, FrameDecoder
 from dynamo.rpc.handshake import HELLO_BYTES_MAX
-from dynamo.tls.names import proven_uri
+from dynamo.tls.names import verified_peer_uri
 
 log = logging.getLogger(__name__)
 
@@ -62,7 +62,7 @@ class PeerConnections:
         self.protocol_errors = 0
         self.closed = False
         self.warnings = PeerWarnings()
-        self.proven_by = proven_uri
+        self.proven_by = verified_peer_uri
         # A dict keeps the order, so that a simulation closes connections in the same order each
         # time.
         self._open: dict[PeerConnection, None] = {}

@@ -66,7 +66,7 @@ class HandshakeGate(Protocol):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Identity:
+class ClusterHandshakeParty:
     """A node's own part of every handshake.
 
     Attributes:
@@ -113,7 +113,7 @@ class Identity:
 
 
 class PeerProcess(NamedTuple):
-    """Identifies the process at the other end; see `Identity` for the address."""
+    """Identifies the process at the other end; see `ClusterHandshakeParty` for the address."""
 
     start: bytes
     address: str
@@ -142,7 +142,7 @@ class HelloVerdict(NamedTuple):
 
 
 class HandshakeParty(Protocol):
-    """One end of a handshake: an `Identity` within a cluster, or a `RegionHandshakeParty`.
+    """One end of a handshake: a `ClusterHandshakeParty` or a `RegionHandshakeParty`.
 
     Its methods are documented at this module's functions of the same names.
     """
@@ -163,7 +163,7 @@ class HandshakeParty(Protocol):
     def encode_welcome(self, node: NodeId, statement: MembershipStatement | None) -> bytes: ...
 
 
-def encode_hello(me: Identity, wanted: NodeId) -> bytes:
+def encode_hello(me: ClusterHandshakeParty, wanted: NodeId) -> bytes:
     """Encode the hello, the first frame that the dialling node sends."""
     who = (me.cluster, me.cluster_fingerprint, me.node_id, wanted)
     data = (me.lineage.last_start, me.address, me.lineage.originals, me.last_start_of(wanted))
@@ -171,7 +171,7 @@ def encode_hello(me: Identity, wanted: NodeId) -> bytes:
     return encode_frame(msgpack.packb((PROTOCOL_VERSION, *who, *data, extras)))
 
 
-def judge_hello(me: Identity, body: Body, proven: str | None = None) -> HelloVerdict:
+def judge_hello(me: ClusterHandshakeParty, body: Body, proven: str | None = None) -> HelloVerdict:
     """Decide whether to accept a hello. `proven` is the name in its certificate, if it has one.
 
     Raises:
@@ -237,14 +237,16 @@ def judge_hello(me: Identity, body: Body, proven: str | None = None) -> HelloVer
     )
 
 
-def certificate_refusal(me: Identity, node: str, proven: str | None) -> str:
+def certificate_refusal(me: ClusterHandshakeParty, node: str, proven: str | None) -> str:
     """Why a certificate is not that of a node of this cluster; "" if it is, or without TLS."""
     if proven in (None, node_uri(me.cluster, node)):
         return ""
     return f"the certificate of {_quote(proven or 'no node')} was shown in the name of {node}"
 
 
-def _admit(me: Identity, node: NodeId, process: PeerProcess, proven: str | None) -> HelloVerdict:
+def _admit(
+    me: ClusterHandshakeParty, node: NodeId, process: PeerProcess, proven: str | None
+) -> HelloVerdict:
     mine = me.gate.membership_statement(node)
     if refusal := me.gate.why_refused(node, process.statement, is_answer=False):
         return HelloVerdict(node, refusal, statement=mine)
@@ -280,7 +282,9 @@ def _program_in(more: list[object]) -> ReleaseInfo:
     return ReleaseInfo()
 
 
-def _program_refusal(me: Identity, node: NodeId, process: PeerProcess, proven: str | None) -> str:
+def _program_refusal(
+    me: ClusterHandshakeParty, node: NodeId, process: PeerProcess, proven: str | None
+) -> str:
     """Why one node's release is too old for the other, or the peer poses as 0.1.0; "" if not."""
     if process.statement is None and (proven is not None or process.program != ReleaseInfo()):
         return f"{node} is newer than version 0.1.0, but has not told {me.node_id} its standing"
@@ -295,7 +299,7 @@ def _program_refusal(me: Identity, node: NodeId, process: PeerProcess, proven: s
     )
 
 
-def _refuse_copy(me: Identity, dialler: NodeId, address: str) -> HelloVerdict:
+def _refuse_copy(me: ClusterHandshakeParty, dialler: NodeId, address: str) -> HelloVerdict:
     """The refusal if the data of one node is a detached copy of the other's cluster."""
     refusal = (
         f"{me.node_id} at {me.address} and {dialler} at {_printable(address)} are of two clusters,"
@@ -313,7 +317,7 @@ def _other_data_refusal(node: NodeId, *, known_by: NodeId) -> str:
     return f"{known_by} knows {node} by other data than {node} has"
 
 
-def _settings_refusal(me: Identity, fingerprint: str, dialler: str) -> str:
+def _settings_refusal(me: ClusterHandshakeParty, fingerprint: str, dialler: str) -> str:
     if _without_bucket_types(fingerprint) == _without_bucket_types(me.cluster_fingerprint):
         return (
             f"{me.node_id} and {dialler} have different settings for bucket types: [cluster]"
@@ -331,7 +335,7 @@ def _without_bucket_types(fingerprint: str) -> list[str]:
 
 
 def encode_welcome(
-    me: Identity, last_start: bytes = b"", statement: MembershipStatement | None = None
+    me: ClusterHandshakeParty, last_start: bytes = b"", statement: MembershipStatement | None = None
 ) -> bytes:
     """The listener's frame that accepts a dialler, with the last known start of the dialler."""
     who = (me.node_id, me.lineage.last_start, me.address)
@@ -353,7 +357,7 @@ def encode_refusal(
 
 
 def check_answer(
-    me: Identity, body: Body, wanted: NodeId, proven: str | None = None
+    me: ClusterHandshakeParty, body: Body, wanted: NodeId, proven: str | None = None
 ) -> PeerProcess:
     """Check the answer to a hello, and return the listening process.
 

@@ -19,7 +19,7 @@ SEEN_S: Final = 10.0
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
-class NodeIdHolder:
+class NodeIdClaim:
     """The claim of the process at the other end of one connection to be a certain node.
 
     Attributes:
@@ -46,14 +46,14 @@ class PeerProcessRegistry:
     def __init__(self, silence_s: float) -> None:
         self.silence_s = silence_s
         self.on_enter: list[Callable[[ReleaseInfo], None]] = []
-        self._id_holders: dict[NodeId, dict[NodeIdHolder, None]] = {}
+        self._id_holders: dict[NodeId, dict[NodeIdClaim, None]] = {}
         self._duplicates: dict[NodeId, tuple[str, float]] = {}
 
     def nodes(self) -> Set[NodeId]:
         """The nodes with a connection to or from this one."""
         return self._id_holders.keys()
 
-    def register_connection(self, claim: NodeIdHolder) -> NodeIdHolder | None:
+    def register_connection(self, claim: NodeIdClaim) -> NodeIdClaim | None:
         """Register a new connection, unless another process holds the node id.
 
         Returns:
@@ -81,13 +81,13 @@ class PeerProcessRegistry:
         """End the connections of peers whose release does not support this feature level."""
         self.disconnect_unwanted(lambda claim: claim.process.program.can < level)
 
-    def disconnect_unwanted(self, is_refused: Callable[[NodeIdHolder], bool]) -> None:
+    def disconnect_unwanted(self, is_refused: Callable[[NodeIdClaim], bool]) -> None:
         """End the connections that are not wanted any more."""
         for claim in [claim for claims in self._id_holders.values() for claim in claims]:
             if is_refused(claim):
                 claim.end()
 
-    def unregister_connection(self, claim: NodeIdHolder) -> None:
+    def unregister_connection(self, claim: NodeIdClaim) -> None:
         """Remove the claim of a connection that ended."""
         known = self._id_holders.get(claim.node, {})
         known.pop(claim, None)

@@ -40,7 +40,7 @@ class Dialler(Protocol):
 
     async def dial(self, node: NodeId) -> OutgoingConnection: ...
 
-    def add_caller(self, caller: OutgoingConnection) -> None: ...
+    def add_connection(self, caller: OutgoingConnection) -> None: ...
 
     def on_dial_failed(self, node: NodeId, error: PeerError) -> None: ...
 
@@ -102,7 +102,7 @@ class PeerLink:
         try:
             caller = await self._peers.dial(self._node)
             self.failure = PeerUnreachable(f"the connection to {self._node} has ended")
-            self._peers.add_caller(caller)
+            self._peers.add_connection(caller)
         except Exception as error:
             self.failure = self._failure(error)
             self._peers.on_dial_failed(self._node, self.failure)

@@ -264,7 +264,7 @@ class Peers(OutgoingState):
                 caller.connection_lost(None)
             raise
 
-    def add_caller(self, caller: OutgoingConnection) -> None:
+    def add_connection(self, caller: OutgoingConnection) -> None:
         """Use `caller` for all calls to its node from now on."""
         self._callers[caller.node] = caller
         caller.is_announced = True

@@ -20,7 +20,7 @@ from dynamo.rpc.connection import PeerConnection, PeerConnections, wait_until_cl
 from dynamo.rpc.failures import to_failed
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, FrameEncoder, parse_request
 from dynamo.rpc.handshake import HandshakeParty, encode_refusal
-from dynamo.rpc.instances import NodeIdHolder, PeerProcessRegistry
+from dynamo.rpc.instances import NodeIdClaim, PeerProcessRegistry
 from dynamo.rpc.messages.base import GoAway, Reply, Request
 from dynamo.rpc.transit import SendTimeEstimator
 from dynamo.rpc.wire import ListeningPort, Wire
@@ -156,7 +156,7 @@ class _PeerConnection(PeerConnection):
         self._in_flight_max = server.limits.requests_in_flight_max
         # Bytes left for replies before the next flush. The last reply may exceed it.
         self._buffer_free_bytes = server.limits.reply_buffer_bytes_max
-        self._id_holder: NodeIdHolder | None = None
+        self._id_holder: NodeIdClaim | None = None
         self._node = NodeId("")  # the peer, after the handshake
         self._send_times = SendTimeEstimator(0.0)
         self._handshake_timer: asyncio.TimerHandle | None = None
@@ -190,7 +190,7 @@ class _PeerConnection(PeerConnection):
         if self._handshake_timer is not None:
             self._handshake_timer.cancel()
         if node is not None and process is not None:
-            claim = NodeIdHolder(node=node, process=process, heard_s=now_s, end=self.abort)
+            claim = NodeIdClaim(node=node, process=process, heard_s=now_s, end=self.abort)
             rival = self._server.instances.register_connection(claim)
             if rival is None:
                 self._id_holder, self._node = claim, node

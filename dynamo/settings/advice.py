@@ -85,7 +85,7 @@ def _warnings_about_addresses(node: NodeConfig) -> Iterator[str]:
         )
 
 
-def warnings_about_size(nodes: int, defaults: Properties) -> Iterator[str]:
+def warnings_about_cluster_size(nodes: int, defaults: Properties) -> Iterator[str]:
     """A sentence if a cluster has too few nodes for a write with the default properties."""
     try:
         quorum = defaults.write_quorum()

@@ -25,15 +25,15 @@ from dynamo.core.buckets.property_rules import (
     allowed_values,
     coerce_properties,
     find_contradictions,
-    known_names,
-    nearest_name,
+    known_property_names,
+    nearest_property_name,
     non_riak_property_errors,
     with_type_defaults,
 )
 from dynamo.core.buckets.property_settings import ineffective_property_errors
 from dynamo.core.ids import Address, Bucket, NodeId, is_node_id
 from dynamo.errors import ConfigError
-from dynamo.files.text_files import NotText, read_text
+from dynamo.files.text_files import NotTextError, read_text
 from dynamo.settings import variables
 from dynamo.settings.schema import ClusterConfig, NodeConfig, Seed
 
@@ -197,7 +197,7 @@ def read_toml(path: Path) -> tuple[str, dict[str, object]]:
             text = read_text(file)
     except OSError as error:
         raise ConfigError(f"{path}: cannot be read: {error.strerror}") from error
-    except NotText as error:
+    except NotTextError as error:
         raise ConfigError(f"{path}: {error}") from error
     try:
         return text, tomllib.loads(text)
@@ -251,10 +251,10 @@ def _check_properties(
     """Check bucket properties. Unlike over HTTP, unknown ones are errors here."""
     where = f"{path}: [cluster.{title}]"
     for name in given:
-        if name not in known_names():
+        if name not in known_property_names():
             raise ConfigError(
                 f"{where} the property {_shown(name)} is unknown;"
-                f" the nearest known is {nearest_name(name)}"
+                f" the nearest known is {nearest_property_name(name)}"
             )
     good, reasons = coerce_properties(given)
     for name in reasons | non_riak_property_errors(good):
@@ -281,7 +281,7 @@ def _check_properties(
 
 def _nearest(name: str) -> str:
     """The known setting or table most similar to a mistyped one, as a phrase for the error."""
-    if name in known_names() and name not in _names(ClusterConfig):
+    if name in known_property_names() and name not in _names(ClusterConfig):
         return "a bucket property belongs in [cluster.bucket_defaults] or in a bucket type"
     known = {title: f"the nearest known is the table [{title}]" for title in _TABLES}
     for title, cls in _TABLES.items():

@@ -68,7 +68,7 @@ def _is_service_link(variable: str, text: str) -> bool:
     return variable.endswith("_PORT") and text.startswith(("tcp://", "udp://", "sctp://"))
 
 
-def without_settings(environment: Mapping[str, str]) -> dict[str, str]:
+def without_setting_variables(environment: Mapping[str, str]) -> dict[str, str]:
     """The environment without setting variables, so that a child uses only its settings file."""
     return {name: text for name, text in environment.items() if name not in VARIABLES}
 

@@ -12,14 +12,14 @@ from itertools import compress
 from typing import NamedTuple
 
 from dynamo.core.queries.query import RangeQuery
-from dynamo.core.queries.rows import KEYS, name_in
+from dynamo.core.queries.rows import KEYS, key_name_in
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine
 from dynamo.storage.records import (
     CUT_BYTES,
     PARTITION_BYTES,
-    after_prefix,
     next_storage_key,
     partition_prefix,
+    prefix_range_end,
 )
 from dynamo.storage.secondary_index import field_prefix
 from dynamo.storage.tables import KeyRange, Table
@@ -74,7 +74,7 @@ def find_candidates(
 def _bounds(query: RangeQuery, prefix: bytes, kept_bytes: int) -> tuple[bytes, bytes]:
     """The range of storage keys for a query, given that only the first `kept_bytes` are sorted."""
     end = prefix + query.stop
-    stop = end if query.stop and len(end) <= kept_bytes else after_prefix(end[:kept_bytes])
+    stop = end if query.stop and len(end) <= kept_bytes else prefix_range_end(end[:kept_bytes])
     return (prefix + query.start)[:kept_bytes], stop or b""
 
 
@@ -88,7 +88,7 @@ def _within(
         for storage_key in storage_keys:
             stem = storage_key[row_at:CUT_BYTES]
             if len(storage_key) < KEY_BYTES_MAX:
-                key = query.bucket + name_in(query.field, storage_key[row_at:])
+                key = query.bucket + key_name_in(query.field, storage_key[row_at:])
                 yield Candidate(stem, storage_key, key, b"")
             else:
                 object_storage_key = (

@@ -119,7 +119,7 @@ class CommitQueue:
         self.queued_bytes += size
         self._next_group.append(QueuedCommit(batch, on_commit, size))
 
-    def take_group(self, bytes_max: int = sys.maxsize) -> list[QueuedCommit]:
+    def take_commit_group(self, bytes_max: int = sys.maxsize) -> list[QueuedCommit]:
         """Take the queued commits to flush together, ending with one that crosses `bytes_max`."""
         group, self._next_group = self._next_group, []
         if self.queued_bytes > bytes_max:
@@ -130,7 +130,7 @@ class CommitQueue:
                     return group[:taken]
         return group
 
-    def finish_group(
+    def finish_commit_group(
         self, group: Sequence[QueuedCommit], errors: Sequence[StorageError | None]
     ) -> None:
         """Call the callback of each commit in a group, in order, with its error or None."""

@@ -23,8 +23,8 @@ class ObjectChange(msgspec.Struct, gc=False):
         is_collected: this is garbage collection: the old state is a durable tombstone or expired
             value, and all its replicas remove it.
         is_plain: the new state and any old one are a single live value without expiry, index
-            entries or chunks (`codec.is_plain`), so only the hash trees and the table of large
-            objects need to look into them.
+            entries or chunks (`codec.is_single_plain_value`), so only the hash trees and the table
+            of large objects need to look into them.
     """
 
     storage_key: bytes

@@ -10,7 +10,7 @@ from typing import ClassVar, NamedTuple, Protocol, TypeVar
 import msgspec
 
 from dynamo.errors import StorageError
-from dynamo.storage.steps import PageCache, StepRunner
+from dynamo.storage.steps import PageCache, RestartableReadRunner
 from dynamo.storage.tables import Table
 
 _T = TypeVar("_T")
@@ -106,7 +106,7 @@ class Engine(PageCache, Protocol):
             (`steps.py`). In a step any read may raise `PageMiss`.
     """
 
-    steps: StepRunner
+    steps: RestartableReadRunner
 
     def get(self, table: Table, key: bytes) -> bytes | None:
         """The committed value, or None.

@@ -16,7 +16,7 @@ from itertools import filterfalse
 from typing import Final, TypeVar
 
 from dynamo.storage.engine import Engine
-from dynamo.storage.large_objects import LargeObjects, head_storage_key
+from dynamo.storage.large_objects import LargeObjectTable, size_and_clock_row_key
 from dynamo.storage.records import PARTITION_BYTES, unseal_in_steps
 from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import TreeIndex
@@ -32,7 +32,7 @@ _T = TypeVar("_T")
 
 
 class _Fetch:
-    """One call of `Fetcher.fetch`.
+    """One call of `ObjectPrefetcher.fetch`.
 
     Attributes:
         large: the key whose state is wanted in memory.
@@ -59,12 +59,12 @@ class _Fetch:
             )
 
 
-class Fetcher:
+class ObjectPrefetcher:
     """Fetches the objects of one node. Keys are encoded.
 
     Attributes:
         states: keys and states of the large objects that were just fetched, by their storage keys.
-        size_bytes, is_large: see `LargeObjects`.
+        size_bytes, is_large: see `LargeObjectTable`.
         steps: see `Engine`.
         hint_rows: maps each storage key at which the given keys may have a hint to its key.
     """
@@ -72,7 +72,7 @@ class Fetcher:
     def __init__(
         self,
         engine: Engine,
-        large: LargeObjects,
+        large: LargeObjectTable,
         index: TreeIndex,
         storage_key: Callable[[bytes], bytes],
     ) -> None:
@@ -145,7 +145,7 @@ class Fetcher:
         if self._large.exist and (large := [*filter(self._large.__contains__, keys)]):
             keys = [*filterfalse({*large}.__contains__, keys)]
             if self._engine.is_cold:
-                rows[Table.META] = {head_storage_key(key): key for key in large}
+                rows[Table.META] = {size_and_clock_row_key(key): key for key in large}
                 written = [*written, *large]
         if keys:
             rows[Table.OBJECTS] = {self._storage_key(key): key for key in keys}
@@ -203,7 +203,7 @@ class Fetcher:
         else:
             self._read_large(fetch)
 
-    async def await_fetch(self, keys: Sequence[bytes], until_s: float) -> bool:
+    async def fetch_for_write(self, keys: Sequence[bytes], until_s: float) -> bool:
         """Await `fetch` before changing the objects. Returns False if the deadline passed."""
         ended: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         self.fetch(keys, until_s, partial(_resolve, ended), written=keys)
@@ -221,7 +221,7 @@ class Fetcher:
         fetch = _Fetch(small, None, until_s, lambda _is_in_time: then())
         self._prefetch(fetch, self._small_rows(keys, written))
 
-    async def record_at(self, storage_key: bytes) -> _StateBefore:
+    async def read_record_at(self, storage_key: bytes) -> _StateBefore:
         """Read a record's key and state off the loop; None if it is missing or unreadable."""
         ended: asyncio.Future[_StateBefore] = asyncio.get_running_loop().create_future()
         self._read(storage_key, partial(_resolve, ended))

@@ -55,7 +55,7 @@ class _WaitingWrite(NamedTuple):
     timer: asyncio.TimerHandle
 
 
-class FreeSpace:
+class FreeSpaceTracker:
     """The free space of one store.
 
     Attributes:
@@ -184,11 +184,11 @@ class FreeSpace:
             await ended.wait()
 
     @property
-    def has_given_up(self) -> bool:
-        """Whether freeing space was given up (`give_up`), and space has been short ever since."""
+    def has_given_up_freeing(self) -> bool:
+        """Whether `give_up_freeing_space` was called, and space has been short ever since."""
         return self._waits_below_bytes != math.inf
 
-    def give_up(self) -> None:
+    def give_up_freeing_space(self) -> None:
         """Release all waiting writes, because nothing can be freed now.
 
         Writes wait again only once half of the remaining space is used.

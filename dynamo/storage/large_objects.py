@@ -18,7 +18,7 @@ from dynamo.core.merkle import digest_of
 from dynamo.errors import Corrupted, Overloaded, StorageError
 from dynamo.storage.derived_tables import ObjectChange, OnQueued
 from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow
-from dynamo.storage.records import after_prefix, seal, storage_key_of, unseal
+from dynamo.storage.records import prefix_range_end, seal, storage_key_of, unseal
 from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import TreeIndex
 
@@ -33,7 +33,7 @@ _PREFIX: Final = b"large:"
 _SIZE_BYTES: Final = 8
 
 
-class LargeObjects:
+class LargeObjectTable:
     """The size and clock (*head*) of each large object, as a `DerivedTable`. Keys are encoded.
 
     Attributes:
@@ -48,7 +48,7 @@ class LargeObjects:
         """
         self._engine = engine
         self._index = index
-        rows = engine.scan(_TABLE, _PREFIX, after_prefix(_PREFIX), KEYS_MAX)
+        rows = engine.scan(_TABLE, _PREFIX, prefix_range_end(_PREFIX), KEYS_MAX)
         self._keys = {head[0] for row in rows if (head := _unsealed(*row))}
         self._has_all = len(rows) < KEYS_MAX
         self.exist = bool(rows)
@@ -69,13 +69,13 @@ class LargeObjects:
         return int.from_bytes((self._head(key) or b"")[:_SIZE_BYTES]) if key in self else 0
 
     def _head(self, key: bytes) -> bytes | None:
-        storage_key = head_storage_key(key)
+        storage_key = size_and_clock_row_key(key)
         with suppress(StorageError):
             head = _unsealed(storage_key, self._engine.get(_TABLE, storage_key) or b"")
             return head and head[1]
         return None
 
-    def correct_head(self, key: bytes, state: bytes) -> None:
+    def repair_size_and_clock(self, key: bytes, state: bytes) -> None:
         """Rewrite a key's stored size and clock if they differ from `state` (b"": no object)."""
         is_large = len(state) >= LARGE_BYTES_MIN
         if self._head(key) != _head_of(state) if is_large else key in self:
@@ -118,13 +118,13 @@ class LargeObjects:
         """Do nothing: the stored clock of a damaged record can stay, since each use verifies it."""
 
 
-def head_storage_key(key: bytes) -> bytes:
+def size_and_clock_row_key(key: bytes) -> bytes:
     """The key of the `META` row that holds a large object's size and clock."""
     return storage_key_of(_PREFIX, key)
 
 
 def _head_for(key: bytes, state: bytes) -> Operation:
-    storage_key = head_storage_key(key)
+    storage_key = size_and_clock_row_key(key)
     if len(state) < LARGE_BYTES_MIN:
         return DeleteRow(_TABLE, storage_key)
     return PutRow(_TABLE, storage_key, seal(storage_key, key, _head_of(state)))

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 
-class LevelLock(Protocol):
+class FeatureLevelLock(Protocol):
     """The feature level of a node's data. On disk it is the data directory's format version."""
 
     @property
@@ -20,8 +20,8 @@ class LevelLock(Protocol):
 
 
 @dataclass
-class MemoryLevelLock:
-    """A `LevelLock` for simulated disks."""
+class MemoryFeatureLevelLock:
+    """A `FeatureLevelLock` for simulated disks."""
 
     level: int = 1
 

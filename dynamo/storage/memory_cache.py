@@ -18,8 +18,8 @@ CACHED_S: Final = 0.25
 """How long a page stays after its last use."""
 
 
-class MemoryCache:
-    """Knows which pages of a `Disk` are in memory."""
+class SimulatedPageCache:
+    """Knows which pages of a `SimulatedDisk` are in memory."""
 
     def __init__(self, sorted_keys: Mapping[Table, Sequence[bytes]]) -> None:
         self._sorted_keys = sorted_keys

@@ -1,8 +1,9 @@
 """An engine in memory, for simulations and tests, whose faults are chosen by the caller.
 
-A `Disk` outlives the engines that are opened on it, as a disk outlives processes. A simulation may
-it does not make. An engine does group commit, as the real one does: batches that were queued while
-the last group was committed become durable together, after a delay that the simulation chooses.
+A `SimulatedDisk` outlives the engines that are opened on it, as a disk outlives processes. A
+simulation may it does not make. An engine does group commit, as the real one does: batches that
+were queued while the last group was committed become durable together, after a delay that the
+simulation chooses.
 
 A crash may keep any part of a group that `Engine` allows, while LMDB keeps all of it or nothing. So
 a store that is right on this disk is right on LMDB.
@@ -21,14 +22,14 @@ from typing import TypeVar
 from dynamo.errors import CommitFailed, NoDiskSpace, StorageError
 from dynamo.storage.commits import CommitQueue, QueuedCommit, added_bytes, may_use_reserve
 from dynamo.storage.engine import CommitCounts, OnCommit, Operation, PutRow, StoreSize
-from dynamo.storage.memory_cache import MemoryCache
-from dynamo.storage.steps import StepRunner
+from dynamo.storage.memory_cache import SimulatedPageCache
+from dynamo.storage.steps import RestartableReadRunner
 from dynamo.storage.tables import KeyRange, Table, TableKeys
 
 _T = TypeVar("_T")
 
 
-class Disk:
+class SimulatedDisk:
     """Tables of durable pairs.
 
     Attributes:
@@ -46,7 +47,7 @@ class Disk:
         self.reserve_bytes = 2**20
         self._reserve_used_bytes = 0
         self.full = self.exhausted = False
-        self._kept: Disk | None = (
+        self._kept: SimulatedDisk | None = (
             None  # what a power cut leaves, if `start_losing_fsyncs` was called
         )
         self._values: dict[Table, dict[bytes, bytes]] = {table: {} for table in Table}
@@ -63,13 +64,13 @@ class Disk:
         left_bytes = max(self.reserve_bytes - self._reserve_used_bytes, 0)
         return 0 if self.exhausted else self.room_bytes + left_bytes
 
-    def copy(self) -> "Disk":
+    def copy(self) -> "SimulatedDisk":
         """An independent copy of the disk's current content."""
-        copy = Disk()
+        copy = SimulatedDisk()
         copy.restore(self)
         return copy
 
-    def restore(self, source: "Disk") -> None:
+    def restore(self, source: "SimulatedDisk") -> None:
         """Hold what `source` holds and nothing else, durably."""
         self._kept = None
         self.held_bytes = source.held_bytes
@@ -78,7 +79,7 @@ class Disk:
 
     def wipe(self) -> None:
         """Erase the disk."""
-        self.restore(Disk())
+        self.restore(SimulatedDisk())
 
     def start_losing_fsyncs(self) -> None:
         """From now on, acknowledge commits as durable although a power cut would lose them."""
@@ -160,7 +161,7 @@ class CommitFault(enum.Enum):
 
 
 class MemoryEngine:
-    """An `Engine` over a `Disk`.
+    """An `Engine` over a `SimulatedDisk`.
 
     Attributes:
         is_cold: simulates a store far larger than memory. While it is set, background reads take
@@ -172,7 +173,7 @@ class MemoryEngine:
 
     def __init__(
         self,
-        disk: Disk,
+        disk: SimulatedDisk,
         *,
         delay_s: Callable[[], float] = lambda: 0.0,
         queued_bytes_max: int = 64 * 2**20,
@@ -186,9 +187,9 @@ class MemoryEngine:
         """
         self.is_cold = False
         self.read_s: Callable[[], float] = lambda: 0.001
-        self.cache = MemoryCache(disk.sorted_keys)
+        self.cache = SimulatedPageCache(disk.sorted_keys)
         self.on_stall: Callable[[Table], None] = lambda _table: None
-        self.steps = StepRunner(self)
+        self.steps = RestartableReadRunner(self)
         self._disk = disk
         self._delay_s = delay_s
         self._queue = CommitQueue(queued_bytes_max)
@@ -357,7 +358,7 @@ class MemoryEngine:
         self._faults.extend([*[None] * after, fault])
 
     def _start_group(self) -> None:
-        group = self._queue.take_group()
+        group = self._queue.take_commit_group()
         if self._failure is None:
             self._under_way = group
         delay_s = self._delay_s()
@@ -377,7 +378,7 @@ class MemoryEngine:
             self._next_step = None
             if self._idle is not None:
                 self._idle.set_result(None)
-        self._queue.finish_group(group, errors)
+        self._queue.finish_commit_group(group, errors)
 
     def _store(self, group: Sequence[QueuedCommit]) -> list[StorageError | None]:
         faults = [self._faults.popleft() if self._faults else None for _ in group]

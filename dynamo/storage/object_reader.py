@@ -16,15 +16,15 @@ from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import Bucket, decode_key, encode_bucket
 from dynamo.errors import CodecError, Corrupted, StorageError
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine
-from dynamo.storage.fetcher import Fetcher
-from dynamo.storage.large_objects import LargeObjects
+from dynamo.storage.fetcher import ObjectPrefetcher
+from dynamo.storage.large_objects import LargeObjectTable
 from dynamo.storage.pages import PAGE_BYTES_MAX, Page, read_page
 from dynamo.storage.records import (
     CUT_BYTES,
     PARTITION_BYTES,
-    after_prefix,
     next_storage_key,
     partition_prefix,
+    prefix_range_end,
     storage_key_of,
     unseal,
 )
@@ -64,8 +64,8 @@ class ObjectReader:
             StorageError: the disk cannot be read.
         """
         index = index or TreeIndex(engine, partition_of)
-        self.large = LargeObjects(engine, index)
-        self.fetcher = Fetcher(engine, self.large, index, self._storage_key)
+        self.large = LargeObjectTable(engine, index)
+        self.fetcher = ObjectPrefetcher(engine, self.large, index, self._storage_key)
         self._fetched = self.fetcher.states
         self.steps = engine.steps
         self.corrupted = 0
@@ -112,7 +112,7 @@ class ObjectReader:
         state = self._committed(self._storage_key(key))
         return state and clock_of(state)
 
-    def get_page(self, keys: Sequence[bytes]) -> list[bytes] | None:
+    def get_states_at_once(self, keys: Sequence[bytes]) -> list[bytes] | None:
         """`get` for each key, with b"" for nothing. None if the keys have to be read one by one."""
         if self._lost or self.large.exist:
             return None
@@ -222,7 +222,7 @@ class ObjectReader:
                     keys.append(key)
         return keys
 
-    async def key_at(self, storage_key: bytes) -> bytes | None:
+    async def fetch_key_at(self, storage_key: bytes) -> bytes | None:
         """The encoded key of a record; None if the record is corrupt or missing.
 
         The record is read only if its storage key is truncated or damaged.
@@ -233,7 +233,7 @@ class ObjectReader:
         key = storage_key[PARTITION_BYTES:]
         if self._storage_key(key) == storage_key:
             return key
-        found = await self.fetcher.record_at(storage_key)
+        found = await self.fetcher.read_record_at(storage_key)
         if (
             found is None
             and (record := await self.steps.run(self._engine.get, _TABLE, storage_key)) is not None
@@ -267,7 +267,7 @@ class ObjectReader:
         """
         return self._page_with_lost(*_range_of(partition, bucket, after), limit)
 
-    def buckets(
+    def list_buckets_page(
         self,
         partition: int,
         bucket: bytes,
@@ -294,7 +294,7 @@ class ObjectReader:
         """
         prefix = partition_prefix(partition)
         start: bytes | None = prefix + bucket
-        stop = after_prefix(prefix + bucket)
+        stop = prefix_range_end(prefix + bucket)
         if after:
             held = self._committed(storage_key_of(prefix, after))
             start = _next_storage_key(prefix, after, is_live=held is not None and shows_value(held))
@@ -405,7 +405,7 @@ def _range_of(partition: int, bucket: bytes, after: bytes) -> tuple[bytes, bytes
     """The start and stop storage keys for a page of a listing."""
     prefix = partition_prefix(partition)
     whole = prefix + bucket
-    return storage_key_of(prefix, after) if after else whole, after_prefix(whole)
+    return storage_key_of(prefix, after) if after else whole, prefix_range_end(whole)
 
 
 def _next_storage_key(prefix: bytes, key: bytes, *, is_live: bool) -> bytes | None:
@@ -414,4 +414,4 @@ def _next_storage_key(prefix: bytes, key: bytes, *, is_live: bool) -> bytes | No
         return storage_key_of(prefix, key)
     bucket_type, bucket, _ = decode_key(key)
     # No key has exactly this storage key: its last part would be missing.
-    return after_prefix(prefix + encode_bucket(Bucket(bucket_type, bucket)))
+    return prefix_range_end(prefix + encode_bucket(Bucket(bucket_type, bucket)))

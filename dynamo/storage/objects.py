@@ -29,7 +29,7 @@ from dynamo.core.encoding.codec import (
     decode_siblings,
     encode_siblings,
     highest_counter,
-    is_plain,
+    is_single_plain_value,
     supersedes,
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
@@ -42,9 +42,9 @@ from dynamo.storage.chunks.store import ChunkStore
 from dynamo.storage.derived_tables import UNREAD, DerivedTable, ObjectChange
 from dynamo.storage.dropped_buckets import DroppedBuckets
 from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, PutRow, RemovalBatch
-from dynamo.storage.free_space import FreeSpace
+from dynamo.storage.free_space import FreeSpaceTracker
 from dynamo.storage.object_reader import ObjectReader
-from dynamo.storage.recently_collected import RecentlyCollected
+from dynamo.storage.recently_collected import RecentlyCollectedTombstones
 from dynamo.storage.records import PARTITION_BYTES, next_storage_key, seal
 from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import TreeIndex, state_digest
@@ -130,7 +130,7 @@ class ObjectStore(ObjectReader):
         """
         super().__init__(engine, partition_of, self._mark_suspect, index)
         self.dot_generator = DotGenerator(lambda: rng.randbytes(ACTOR_BYTES), owner)
-        self.space = FreeSpace(engine)
+        self.space = FreeSpaceTracker(engine)
         self.chunks = ChunkStore(engine, self._storage_key, self.space)
         self.unverified = UnverifiedKeys(engine, self.is_lost)
         self._derived_tables = [self.chunks, *derived_tables, self.large]
@@ -139,7 +139,7 @@ class ObjectStore(ObjectReader):
         self.is_flushed: Callable[[bytes], bool] = lambda _key: False
         self.shortened: tuple[bytes, ...] = ()
         self._pending: dict[bytes, _Pending] = {}
-        self._collected = RecentlyCollected()
+        self._collected = RecentlyCollectedTombstones()
         self._dropped = DroppedBuckets(self.dot_generator.renew_actor)
 
     def _mark_suspect(self, storage_key: bytes) -> None:
@@ -179,11 +179,11 @@ class ObjectStore(ObjectReader):
         pending[1].is_used = True
         return pending[0]
 
-    def get_and_repair_index(self, key: bytes) -> bytes | None:
+    def get_and_repair_large_entry(self, key: bytes) -> bytes | None:
         """Like `get`, and also repairs the key's entry in the table of large objects."""
         state = self.get(key)
         if self._storage_key(key) not in self._pending:
-            self.large.correct_head(key, state or b"")
+            self.large.repair_size_and_clock(key, state or b"")
         return state
 
     def call_when_durable(self, key: bytes, on_done: OnCommit) -> None:
@@ -393,7 +393,7 @@ class ObjectStore(ObjectReader):
         self._commit(changes, on_done, {})
         return len(changes)
 
-    def drop_lost(self, start: bytes, stop: bytes, on_done: OnCommit) -> None:
+    def drop_lost_records(self, start: bytes, stop: bytes, on_done: OnCommit) -> None:
         """Like `drop`, for the corrupt or missing records of a range that nobody will repair."""
         end = bisect_left(self._lost, stop) if stop else None
         within = self._lost[bisect_left(self._lost, start) : end]
@@ -407,7 +407,7 @@ class ObjectStore(ObjectReader):
             self._mark_suspect(storage_key)
         self._commit(changes, on_done, {})
 
-    def collect_batch(
+    def collect_dead_objects(
         self, keys: Collection[bytes], is_agreed: Callable[[bytes, bytes], bool], on_done: OnCommit
     ) -> list[bytes]:
         """Remove deleted or expired objects that all replicas collect. Returns the keys that stay.
@@ -451,7 +451,7 @@ class ObjectStore(ObjectReader):
 
     def _before_removal(self, clocks: Iterable[bytes], *, has_values: bool) -> None:
         actor = self.dot_generator.actor
-        if has_values or not self.dot_generator.has_generated(
+        if has_values or not self.dot_generator.could_have_issued(
             {actor: highest_counter(clocks, actor)}
         ):
             # The key's next write starts from an empty state. With the same actor, its clock would
@@ -510,7 +510,9 @@ class ObjectStore(ObjectReader):
         for change in batch:
             storage_key, before, after = change.storage_key, change.before, change.after
             if after is not before:
-                change.is_plain = is_plain(after) and (not before or is_plain(before))
+                change.is_plain = is_single_plain_value(after) and (
+                    not before or is_single_plain_value(before)
+                )
                 changes.append(change)
                 shorten = change.key.startswith(self.shortened)
                 operations.append(

@@ -24,7 +24,7 @@ _FLOOR: Final = b"floor"
 _TERM: Final = b"term/%d"
 
 
-class PromiseStore:
+class PaxosPromiseStore:
     """One node's Paxos promises. They bind it at once, and are confirmed only when durable.
 
     Attributes:

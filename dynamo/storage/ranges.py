@@ -8,23 +8,23 @@ from typing import Final, NamedTuple
 
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_storage_key
+from dynamo.storage.records import PARTITION_BYTES, next_storage_key, prefix_range_end
 from dynamo.storage.trees import MerkleTrees
 
 DROP_KEYS_MAX: Final = 256
 """The most keys dropped in one commit. They take the event loop about 1.5 ms."""
 
 
-class Range(NamedTuple):
+class StorageKeyRange(NamedTuple):
     """The storage keys of objects from `start` to before `stop`; b"": to the end of the table."""
 
     start: bytes
     stop: bytes
 
 
-def range_of(prefix: bytes) -> Range:
+def range_with_prefix(prefix: bytes) -> StorageKeyRange:
     """The storage keys that begin with a prefix."""
-    return Range(prefix, after_prefix(prefix) or b"")
+    return StorageKeyRange(prefix, prefix_range_end(prefix) or b"")
 
 
 class DroppedPage(NamedTuple):
@@ -38,11 +38,11 @@ class DroppedPage(NamedTuple):
 
     keys: int
     kept: int
-    rest: Range | None
+    rest: StorageKeyRange | None
 
 
 def drop_page(
-    objects: ObjectStore, trees: MerkleTrees, storage_keys: Range, on_done: OnCommit
+    objects: ObjectStore, trees: MerkleTrees, storage_keys: StorageKeyRange, on_done: OnCommit
 ) -> DroppedPage:
     """Drop the first durable objects of a range within one partition.
 
@@ -61,7 +61,7 @@ def drop_page(
     digests = {key: digest for key, digest in rows if digest}
     for key in keys if len(digests) < len(keys) else ():
         if key not in digests:
-            trees.check_later(key, objects.get(key))
+            trees.recheck_entry_if_stale(key, objects.get(key))
     dropped = objects.drop(digests, on_done)
-    rest = Range(next_storage_key(found[-1]), storage_keys.stop) if found else None
+    rest = StorageKeyRange(next_storage_key(found[-1]), storage_keys.stop) if found else None
     return DroppedPage(dropped, len(found) - dropped, rest)

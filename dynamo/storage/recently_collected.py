@@ -28,7 +28,7 @@ KEPT_MAX: Final = 2**14
 """The most collected tombstones to remember. They take 3 MB."""
 
 
-class RecentlyCollected:
+class RecentlyCollectedTombstones:
     """The tombstones that were collected last. Keys and states are encoded."""
 
     def __init__(self) -> None:

@@ -62,7 +62,7 @@ def storage_key_of(prefix: bytes, key: bytes) -> bytes:
     return storage_key[:CUT_BYTES] + digest
 
 
-def after_prefix(prefix: bytes) -> bytes | None:
+def prefix_range_end(prefix: bytes) -> bytes | None:
     """The end of the range of storage keys that begin with `prefix`; None: the end of the table."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
@@ -73,7 +73,7 @@ def next_storage_key(storage_key: bytes) -> bytes:
     return (
         storage_key + b"\0"
         if len(storage_key) < KEY_BYTES_MAX
-        else after_prefix(storage_key) or storage_key
+        else prefix_range_end(storage_key) or storage_key
     )
 
 

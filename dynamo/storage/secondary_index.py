@@ -20,7 +20,7 @@ import msgspec
 
 from dynamo.core.encoding.codec import index_entries
 from dynamo.core.ids import generation_prefix
-from dynamo.core.queries.rows import row_start
+from dynamo.core.queries.rows import encode_term_prefix
 from dynamo.storage.derived_tables import UNREAD, ObjectChange, OnQueued
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
 from dynamo.storage.records import storage_key_of
@@ -169,7 +169,7 @@ class SecondaryIndex:
             )
         self._engine.commit(batch, on_done)
 
-    def remove_surplus(self, storage_keys: Iterable[bytes]) -> None:
+    def remove_stale_entries(self, storage_keys: Iterable[bytes]) -> None:
         """Remove index entries that match no object. Their objects must have no pending change.
 
         Raises:
@@ -203,7 +203,7 @@ def _storage_keys(key: bytes, entries: Sequence[tuple[bytes, bytes]]) -> list[by
     return [
         storage_key_of(field_prefix(bucket, field), start + name)
         for field, term in entries
-        if (start := row_start(field, term))
+        if (start := encode_term_prefix(field, term))
     ]
 
 

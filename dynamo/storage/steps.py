@@ -30,7 +30,7 @@ RESTARTS_MAX: Final = 256
 """After this many restarts a read blocks on the disk: its pages may be evicted as they arrive."""
 
 WASTED_S_MAX: Final = 0.5
-"""`StepRunner.run` blocks on the disk once its abandoned attempts took this much CPU time.
+"""An awaited step blocks on the disk once its abandoned attempts took this much CPU time.
 
 A long script may miss one chunk after another, and would repeat all its work for each.
 """
@@ -102,7 +102,7 @@ class _Restart:
             self._loop.call_soon(start)
 
 
-class StepRunner:
+class RestartableReadRunner:
     """Runs *steps*: functions that read from an engine, and restart after a page cache miss.
 
     Attributes:
@@ -135,7 +135,7 @@ class StepRunner:
                 break
         return step(*args, **named)
 
-    async def take_items(self, items: Iterator[_T], count: int = sys.maxsize) -> list[_T]:
+    async def read_items(self, items: Iterator[_T], count: int = sys.maxsize) -> list[_T]:
         """Take up to `count` items from an iterator that reads the store, retrying cache misses.
 
         It must not be a generator, which a `PageMiss` would end.

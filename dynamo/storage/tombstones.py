@@ -26,7 +26,12 @@ from dynamo.core.chunks.heads import bytes_with_chunks
 from dynamo.core.objects.dead_keys import death_ms
 from dynamo.storage.derived_tables import UNREAD, ObjectChange, OnQueued
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
-from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, storage_key_of
+from dynamo.storage.records import (
+    PARTITION_BYTES,
+    partition_prefix,
+    prefix_range_end,
+    storage_key_of,
+)
 from dynamo.storage.tables import KeyRange, Table
 
 _TIME_BYTES = 8
@@ -50,7 +55,7 @@ class Tombstone(NamedTuple):
 _Row = tuple[bytes, bytes]
 
 
-class DuePage(NamedTuple):
+class DueEntriesPage(NamedTuple):
     """A page of entries that are due: their raw rows, the number scanned, and the page's cursor."""
 
     rows: list[_Row]
@@ -115,7 +120,7 @@ class DeadKeyList:
         return None if entry is None else self._decoded(storage_key, entry)
 
     def partitions(self) -> Iterator[int]:
-        """The partitions that have entries, in order, read lazily (`StepRunner.take_items`).
+        """The partitions that have entries, in order, read lazily, for `read_items` in `steps.py`.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -126,7 +131,7 @@ class DeadKeyList:
             nonlocal start
             if start is None or not (rows := self._engine.scan(self._table, start, None, 1)):
                 return None
-            start = after_prefix(prefix := rows[0][0][:PARTITION_BYTES])
+            start = prefix_range_end(prefix := rows[0][0][:PARTITION_BYTES])
             return int.from_bytes(prefix, "big")
 
         return iter(next_partition, None)
@@ -154,14 +159,14 @@ class DeadKeyList:
         rows, end = self._rows(partition, after, limit)
         return [*filter(None, starmap(self._decoded, rows))], end
 
-    def due_page(self, partition: int, after: bytes, limit: int, now_ms: int) -> DuePage:
+    def due_page(self, partition: int, after: bytes, limit: int, now_ms: int) -> DueEntriesPage:
         """Like `page`, but only the entries that are due. Every entry read lowers `earliest_ms`."""
         (rows, end), later = self._rows(partition, after, limit), _time(max(now_ms, 0) + 1)
         if rows:
             self.earliest_ms = min(self.earliest_ms, _earliest_ms(rows))
-        return DuePage([row for row in rows if row[1] < later], len(rows), end)
+        return DueEntriesPage([row for row in rows if row[1] < later], len(rows), end)
 
-    def keys_in(self, page: DuePage) -> dict[bytes, bytes]:
+    def keys_in(self, page: DueEntriesPage) -> dict[bytes, bytes]:
         """The keys of a page by their storage keys, without those of damaged entries."""
         keys = {storage_key: storage_key[PARTITION_BYTES:] for storage_key, _ in page.rows}
         if KEY_BYTES_MAX in map(len, keys):
@@ -170,7 +175,7 @@ class DeadKeyList:
 
     def _rows(self, partition: int, after: bytes, limit: int) -> tuple[list[_Row], bytes]:
         prefix = partition_prefix(partition)
-        stop = after_prefix(prefix)
+        stop = prefix_range_end(prefix)
         rows = self._engine.scan(self._table, after or prefix, stop, limit + 2)
         if rows and rows[0][0] == after:
             del rows[0]
@@ -184,7 +189,7 @@ class DeadKeyList:
         """
         self._engine.commit([self.delete_operation(key)], on_done)
 
-    def is_entry_for(self, at_ms: int) -> bool:
+    def is_list_for_death_time(self, at_ms: int) -> bool:
         """Whether a state that expires at this time (0: a tombstone) belongs in this list."""
         return (at_ms > 0) is (self._table is Table.EXPIRIES)
 

@@ -20,9 +20,9 @@ from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, Operation, P
 from dynamo.storage.records import (
     CUT_BYTES,
     PARTITION_BYTES,
-    after_prefix,
     next_storage_key,
     partition_prefix,
+    prefix_range_end,
     seal,
     storage_key_of,
     unseal,
@@ -81,7 +81,7 @@ class TreeIndex:
 
     def storage_key(self, key: bytes) -> bytes:
         """The storage key of a key's entry; listings are in the order of storage keys."""
-        return storage_key_in(self._partition_of(key), position_of(key), key)
+        return entry_storage_key(self._partition_of(key), position_of(key), key)
 
     def page(
         self, partition: int, after: bytes, limit: int, bytes_max: int = sys.maxsize
@@ -98,7 +98,7 @@ class TreeIndex:
             StorageError: the disk cannot be read.
         """
         prefix = partition_prefix(partition)
-        entries, more = self._scan(after or prefix, after_prefix(prefix), limit)
+        entries, more = self._scan(after or prefix, prefix_range_end(prefix), limit)
         for count, entry in enumerate(entries[:-1] if bytes_max < sys.maxsize else (), 1):
             if (bytes_max := bytes_max - len(entry.key or b"")) < 0:
                 return entries[:count], True
@@ -113,7 +113,7 @@ class TreeIndex:
             StorageError: the disk cannot be read.
         """
         start = max(partition_prefix(partition) + first.to_bytes(_POSITION_BYTES, "big"), after)
-        stop = after_prefix(partition_prefix(partition) + last.to_bytes(_POSITION_BYTES, "big"))
+        stop = prefix_range_end(partition_prefix(partition) + last.to_bytes(_POSITION_BYTES, "big"))
         if stop is not None and start >= stop:
             return [], False
         return self._scan(start, stop, limit)
@@ -146,7 +146,7 @@ class TreeIndex:
         """
         if not keys:
             return []
-        stop = after_prefix(self.storage_key(keys[-1])[:_PREFIX_BYTES])
+        stop = prefix_range_end(self.storage_key(keys[-1])[:_PREFIX_BYTES])
         near: dict[bytes, int] = {}
         for storage_key, record in self._rows(self.storage_key(keys[0]), stop, 2 * len(keys)):
             try:
@@ -162,7 +162,7 @@ class TreeIndex:
 
     def digests_in(self, partition: int, keys: Sequence[bytes]) -> list[int]:
         """As `digests`, for keys of one partition in any order."""
-        storage_keys = [storage_key_in(partition, position_of(key), key) for key in keys]
+        storage_keys = [entry_storage_key(partition, position_of(key), key) for key in keys]
         records = self._engine.get_all(_TABLE, storage_keys)
         if self.journal.is_on:
             both = zip(map(self.journal.record_at, storage_keys), records, strict=True)
@@ -189,7 +189,7 @@ class TreeIndex:
         """As `Engine.scan`. With a journal it ends with the partition of `start`."""
         if not self.journal.is_on:
             return self._engine.scan(_TABLE, start, stop, limit)
-        stop = min(filter(None, (stop, after_prefix(start[:PARTITION_BYTES]))), default=None)
+        stop = min(filter(None, (stop, prefix_range_end(start[:PARTITION_BYTES]))), default=None)
         found: list[tuple[bytes, bytes]] = []
         while len(found) < limit:
             stored = dict(self._engine.scan(_TABLE, start, stop, limit))
@@ -210,7 +210,7 @@ class TreeIndex:
         return entries[:limit], len(entries) > limit
 
 
-def storage_key_in(partition: int, position: int, key: bytes) -> bytes:
+def entry_storage_key(partition: int, position: int, key: bytes) -> bytes:
     """The storage key of the entry of a key that has this partition and position."""
     prefix = _prefix(partition, position)
     return prefix + key if len(key) < CUT_BYTES else storage_key_of(prefix, key)

@@ -126,7 +126,7 @@ class TreeJournal:
         for storage_key, record in self._rows_from(expected):
             self.is_on = True
             self.new_bytes += len(record) + _ROW_BYTES
-            if (changes := changes_in(storage_key, record)) is None:
+            if (changes := decode_journal_row(storage_key, record)) is None:
                 self.is_damaged = True
                 continue
             if (number := int.from_bytes(storage_key[len(PREFIX) :])) != expected:
@@ -160,7 +160,7 @@ class TreeJournal:
             except KeyError:
                 sections[storage_key[:_SECTION_BYTES]] = {storage_key: record}
 
-    def forget_stored(self, stored: Sequence[Operation]) -> None:
+    def forget_stored_entries(self, stored: Sequence[Operation]) -> None:
         """Forget the entries that these operations have stored, unless they have changed since."""
         for row in stored:
             section = self._sections.get(prefix := row.key[:_SECTION_BYTES], {})
@@ -197,12 +197,12 @@ class TreeJournal:
 
         If a row is damaged, returns the storage keys of all entries in memory instead.
         """
-        found = [changes_in(*row) for row in rows]
+        found = [decode_journal_row(*row) for row in rows]
         if None in found:
             return [key for section in self._sections.values() for key in section]
         return sorted({change[0] for changes in found for change in changes or ()})
 
-    def index_rows(self, storage_keys: Sequence[bytes]) -> list[Operation]:
+    def index_write_operations(self, storage_keys: Sequence[bytes]) -> list[Operation]:
         """The operations that write these entries to the index, skipping any not in memory."""
         return [
             DeleteRow(Table.TREES, key) if record is None else PutRow(Table.TREES, key, record)
@@ -216,7 +216,7 @@ def row_key(number: int) -> bytes:
     return PREFIX + number.to_bytes(_NUMBER_BYTES)
 
 
-def changes_in(storage_key: bytes, record: bytes) -> list[IndexChange] | None:
+def decode_journal_row(storage_key: bytes, record: bytes) -> list[IndexChange] | None:
     """The index changes in a journal row; None if it is damaged."""
     try:
         return _decode(unseal(storage_key, 0, record)[1])

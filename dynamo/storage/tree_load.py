@@ -24,7 +24,7 @@ Toggle = Callable[[PartitionTrees, bytes, int, int, int], None]
 """Updates a key in hash trees. Arguments: trees, key, position, old XOR new digest, new digest."""
 
 
-class TreeLoad:
+class PartitionTreeBuilder:
     """Builds one partition's hash trees from the index, page by page. Keys are encoded.
 
     Attributes:

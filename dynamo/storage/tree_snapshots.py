@@ -17,7 +17,7 @@ from dynamo.core.merkle import HashTree
 from dynamo.errors import Corrupted
 from dynamo.storage.bucket_ns import BucketReplicaCounts
 from dynamo.storage.engine import TREES_PREFIX, Engine, PutRow
-from dynamo.storage.records import after_prefix, partition_prefix, seal, unseal
+from dynamo.storage.records import partition_prefix, prefix_range_end, seal, unseal
 from dynamo.storage.tables import Table
 from dynamo.storage.tree_journal import IndexChange, TreeJournal
 
@@ -83,7 +83,7 @@ class SnapshotHeader(msgspec.Struct, array_like=True):
     n_vals_hash: bytes | None
 
 
-class StoredTrees:
+class TreeSnapshotTracker:
     """Reads the hash tree snapshots at startup, and tracks which of them need rewriting.
 
     Attributes:
@@ -136,7 +136,7 @@ class StoredTrees:
         """Whether a restart could restore this partition's hash trees from its snapshot."""
         return partition in self._with_trees and self.numbers[partition] >= self._journal.valid_from
 
-    def renew_later(self, partition: int) -> None:
+    def mark_snapshot_stale(self, partition: int) -> None:
         """Count a partition's snapshot as invalid until the next is stored."""
         self._with_trees.discard(partition)
 
@@ -146,7 +146,7 @@ class StoredTrees:
         n_by_bucket = {} if self._ns.is_partial else self._ns.by_bucket
         return SnapshotHeader(self._journal.valid_from, self.shared, n_by_bucket, n_vals_hash)
 
-    def note_stored(self, snapshots: Mapping[int, TreeSnapshot]) -> None:
+    def note_snapshots_stored(self, snapshots: Mapping[int, TreeSnapshot]) -> None:
         """Note that the snapshots of some partitions are durable."""
         self._with_trees -= snapshots.keys()
         for partition, snapshot in snapshots.items():
@@ -174,7 +174,7 @@ def put_operation_for(storage_key: bytes, content: TreeSnapshot | SnapshotHeader
 
 def _read_snapshots(engine: Engine, partitions: int) -> list[TreeSnapshot]:
     """Each partition's snapshot, or an empty one. Raises `StorageError`."""
-    records = dict(engine.scan(Table.META, PREFIX, after_prefix(PREFIX), partitions))
+    records = dict(engine.scan(Table.META, PREFIX, prefix_range_end(PREFIX), partitions))
     empty = TreeSnapshot()
     return [
         (records and _decoded(key := snapshot_key(p), records.get(key), TreeSnapshot)) or empty

@@ -26,12 +26,12 @@ from dynamo.storage.tree_index import (
     TreeIndex,
     digest_in,
     entry_operation,
+    entry_storage_key,
     split_storage_key,
     state_digest,
-    storage_key_in,
 )
-from dynamo.storage.tree_load import TreeLoad
-from dynamo.storage.tree_snapshots import PartitionTrees, StoredTrees
+from dynamo.storage.tree_load import PartitionTreeBuilder
+from dynamo.storage.tree_snapshots import PartitionTrees, TreeSnapshotTracker
 
 COMPLETE_MARK = b"trees"
 _COMPLETE_VERSION = b"1"
@@ -92,9 +92,9 @@ class MerkleTrees:
         self._leaves = leaf_count_of(partitions)
         self.index = TreeIndex(engine, partition_of)
         self._journal = self.index.journal
-        self.stored = StoredTrees(engine, partitions, self._journal, self._ns, n_vals_hash)
+        self.stored = TreeSnapshotTracker(engine, partitions, self._journal, self._ns, n_vals_hash)
         self._loaded: dict[int, PartitionTrees] = {}
-        self._loads: dict[int, TreeLoad] = {}
+        self._loads: dict[int, PartitionTreeBuilder] = {}
         self._suspects: dict[int, dict[bytes, None]] = {}
         self._changes = 0
         self.mended = 0
@@ -129,7 +129,7 @@ class MerkleTrees:
             toggled = digest
             if change.before:
                 toggled ^= change.before_digest or state_digest(key, change.before)
-            storage_key = storage_key_in(partition, position, key)
+            storage_key = entry_storage_key(partition, position, key)
             entries.append(entry_operation(storage_key, key, digest))
             toggles.append((key, partition, position, storage_key, toggled, digest))
         if not self._journal.is_on:
@@ -229,7 +229,7 @@ class MerkleTrees:
         The trees of a partition that is loaded stay in use, and are replaced if they prove wrong.
         """
         for partition in partitions:
-            self._loads[partition] = TreeLoad(self.index, partition, self._toggle)
+            self._loads[partition] = PartitionTreeBuilder(self.index, partition, self._toggle)
 
     def call_when_durable(self, on_done: OnCommit) -> None:
         """Call `on_done` once all that was queued before is durable.
@@ -252,7 +252,7 @@ class MerkleTrees:
             if load.read_page(limit):
                 return True
         except Corrupted:
-            self.recheck([partition])
+            self.recheck_partitions([partition])
         else:
             self._end_load(partition, self._loads.pop(partition).trees)
         return False
@@ -263,7 +263,7 @@ class MerkleTrees:
             self.mended += 1
             self.unload([partition])
         self._loaded.setdefault(partition, built)
-        self.stored.renew_later(partition)
+        self.stored.mark_snapshot_stale(partition)
         self.on_checkpoint_due()
 
     # -- what is wrong on disk --------------------------------------------------------------------
@@ -304,7 +304,7 @@ class MerkleTrees:
         suspects, self._suspects = self._suspects, {}
         return {partition: _keys_at(storage_keys) for partition, storage_keys in suspects.items()}
 
-    def check_later(self, key: bytes, state: bytes | None) -> None:
+    def recheck_entry_if_stale(self, key: bytes, state: bytes | None) -> None:
         """Schedule a recheck of a key's entry, unless it matches this durable state.
 
         Raises:
@@ -313,7 +313,7 @@ class MerkleTrees:
         if not self.index.is_up_to_date(key, state):
             self.mark_suspect(partition_prefix(self._partition_of(key)) + key)
 
-    def recheck(self, partitions: Iterable[int]) -> None:
+    def recheck_partitions(self, partitions: Iterable[int]) -> None:
         """Schedule a check of all index entries of these partitions."""
         for partition in partitions:
             self.mark_suspect(partition_prefix(partition))

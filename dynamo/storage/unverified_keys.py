@@ -15,7 +15,7 @@ from typing import Final
 
 from dynamo.storage.derived_tables import ObjectChange
 from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow
-from dynamo.storage.records import after_prefix
+from dynamo.storage.records import prefix_range_end
 from dynamo.storage.tables import Table
 
 _PREFIX: Final = b"unverified/"
@@ -35,7 +35,7 @@ class UnverifiedKeys:
     def __init__(self, engine: Engine, is_lost: Callable[[bytes], bool]) -> None:
         self._engine = engine
         self._is_lost = is_lost
-        rows = engine.scan(Table.META, _PREFIX, after_prefix(_PREFIX), sys.maxsize)
+        rows = engine.scan(Table.META, _PREFIX, prefix_range_end(_PREFIX), sys.maxsize)
         self.keys = {key: 0 for row, key in rows if row == _meta_row_key(key)}
         self.added = asyncio.Event()
         self.may_persist: Callable[[], bool] = lambda: True

@@ -87,7 +87,7 @@ def validate_quorum(ctx: click.Context, param: click.Parameter, given: str | Non
     raise click.BadParameter(f"{given!r} is neither a number nor one, quorum, all or default.")
 
 
-def node_list(given: Sequence[str]) -> list[str]:
+def parse_node_urls(given: Sequence[str]) -> list[str]:
     """The URLs in an option that may be repeated and may contain commas.
 
     A name such as `n3` means that node of the local cluster if there is one, and otherwise a host
@@ -151,48 +151,48 @@ def _node_urls(ctx: click.Context, param: click.Parameter, given: Sequence[str])
     if source is ParameterSource.DEFAULT:
         return _default_urls()
     if source is not ParameterSource.ENVIRONMENT:
-        return node_list(given)
+        return parse_node_urls(given)
     try:
-        urls = ctx.meta[NODES_VARIABLE] = node_list(given)
+        urls = ctx.meta[NODES_VARIABLE] = parse_node_urls(given)
     except click.BadParameter as error:
         error.param_hint = NODES_VARIABLE
         raise
     return urls
 
 
-def is_error_about_variable(ctx: click.Context, message: str) -> bool:
+def is_error_about_env_url(ctx: click.Context, message: str) -> bool:
     """Whether an error is about a URL from the environment, which users may have forgotten."""
     return any(url in message for url in ctx.meta.get(NODES_VARIABLE, ()))
 
 
-def credentials() -> CredentialOptions:
+def credential_options() -> CredentialOptions:
     """The login and CA options on the command line. Missing ones come from the environment."""
     ctx = click.get_current_context(silent=True)
     given: CredentialOptions = ctx.meta.get(_CREDENTIALS, {}) if ctx else {}
     return given
 
 
-def repeated_options() -> list[str]:
+def connection_options() -> list[str]:
     """This command's connection options, to repeat in a suggested command. Never a password."""
     ctx = click.get_current_context(silent=True)
     words: list[str] = ctx.meta.get(_TYPED, []) if ctx else []
     return words
 
 
-def command_line(*arguments: str) -> str:
+def suggested_command_line(*arguments: str) -> str:
     """A `dynamo` command line for the user to paste, with the current connection options."""
-    return shlex.join(["dynamo", *arguments, *repeated_options()])
+    return shlex.join(["dynamo", *arguments, *connection_options()])
 
 
 class RepeatableCommand(click.Command):
-    """A command that keeps its arguments for `repeated_command`."""
+    """A command that keeps its arguments for `current_command_with_option`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.meta[_ARGUMENTS_META_KEY] = [*args]
         return super().parse_args(ctx, args)
 
 
-def repeated_command(option: str) -> str:
+def current_command_with_option(option: str) -> str:
     """The current `RepeatableCommand` with one more option, to be pasted into a shell."""
     ctx = click.get_current_context()
     return shlex.join(["dynamo", str(ctx.command.name), option, *ctx.meta[_ARGUMENTS_META_KEY]])
@@ -201,9 +201,9 @@ def repeated_command(option: str) -> str:
 def with_connection_options(advice: str) -> str:
     """Add the current connection options to each `dynamo` command that `advice` quotes.
 
-    The advice may also come from a node. See `repeated_options`.
+    The advice may also come from a node. See `connection_options`.
     """
-    options = shlex.join(repeated_options())
+    options = shlex.join(connection_options())
     return (
         _QUOTED_COMMAND.sub(lambda found: f"`{found[1]} {options}`", advice) if options else advice
     )
@@ -245,7 +245,10 @@ _CREDENTIAL_HELP = {
 
 
 def with_node_options(command: _F, *, several: str = "are tried in turn") -> _F:
-    """Add `--node` and the login options. The command gets `urls`, and calls `credentials`."""
+    """Add `--node` and the login options.
+
+    The command gets `urls`, and calls `credential_options`.
+    """
     for flag, text in reversed(_CREDENTIAL_HELP.items()):
         is_name = flag == "--user"
         command = click.option(

@@ -83,7 +83,9 @@ class Authority:
 
     def hosts_of(self, node: str) -> list[str]:
         """The hosts in the certificate that a node has here, besides loopback."""
-        return [host for host in hosts_in(self._directory / node) if host not in LOOPBACK]
+        return [
+            host for host in hosts_in_certificate(self._directory / node) if host not in LOOPBACK
+        ]
 
     def issue(self, node: str, hosts: Sequence[str], processes: int = 1) -> datetime:
         """Write a new key and certificate for a node that clients reach at these hosts.
@@ -101,7 +103,7 @@ class Authority:
 
     def _issue(self, node: str, hosts: Sequence[str], home: Path) -> datetime:
         key = _new_key()
-        names = [*map(host_name, dict.fromkeys([*hosts, *LOOPBACK]))]
+        names = [*map(subject_alt_name_of, dict.fromkeys([*hosts, *LOOPBACK]))]
         uri = x509.UniformResourceIdentifier(node_uri(self.cluster, node))
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         certificate = (
@@ -167,7 +169,7 @@ class Authority:
         )
 
 
-def hosts_in(certs_dir: Path) -> list[str]:
+def hosts_in_certificate(certs_dir: Path) -> list[str]:
     """The hosts in a node's certificate; empty without a certificate. Raises like `Authority`."""
     path = certs_dir / NODE_FILE
     if not path.exists():
@@ -180,7 +182,7 @@ def hosts_in(certs_dir: Path) -> list[str]:
     ]
 
 
-def host_name(host: str) -> x509.GeneralName:
+def subject_alt_name_of(host: str) -> x509.GeneralName:
     """A host as a subject alternative name of a certificate: an IP address or a DNS name.
 
     Raises:

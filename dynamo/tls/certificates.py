@@ -15,7 +15,7 @@ from typing import Final
 from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import ConfigError
 from dynamo.settings.schema import NodeConfig
-from dynamo.tls.contexts import RENEW, TlsContexts, files_of, read_contexts
+from dynamo.tls.contexts import RENEW, TlsContexts, certificate_files_of, read_contexts
 from dynamo.tls.names import node_uri
 
 log = logging.getLogger(__name__)
@@ -48,7 +48,7 @@ class Certificates:
         self._uri = node_uri(cluster, config.node_id)
         self._wall_ms = wall_ms
         self._seen_file_stamps = self._file_stamps()
-        self.contexts = read_contexts(files_of(config), self._uri)
+        self.contexts = read_contexts(certificate_files_of(config), self._uri)
         self._are_files_refused = False
         self._warned_at_s: dict[tuple[str, str], float] = {}
 
@@ -106,7 +106,7 @@ class Certificates:
         self._warn_of_expiry()
 
     def _read_new_contexts(self) -> TlsContexts:
-        contexts = read_contexts(files_of(self._config), self._uri)
+        contexts = read_contexts(certificate_files_of(self._config), self._uri)
         for setting, new in contexts.shown.items():
             old = self.contexts.shown[setting]
             if (lapse := new.why_invalid(self._now_s)) and not old.why_invalid(self._now_s):
@@ -135,7 +135,7 @@ class Certificates:
 
     def _file_stamps(self) -> list[object]:
         stamps: list[object] = []
-        for path in filter(None, chain(*files_of(self._config).values())):
+        for path in filter(None, chain(*certificate_files_of(self._config).values())):
             with suppress(OSError):
                 found = path.stat()
                 stamps.append((path, found.st_ino, found.st_mtime_ns, found.st_ctime_ns))

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from dynamo.errors import ConfigError
 from dynamo.settings.schema import NodeConfig
-from dynamo.tls.names import CA_FILE, NODE_FILE, uri_in
+from dynamo.tls.names import CA_FILE, NODE_FILE, node_uri_in_certificate
 
 RENEW: Final = "`dynamo cert create` makes and renews certificates"
 
@@ -74,7 +74,7 @@ class TlsContexts(NamedTuple):
     of_regions: tuple[ssl.SSLContext, ...] = ()
 
 
-def files_of(config: NodeConfig) -> dict[str, CertificateFiles]:
+def certificate_files_of(config: NodeConfig) -> dict[str, CertificateFiles]:
     """A node's certificate files by setting name. Clients get the last entry's certificate."""
     found = {}
     if config.certs_dir:
@@ -91,7 +91,9 @@ def files_of(config: NodeConfig) -> dict[str, CertificateFiles]:
 
 
 def read_contexts(named: Mapping[str, CertificateFiles], uri: str) -> TlsContexts:
-    """Build TLS contexts from the result of `files_of`. `uri` is the node's certificate name.
+    """Build TLS contexts from the result of `certificate_files_of`.
+
+    `uri` is the node's certificate name.
 
     Raises:
         ConfigError: the files are not usable.
@@ -134,7 +136,7 @@ def _peer_contexts(files: CertificateFiles, uri: str) -> tuple[ssl.SSLContext, s
     server, client = (_mutual_context(files, is_server=one) for one in (True, False))
     for context in (server, client):
         context.load_verify_locations(files.authority)
-    if (proven := uri_in(_presented_in_handshake(client, server))) != uri:
+    if (proven := node_uri_in_certificate(_presented_in_handshake(client, server))) != uri:
         raise ConfigError(
             f"[node] certs_dir: {files.certificate} is of {proven or 'no node'}, but this node is"
             f" {uri}; copy its own folder there. {RENEW}"

@@ -19,14 +19,14 @@ def node_uri(cluster: str, node: str) -> str:
     return f"dynamo://{quote(cluster, safe='')}/{node}"
 
 
-def uri_in(certificate: Mapping[str, Any]) -> str:
+def node_uri_in_certificate(certificate: Mapping[str, Any]) -> str:
     """The name of a node in a certificate as `ssl` shows it; "" if it has none."""
     names = certificate.get("subjectAltName", ())
     return next((name for kind, name in names if kind == "URI"), "")
 
 
-def proven_uri(transport: asyncio.BaseTransport) -> str | None:
+def verified_peer_uri(transport: asyncio.BaseTransport) -> str | None:
     """The node URI in the verified certificate of a connection's other end; None without TLS."""
     if transport.get_extra_info("ssl_object") is None:
         return None
-    return uri_in(transport.get_extra_info("peercert") or {})
+    return node_uri_in_certificate(transport.get_extra_info("peercert") or {})

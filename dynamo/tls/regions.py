@@ -14,7 +14,7 @@ from functools import lru_cache
 
 from dynamo.core.regions.region_config import AUTHORITY_CHARS_MAX, Card
 from dynamo.tls.certificates import Certificates
-from dynamo.tls.names import node_uri, proven_uri
+from dynamo.tls.names import node_uri, verified_peer_uri
 
 
 class RegionTrust:
@@ -50,7 +50,7 @@ class RegionTrust:
         """`REGION/NODE` for each region whose CA issued the peer's certificate; None if no TLS."""
         from dynamo.tls import chains  # slow to import
 
-        if (uri := proven_uri(transport)) is None:
+        if (uri := verified_peer_uri(transport)) is None:
             return None
         shown = transport.get_extra_info("ssl_object").getpeercert(binary_form=True)
         node = uri.rpartition("/")[2]
@@ -72,7 +72,7 @@ def renewed_authority(card: Card, offered: str) -> str:
 
 
 @lru_cache(maxsize=32)  # called for every status report
-def authority_until_s(authority: str) -> int | None:
+def authority_expires_at_s(authority: str) -> int | None:
     """When the last root certificate in some PEM expires, in Unix time; None if it has none."""
     from dynamo.tls import chains  # slow to import
 

@@ -15,7 +15,7 @@ from redis.sentinel import Sentinel
 from chaos.clusters.local.ports import free_base_port
 from chaos.errors import ClusterError, SettingError
 from chaos.testing.runs.failures import Crash, Hang
-from chaos.testing.runs.relay import Relay
+from chaos.testing.runs.relay import RealConnectionBridge
 from dynamo import DynamoError, QuorumError
 from tests.applications import running
 
@@ -205,7 +205,7 @@ def test_a_crash_is_a_failure_with_the_requests_before_it():
 
 
 def test_nodes_that_fail_are_not_blamed_on_the_application_which_waits_for_them(monkeypatch):
-    monkeypatch.setattr(Relay, "send_to_node", lambda *_: 1 / 0)
+    monkeypatch.setattr(RealConnectionBridge, "send_to_node", lambda *_: 1 / 0)
     with pytest.raises(ClusterError, match="ZeroDivisionError"):
         passes(lambda cluster: redis.from_url(cluster.redis_url("n1"), socket_timeout=None).ping())
 

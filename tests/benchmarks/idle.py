@@ -10,7 +10,7 @@ import sys
 from collections import Counter
 from dataclasses import replace
 
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.rpc.caller import OutgoingConnection
 from tests.benchmarks.figures import tell
 from tests.planted.replacing import replaced
@@ -34,7 +34,7 @@ def requests_at_rest(nodes, *, settle_s=20, for_s=20):
         with replaced(OutgoingConnection, "send", counting):
             await asyncio.sleep(for_s)
 
-    options = Options(nodes=nodes, seeds=nodes, partitions=256)
+    options = WorldOptions(nodes=nodes, seeds=nodes, partitions=256)
     in_world(0, replace(options, settings=replace(options.settings, redis_port=6379)), rest)
     return sent
 

@@ -18,7 +18,7 @@ from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
 from dynamo.core.datatypes.operations import AddScores, Delete, Ranks, Trim, Update
 from dynamo.core.datatypes.updates import UpdateContext, state_after_update
-from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Dot
 from dynamo.core.versioning.siblings import EMPTY
@@ -41,7 +41,7 @@ class MeasuredKey:
     def __init__(self, members):
         spool = spool_collection(scores(range(at, at + 1000)) for at in range(0, members, 1000))
         root = ContentNode((), ChunkedMembers(Kind.ZSET, spool.build_tries(Dot(FIRST, 1), 0)))
-        head = to_value(Version({FIRST: 1}, [Content(Kind.ZSET, root)], 3), 0)
+        head = encode_version(DatatypeVersion({FIRST: 1}, [Content(Kind.ZSET, root)], 3), 0)
         self.state, self.chunks = EMPTY.write(FIRST, encode_value(head), {}, 0), {}
 
         @lru_cache(2000)

@@ -214,7 +214,7 @@ async def _paced_bytes_per_s(requests_per_s, loop):
         await asyncio.sleep(max(pause_s, BUSY_PAGE_BYTES_MAX / 100e6))
 
     tasks = Tasks(tasks_max=3)
-    for job, duration_s in (pacer.step, 0), (request, 30), (copy, 300):
+    for job, duration_s in (pacer.adapt_rate_after_window, 0), (request, 30), (copy, 300):
         tasks.repeat(job, job.__name__)
         await asyncio.sleep(duration_s)
     await tasks.close()

@@ -12,14 +12,14 @@ import itertools
 import sys
 from collections import Counter
 
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.nemesis import LINKS, Nemesis, Troubles
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.visitors import LONG_S, Visitors, Visits
 
-OPTIONS = Options(
+OPTIONS = WorldOptions(
     nodes=5, clocks_ms=5000, cluster=ClusterConfig(bucket_types={"siblings": {"allow_mult": True}})
 )
 TROUBLES = Troubles(kinds=(*LINKS, "kill", "kill", "power"))

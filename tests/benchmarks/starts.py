@@ -96,7 +96,7 @@ def preload(data, keys, partitions):
                 for key in (pattern % number for number in some):
                     place = partition_prefix(partition) + key
                     writing.put(place, seal(place, key, state), db=objects)
-                    at = tree_index.storage_key_in(partition, position_of(key), key)
+                    at = tree_index.entry_storage_key(partition, position_of(key), key)
                     entry = tree_index.entry_operation(at, key, tree_index.state_digest(key, state))
                     writing.put(at, entry.value, db=index)
         store.sync(True)

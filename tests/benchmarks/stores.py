@@ -18,7 +18,7 @@ from dynamo.core.objects.dead_keys import death_ms
 from dynamo.storage.hints.hint_format import HintRow, hint_storage_key, replace_hint_operations
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix, seal, unseal
 from dynamo.storage.tables import Table
-from dynamo.storage.tree_index import entry_operation, state_digest, storage_key_in
+from dynamo.storage.tree_index import entry_operation, entry_storage_key, state_digest
 from dynamo.storage.tree_snapshots import HEADER_KEY
 from tests.unit.resp.talk import connected
 
@@ -107,7 +107,7 @@ def _rows(partition, pairs, deaths_ms):
         place = prefix + key
         objects.append((place, seal(place, key, state)))
         entry = entry_operation(
-            storage_key_in(partition, position_of(key), key), key, state_digest(key, state)
+            entry_storage_key(partition, position_of(key), key), key, state_digest(key, state)
         )
         trees.append((entry.key, entry.value))
         if at_ms := deaths_ms[state]:

@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 import pytest
 
 from dynamo.client.client import Client
-from dynamo.client.reports import members_of
+from dynamo.client.reports import fetch_member_list
 from dynamo.client.values import Context
 from dynamo.core.encoding.codec import encode_context
 from dynamo.core.ids import ACTOR_BYTES, Actor, NodeId
@@ -91,7 +91,7 @@ class Nodes:
     async def member(self, at: str, name: str) -> tuple[str, str]:
         """State and opinion of a node, as another tells them."""
         async with self.client(at) as client:
-            report = await members_of(client)
+            report = await fetch_member_list(client)
         return next((m.state, m.opinion) for m in report.members if m.node == name)
 
     async def kill(self, name: str, *, seen_by: str = "") -> None:

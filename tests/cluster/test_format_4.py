@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.client import Client
-from dynamo.client.reports import Located, members_of, parse_report
+from dynamo.client.reports import Located, fetch_member_list, parse_report
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.directory import FORMAT_VERSION
 from tests.cluster.harness import eventually, free_base_port, unpack
@@ -64,7 +64,7 @@ async def primaries_of(client):
 
 
 async def knows_removal(client):
-    states = {member.node: member.state for member in (await members_of(client)).members}
+    states = {member.node: member.state for member in (await fetch_member_list(client)).members}
     return states == {**dict.fromkeys(("n1", "n2", "n3", "n4"), "member"), "n5": "removed"}
 
 

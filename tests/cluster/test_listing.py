@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from dynamo.client.client import Client
-from dynamo.client.listing import NameStream
+from dynamo.client.listing import ListingParser
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster import RPC_PORT_OFFSET, LocalCluster
 from dynamo.local.node_process import NodeProcess
@@ -52,7 +52,7 @@ class Stream:
     def __init__(self, reader: asyncio.StreamReader) -> None:
         self.names: list[str] = []
         self._reader = reader
-        self._listing = NameStream("keys")
+        self._listing = ListingParser("keys")
 
     async def read(self, count: int = KEYS) -> None:
         """Read until so many came, or all there are."""

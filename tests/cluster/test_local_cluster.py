@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.client import Client
-from dynamo.client.reports import members_of
+from dynamo.client.reports import fetch_member_list
 from dynamo.core.ids import Address, NodeId
 from dynamo.core.receipts import decode_receipt
 from dynamo.errors import DynamoError, StartupError
@@ -41,7 +41,7 @@ async def answers(url: str) -> bool:
 
 async def opinion_of(url: str, node: NodeId) -> str:
     async with Client([url], timeout_s=2.0) as client:
-        report = await members_of(client)
+        report = await fetch_member_list(client)
     return next(member.opinion for member in report.members if member.node == node)
 
 
@@ -50,7 +50,7 @@ async def test_all_nodes_serve_and_know_each_other(cluster: LocalCluster) -> Non
     for node in cluster.nodes.values():
         assert node.state is ProcessState.SERVING
         async with Client([node.url]) as client:
-            report = await members_of(client)
+            report = await fetch_member_list(client)
         assert report.node == node.node_id
         assert [(m.node, m.state, m.opinion) for m in report.members] == [
             (n, "member", "up") for n in ("n1", "n2", "n3")
@@ -196,7 +196,7 @@ async def test_shared_settings_reach_every_node(tmp_path: Path) -> None:
     async with LocalCluster(tmp_path, nodes=2, base_port=base_port, shared=shared) as cluster:
         for node in cluster.nodes.values():
             async with Client([node.url]) as client:
-                assert (await members_of(client)).cluster == "other"
+                assert (await fetch_member_list(client)).cluster == "other"
                 properties = await client.bucket("b", bucket_type="five").properties()
             assert properties["n_val"] == 5
             assert node.config.log_format == "json"
@@ -340,7 +340,7 @@ async def test_a_wiped_node_starts_with_nothing_and_keeps_its_name(lone: LocalCl
         assert node.settings_path.exists()
         await node.restart()
         assert (await client.bucket("b").get("k")).siblings == ()
-        assert (await members_of(client)).node == N1
+        assert (await fetch_member_list(client)).node == N1
     assert node.log_path.read_text().startswith(log)
 
 

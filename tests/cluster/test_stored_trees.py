@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.clusters.real.power_cut import command_with_sync_tracking, roll_back
+from chaos.clusters.real.power_cut import command_with_sync_tracking, roll_back_unsynced_writes
 from dynamo.core.cluster.ring import Ring
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
@@ -77,7 +77,7 @@ async def test_kills_and_power_cuts_during_checkpoints_leave_the_trees_of_a_rebu
                 await eventually(lambda: len(written) > wanted, within_s=120, what="writes")  # noqa: B023
                 await node.kill()
             if crash % 2:
-                roll_back(data / "n1" / "data", copies)
+                roll_back_unsynced_writes(data / "n1" / "data", copies)
             assert await judge(node, tmp_path / "copy", n=1) == []
 
 

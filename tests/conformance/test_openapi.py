@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from jsonschema_rs import validator_for
 
-from dynamo.core.buckets.property_rules import DEFAULTS, coerce_properties, known_names
+from dynamo.core.buckets.property_rules import DEFAULTS, coerce_properties, known_property_names
 from dynamo.http.description import openapi_document
 from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.parameters import BOOLEAN_PARAMETERS, QUORUM_PARAMETERS
@@ -80,7 +80,7 @@ def test_every_parameter_that_is_read_is_described_where_objects_are(name: str) 
 
 def test_every_property_that_is_known_is_described() -> None:
     for schema in ("Properties", "PropertyChanges"):
-        assert set(SCHEMAS[schema]["properties"]) - {"name"} == known_names()
+        assert set(SCHEMAS[schema]["properties"]) - {"name"} == known_property_names()
 
 
 # -- sound ---------------------------------------------------------------------------------------
@@ -147,7 +147,7 @@ _VALUES = st.one_of(
     st.lists(st.integers(), max_size=2),
 )
 _CHECKED = sorted(
-    name for name in known_names() if coerce_properties({name: object()})[1]
+    name for name in known_property_names() if coerce_properties({name: object()})[1]
 )  # what refuses an object refuses something
 
 

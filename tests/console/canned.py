@@ -5,9 +5,9 @@ import math
 import msgspec
 
 from dynamo.core.rebalancing.report import Majority, Move, MoveBlocker, MoveStatus
-from dynamo.core.reports.history import Event, History, Step
+from dynamo.core.reports.history import Event, History, IntervalStats
 from dynamo.core.reports.local_copies import KeptHints
-from dynamo.core.reports.node_health import Latencies, Moving
+from dynamo.core.reports.node_health import Latencies, MoveSummary
 from dynamo.core.reports.partitions import Partitions
 from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus, SlowKey
 from dynamo.core.reports.verdict import Health, judge_health
@@ -30,7 +30,7 @@ def vitals(number):
 def history():
     """With pauses without requests, and events close together."""
     steps = [
-        Step(
+        IntervalStats(
             at_ms=NOW_MS - (60 - at) * STEP_MS,
             gets_s=busy * (9000 + 900 * math.sin(at / 5)),
             puts_s=busy * 4000,
@@ -80,7 +80,7 @@ async def thirty_nodes(tab, **how):
 
 def of_thirty_nodes(*, per_machine=1, down=("n17",)):
     """The reports by their paths below `/admin/`."""
-    moving = Moving(partitions=20, waits={"n17": "does not answer"})
+    moving = MoveSummary(partitions=20, waits={"n17": "does not answer"})
     of_nodes = {f"n{number}": vitals(number) for number in range(1, 31)}
     of_nodes["n23"] |= {"room_bytes": 10**8, "is_unprotected": True}
     # Neighbours share partitions, so they are on different machines.

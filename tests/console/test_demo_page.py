@@ -14,7 +14,7 @@ from playwright.async_api import expect
 from chaos.checkers.predictions.availability import (
     READ,
     RequestTarget,
-    predicted_percent,
+    predicted_answered_percent,
     reachability_except,
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
@@ -150,7 +150,7 @@ async def test_consistent_and_strict_clients_are_refused_as_predicted_and_sloppy
     )
     for index, side in enumerate(SIDES):
         asked = {RequestTarget(("", one.key), node): 1 for one in placements for node in side}
-        predicted = 100 - predicted_percent(asked, placements, mode, READ, reaches)
+        predicted = 100 - predicted_answered_percent(asked, placements, mode, READ, reaches)
         assert 5 < predicted < 95
         for kind in ("strict", "consistent"):
             figures = await tab.page.locator(f".side-{index} .{kind} b").all_inner_texts()

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.cluster.ring import ring_of
 from dynamo.core.ids import NodeId, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.simulation
 SETTINGS = NodeConfig(
     node_id=NodeId("any"), data_dir=Path("any"), read_repair=False, anti_entropy=False
 )
-FIVE = Options(nodes=5, settings=SETTINGS)
+FIVE = WorldOptions(nodes=5, settings=SETTINGS)
 
 K = key_of("k")
 NOTICED_S = 3.0

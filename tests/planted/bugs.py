@@ -32,7 +32,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.node.repair import handoff
-from dynamo.node.replica.batches import BatchAnswers
+from dynamo.node.replica.batches import BatchRequestHandler
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.reads import read_repair
@@ -46,7 +46,7 @@ from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from tests.planted.cluster_bugs import CLUSTER_BUGS
 from tests.planted.data_bugs import DATA_BUGS
@@ -89,7 +89,7 @@ def acknowledges_before_commit() -> Iterator[None]:
 
     with (
         replaced(Replica, "put", wrong_put),
-        replaced(BatchAnswers, "put", wrong_put),
+        replaced(BatchRequestHandler, "put", wrong_put),
         replaced(ObjectStore, "write_batch", wrong_write),
         replaced(LmdbEngine, "_write", slow_disk),
     ):
@@ -102,7 +102,7 @@ def keeps_hints_in_memory() -> Iterator[None]:
 
     def wrong(right: Wrong) -> Wrong:
         def init(hints: HintStore, _engine: object, *args: Any, **options: Any) -> None:
-            right(hints, MemoryEngine(Disk()), *args, **options)
+            right(hints, MemoryEngine(SimulatedDisk()), *args, **options)
 
         return init
 
@@ -205,7 +205,7 @@ def collects_tombstones_early() -> Iterator[None]:
 
         return step
 
-    with replaced(TombstoneCollector, "step", wrong):
+    with replaced(TombstoneCollector, "scan_and_sleep", wrong):
         yield
 
 
@@ -345,7 +345,10 @@ def last_write_ignores_contexts() -> Iterator[None]:
 
         return against
 
-    with replaced(conflicts, "apply_policy", wrong), replaced(minting, "apply_policy", wrong):
+    with (
+        replaced(conflicts, "apply_conflict_policy", wrong),
+        replaced(minting, "apply_conflict_policy", wrong),
+    ):
         yield
 
 

@@ -7,7 +7,7 @@ from dynamo.core.versioning.siblings import Siblings
 from dynamo.node.extensions.chunks import answers
 from dynamo.storage.chunks import store
 from dynamo.storage.chunks.cache import ChunkCache
-from dynamo.storage.chunks.key_chunks import KeyChunks, Pin
+from dynamo.storage.chunks.key_chunks import ChunkPin, KeyChunks
 from dynamo.storage.chunks.walks import TrieSet, TrieWalk
 from tests.planted.replacing import replaced
 
@@ -34,7 +34,9 @@ def trusts_a_stored_chunk():
 
 def complete_too_early():
     """A pin is complete when its last chunks are queued."""
-    return replaced(Pin, "is_complete", lambda _: property(lambda pin: pin.walk.is_over))
+    return replaced(
+        ChunkPin, "is_complete", lambda _: property(lambda pin: pin.walk.has_visited_all)
+    )
 
 
 def frees_by_newest_sibling():
@@ -57,7 +59,7 @@ def frees_expired_incarnations():
 
     def wrong(right):
         def roots_of(encoded):
-            with replaced(heads, "split_head", last_only):
+            with replaced(heads, "decode_head_body", last_only):
                 return right(encoded)
 
         return roots_of
@@ -89,12 +91,12 @@ def frees_during_a_fetch():
 
         return batch_for_head
 
-    return replaced(KeyChunks, "batch_for_head", wrong)
+    return replaced(KeyChunks, "plan_batch_for_roots", wrong)
 
 
 def sweeps_during_a_fetch():
     """A sweep spares heads only."""
-    return replaced(KeyChunks, "needed_roots", _without_pins)
+    return replaced(KeyChunks, "tries_to_keep", _without_pins)
 
 
 def sweeps_by_durable_head():
@@ -104,7 +106,7 @@ def sweeps_by_durable_head():
         pinned = [root for roots in it.pins for root in roots]
         return TrieSet(it.load, it._table.durable_roots(it.storage_key), pinned)
 
-    return replaced(KeyChunks, "needed_roots", lambda _: needed)
+    return replaced(KeyChunks, "tries_to_keep", lambda _: needed)
 
 
 def builds_on_newest_head():
@@ -136,7 +138,7 @@ def forgets_an_ended_pin():
 
 def sends_only_what_is_asked():
     """No chunks go ahead of a head, so each write takes a round trip for each level."""
-    return replaced(ChunkCache, "take_unsent", lambda _: lambda *_: [])
+    return replaced(ChunkCache, "take_unsent_chunks", lambda _: lambda *_: [])
 
 
 def source_pins_nothing():

@@ -17,14 +17,14 @@ from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import ConditionFailed
-from dynamo.node.anti_entropy.comparison import TreeAnswers
+from dynamo.node.anti_entropy.comparison import HashTreeRequestHandler
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.reads.latencies import PeerLatencies
 from dynamo.node.requests.writes import write_batches
 from dynamo.node.requests.writes.version_generator import PutChange
-from dynamo.node.requests.writes.write import Write
+from dynamo.node.requests.writes.write import SlowPathWrite
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import MISSING
 from dynamo.storage import objects
@@ -61,7 +61,7 @@ def counts_its_own_vote_twice() -> Iterator[None]:
     """A coordinator's own copy counts as the coordinator's and as a replica's."""
 
     def wrong(right: Wrong) -> Wrong:
-        def on_reply(write: Write, node: str, reply: object) -> None:
+        def on_reply(write: SlowPathWrite, node: str, reply: object) -> None:
             if node == write._ctx.me and type(reply) is Done:
                 write._tally.record_stand_in_asked("twin", node)
                 write._tally.record_success("twin")
@@ -76,7 +76,10 @@ def counts_its_own_vote_twice() -> Iterator[None]:
 
         return add
 
-    with replaced(Write, "on_reply", wrong), replaced(write_batches._SentBatch, "add", wrong_add):
+    with (
+        replaced(SlowPathWrite, "on_reply", wrong),
+        replaced(write_batches._SentBatch, "add", wrong_add),
+    ):
         yield
 
 
@@ -206,12 +209,12 @@ def never_compares_the_last_partition() -> Iterator[None]:
     """Anti-entropy goes through all partitions but one."""
 
     def wrong(right: Wrong) -> Wrong:
-        def shared_with(it: TreeAnswers, peer: Any, n: int) -> list[int]:
+        def shared_with(it: HashTreeRequestHandler, peer: Any, n: int) -> list[int]:
             return [p for p in right(it, peer, n) if p != it._view.ring.partitions - 1]
 
         return shared_with
 
-    with replaced(TreeAnswers, "common_partitions_with", wrong):
+    with replaced(HashTreeRequestHandler, "common_partitions_with", wrong):
         yield
 
 

@@ -9,7 +9,7 @@ from dynamo.client.requests import ClientRequest
 from dynamo.core import consistent_buckets
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.updates import UpdateOutcome
-from dynamo.core.encoding.codec import version_of
+from dynamo.core.encoding.codec import consistent_version_of
 from dynamo.core.ids import Dot
 from dynamo.errors import OutcomeUnknown
 from dynamo.node.extensions.coverage import dump_restorer
@@ -82,7 +82,7 @@ def versions_count_writes():
 
 def restore_keeps_version():
     """A restored value has the version with which it was dumped."""
-    return _with_versions(lambda _key, value, version: version or version_of(value))
+    return _with_versions(lambda _key, value, version: version or consistent_version_of(value))
 
 
 def refusal_is_not_final():

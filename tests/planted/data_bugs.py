@@ -7,8 +7,8 @@ from dynamo.core.encoding.codec import decode_siblings, decode_value, encode_sib
 from dynamo.core.quorums import requirements
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.node.calls import DONE
-from dynamo.node.extensions.coverage.scans import Coverage
-from dynamo.node.replica.batches import BatchAnswers
+from dynamo.node.extensions.coverage.scans import ListingContext
+from dynamo.node.replica.batches import BatchRequestHandler
 from dynamo.node.requests.reads.read_batches import ReadBatches
 from dynamo.node.streaming.orphans import OrphanCleaner
 from dynamo.storage.disk.log import log_files, logged_store
@@ -41,7 +41,7 @@ def drops_old_copies_when_the_move_begins():
 
         return step
 
-    return replaced(OrphanCleaner, "step", wrong)
+    return replaced(OrphanCleaner, "drop_due_orphans", wrong)
 
 
 def replay_drops_the_last_frame():
@@ -99,12 +99,12 @@ def batch_hides_failed_writes():
     def wrong(right):
         return lambda answers, request, respond: right(answers, request, lambda _: respond(DONE))
 
-    return replaced(BatchAnswers, "put", wrong)
+    return replaced(BatchRequestHandler, "put", wrong)
 
 
 def lists_ask_one_replica():
     """A list of keys asks one replica of each partition, whatever R is."""
-    return replaced(Coverage, "required_replica_count", lambda _: 1)
+    return replaced(ListingContext, "required_replica_count", lambda _: 1)
 
 
 def hints_lose_metadata():

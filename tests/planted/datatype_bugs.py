@@ -59,7 +59,7 @@ def deletes_do_not_say_what_they_saw() -> Iterator[None]:
 
         return to_value
 
-    with replaced(updates, "to_value", wrong):
+    with replaced(updates, "encode_version", wrong):
         yield
 
 
@@ -198,7 +198,7 @@ def a_save_is_a_new_session() -> Iterator[None]:
 @contextmanager
 def a_confirmed_claim_drops_pending_ones() -> Iterator[None]:
     """Also those of other regions, which may be about to win there."""
-    with replaced(Draft, "is_own_claim", lambda _: lambda _draft, _entry: True):
+    with replaced(Draft, "is_claim_of_this_region", lambda _: lambda _draft, _entry: True):
         yield
 
 

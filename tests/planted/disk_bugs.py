@@ -1,7 +1,7 @@
 """Ways to wait for a slow disk on the event loop. They are planted as the bugs of `bugs.py` are."""
 
 from dynamo.storage.hints.hint_reader import HintReader
-from dynamo.storage.steps import StepRunner
+from dynamo.storage.steps import RestartableReadRunner
 from tests.planted.replacing import replaced
 
 
@@ -16,4 +16,4 @@ def background_work_reads_on_the_loop():
     async def call(_runner, step, *args):
         return step(*args)
 
-    return replaced(StepRunner, "run", lambda _: call)
+    return replaced(RestartableReadRunner, "run", lambda _: call)

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 from dynamo.core.datatypes.merging import incarnations
 from dynamo.core.encoding.codec import decode_value, encode_value
-from dynamo.core.expiry.expiry_times import NEVER_MS, expired_dots
+from dynamo.core.expiry.expiry_times import NEVER_MS, context_of_expired_values
 from dynamo.core.objects import conflicts, touches, views
 from dynamo.node.membership.cluster_time import ClusterTime
-from dynamo.node.tombstones.answers import TombstoneAnswers
+from dynamo.node.tombstones.answers import TombstoneRequestHandler
 from dynamo.node.tombstones.expired_keys import ExpiredKeyCollector
 from dynamo.storage.tombstones import TombstoneStore
 from tests.planted.replacing import replaced
@@ -69,7 +69,7 @@ def believes_the_collector() -> Iterator[None]:
 
         return init
 
-    with replaced(TombstoneAnswers, "__init__", wrong):
+    with replaced(TombstoneRequestHandler, "__init__", wrong):
         yield
 
 
@@ -80,7 +80,10 @@ def expires_then_chooses() -> Iterator[None]:
     def wrong(right):
         def view_of(state, policy, cluster_ms, **options):
             return right(
-                state.supersede(expired_dots(state, cluster_ms)), policy, cluster_ms, **options
+                state.supersede(context_of_expired_values(state, cluster_ms)),
+                policy,
+                cluster_ms,
+                **options,
             )
 
         return view_of

@@ -27,7 +27,7 @@ def gossip_will_tell():
 
 def no_second_attempt():
     """A request that hears of a flush ends in the generation in which it began."""
-    return replaced(batcher, "retry_flushed", lambda _: lambda *_: None)
+    return replaced(batcher, "retry_flushed_requests", lambda _: lambda *_: None)
 
 
 def counts_from_its_own():

@@ -95,7 +95,9 @@ def a_vote_needs_no_witnesses():
 
 
 def a_promise_is_forgotten():
-    return replaced(voter, "encode_promises", lambda right: lambda promises: right(AcceptorState()))
+    return replaced(
+        voter, "encode_acceptor_state", lambda right: lambda promises: right(AcceptorState())
+    )
 
 
 @contextlib.contextmanager

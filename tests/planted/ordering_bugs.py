@@ -10,19 +10,19 @@ from dynamo.core.expiry import expiry_times
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.core.versioning.stamps import (
     OrderPosition,
+    ballot_of_ordered_update,
     cluster_of,
-    term_ballot,
     term_of,
     timestamp_us_of,
 )
 from dynamo.node.extensions.paxos.acceptor import Acceptor
-from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModes
+from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModeSelector
 from dynamo.node.extensions.paxos.terms import Term, TermRegistry
 from dynamo.node.extensions.updates import paxos_steps
 from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.stores.stores import Stores
-from dynamo.storage.promises import PromiseStore
+from dynamo.storage.promises import PaxosPromiseStore
 from tests.planted.replacing import replaced
 
 
@@ -42,7 +42,7 @@ def _lifted_to(floor_us):
 
     def stamp(right, terms, base, ballot):
         if term := term_of(ballot):
-            ballot = term_ballot(
+            ballot = ballot_of_ordered_update(
                 cluster_of(ballot), floor_us(terms, base, timestamp_us_of(ballot)), term
             )
         return right(terms, base, ballot)
@@ -118,7 +118,7 @@ def no_write_back():
 
 def no_restamp():
     """It writes back what an earlier term has left, with that term's stamp."""
-    return _always(OrderPosition, "can_keep_base", True)
+    return _always(OrderPosition, "can_skip_restamping", True)
 
 
 def puts_pass_the_promise():
@@ -137,7 +137,7 @@ def promise_not_durable():
         right(promises, *given)
         promises.terms = [b""] * len(promises.terms)
 
-    return _instead(PromiseStore, "__init__", load)
+    return _instead(PaxosPromiseStore, "__init__", load)
 
 
 def _copied_without(forget):
@@ -147,7 +147,7 @@ def _copied_without(forget):
         promises = acceptor.promises
         if acceptor._refill.is_over and not acceptor._view.placement.targets:
             return await right(acceptor, source, partitions)
-        promises.promise = lambda *given: PromiseStore.promise(promises, *forget(*given))
+        promises.promise = lambda *given: PaxosPromiseStore.promise(promises, *forget(*given))
         fetching[acceptor] += 1
         try:
             return await right(acceptor, source, partitions)
@@ -175,7 +175,7 @@ def floor_does_not_travel():
 
 def no_floor():
     """A replica forgets the stamp of a key that it collects."""
-    return _always(PromiseStore, "add_derived_operations", lambda: None)
+    return _always(PaxosPromiseStore, "add_derived_operations", lambda: None)
 
 
 @contextmanager
@@ -185,7 +185,9 @@ def floor_is_not_promised():
     def lowered(acceptor, ballot):
         floor_us = min(timestamp_us_of(ballot), acceptor.promises.floor_us)
         return (
-            term_ballot(cluster_of(ballot), floor_us, term) if (term := term_of(ballot)) else ballot
+            ballot_of_ordered_update(cluster_of(ballot), floor_us, term)
+            if (term := term_of(ballot))
+            else ballot
         )
 
     def admits(right, acceptor, key, ballot):
@@ -222,7 +224,9 @@ def only_a_miss_is_lifted():
 
 def delete_is_not_lifted():
     """A delete of a deleted key keeps the old tombstone."""
-    return _instead(OrderPosition, "can_keep_base", lambda right, it, **_: right(it, deletes=False))
+    return _instead(
+        OrderPosition, "can_skip_restamping", lambda right, it, **_: right(it, deletes=False)
+    )
 
 
 def delete_keeps_the_floor():
@@ -259,7 +263,7 @@ def expiry_not_written():
 @contextmanager
 def updates_merge():
     """Nothing is ordered, as at level 3."""
-    with _always(UpdateModes, "mode_of", UpdateMode.MERGE), claims_without_a_term():
+    with _always(UpdateModeSelector, "mode_of", UpdateMode.MERGE), claims_without_a_term():
         yield
 
 
@@ -275,7 +279,7 @@ def absorbs_from_a_minority():
 
 def claims_without_a_term():
     """Where updates merge, a claim ignores the ordered updates that are still under way."""
-    return _always(UpdateModes, "claims_need_terms", False)
+    return _always(UpdateModeSelector, "claims_need_terms", False)
 
 
 # -- groups --------------------------------------------------------------------------------------
@@ -320,7 +324,7 @@ def linearizable_reads_are_plain():
         right(modes, fact)
         modes.linearizable = set()
 
-    return _instead(UpdateModes, "_on_fact", on_fact)
+    return _instead(UpdateModeSelector, "_on_fact", on_fact)
 
 
 def trusts_equal_answers():
@@ -329,7 +333,7 @@ def trusts_equal_answers():
     def can_keep_base(right, stamping, *, deletes):
         return stamping.is_agreed or right(stamping, deletes=deletes)
 
-    return _instead(OrderPosition, "can_keep_base", can_keep_base)
+    return _instead(OrderPosition, "can_skip_restamping", can_keep_base)
 
 
 def write_back_passes_the_promise():

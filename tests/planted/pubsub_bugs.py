@@ -4,7 +4,7 @@ from dynamo.core.commands.channels import ScriptChannels
 from dynamo.node.extensions.pubsub.batches import BatchSender
 from dynamo.node.extensions.pubsub.feed import SubscriptionFeed
 from dynamo.node.extensions.pubsub.table import SubscriptionTable
-from dynamo.resp.mailbox import Mailbox
+from dynamo.resp.mailbox import SubscriberBuffer
 from tests.planted.replacing import replaced
 
 
@@ -19,7 +19,7 @@ def subscriptions_are_confirmed_at_once():
 
 def messages_pass_their_confirmation():
     """A message is written while the reply to its SUBSCRIBE still waits."""
-    return replaced(Mailbox, "hold_messages", lambda _right: Mailbox.flush)
+    return replaced(SubscriberBuffer, "hold_messages", lambda _right: SubscriberBuffer.flush)
 
 
 def subscriptions_outlive_their_node():

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from dynamo.node.extensions.coverage import queries
-from dynamo.node.extensions.coverage.value_rows import RowsCache
+from dynamo.node.extensions.coverage.value_rows import IndexRowsCache
 from tests.planted.replacing import replaced
 
 
@@ -28,4 +28,6 @@ def asks_one_replica() -> Iterator[None]:
 
 def queries_find_expired_values():
     """A replica answers a query with all that it has not collected."""
-    return replaced(RowsCache, "_expired", lambda _: lambda it, instants: [False] * len(instants))
+    return replaced(
+        IndexRowsCache, "_expired", lambda _: lambda it, instants: [False] * len(instants)
+    )

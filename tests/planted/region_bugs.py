@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from dynamo.core.objects.dead_keys import death_ms, is_dead
 from dynamo.core.regions import changes
-from dynamo.core.regions.facts import NodeInnerActors, RegionFacts
+from dynamo.core.regions.facts import NodePauseActors, RegionFacts
 from dynamo.core.regions.region_config import Region, ShareStage
 from dynamo.core.versioning.actors import DotGenerator
 from dynamo.node.extensions.regions.actor_renewal import ActorRenewer
@@ -20,7 +20,7 @@ from dynamo.node.extensions.regions.sending.pieces import PieceTransfer
 from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.extensions.regions.tombstone_collection import (
     CrossRegionClockPoller,
-    CrossRegionInquiry,
+    CrossRegionTombstoneCheck,
 )
 from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.tombstones import answers
@@ -179,7 +179,7 @@ def removed_returns():
 
 def pause_own_actors():
     """In a pause, keys go that the paused region never wrote."""
-    return _instead(CrossRegionInquiry, "why_not_collectable", lambda questions, state: "")
+    return _instead(CrossRegionTombstoneCheck, "why_not_collectable", lambda questions, state: "")
 
 
 def pause_unconfirmed():
@@ -193,18 +193,18 @@ def pause_unconfirmed():
         )
         if (
             len(local.config.linked_regions) < len(local.config.regions)
-            and view.me not in view.regions.inner_actors
+            and view.me not in view.regions.pause_actors_by_node
         ):
             dot_generator.renew_actor()
             await local.publish(
-                NodeInnerActors().with_actor(dot_generator.actor, ()).to_fact(view.me)
+                NodePauseActors().with_actor(dot_generator.actor, ()).to_fact(view.me)
             )
 
     def sealed_by(facts, _seal):
         return [actor for inner in facts.inner.values() for actor, _ in inner.actors]
 
     return _all(
-        _instead(ActorRenewer, "renew_for_pause", seal),
+        _instead(ActorRenewer, "renew_actor_for_pause", seal),
         _instead(RegionFacts, "actors_sealed_during_pause", sealed_by),
     )
 

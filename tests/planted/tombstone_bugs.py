@@ -11,7 +11,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.tombstones import answers as tombstone_answers
 from dynamo.node.tombstones import rounds as tombstone_rounds
-from dynamo.node.tombstones.answers import TombstoneAnswers
+from dynamo.node.tombstones.answers import TombstoneRequestHandler
 from dynamo.node.tombstones.rounds import ClockPoll, ClockPoller
 from dynamo.rpc.transit import SendTimeEstimator
 from tests.planted.replacing import Wrong, replaced
@@ -86,12 +86,12 @@ def overlooks_detached_writes() -> Iterator[None]:
     """Step 7: who keeps such a write in memory is not asked about its key."""
 
     def wrong(right: Wrong) -> Wrong:
-        def init(answers: TombstoneAnswers, *args: Any, **options: Any) -> None:
+        def init(answers: TombstoneRequestHandler, *args: Any, **options: Any) -> None:
             right(answers, *args, **{**options, "has_detached": lambda: False})
 
         return init
 
-    with replaced(TombstoneAnswers, "__init__", wrong):
+    with replaced(TombstoneRequestHandler, "__init__", wrong):
         yield
 
 

@@ -2,7 +2,7 @@
 
 from dynamo.api.contexts import ContextBinder
 from dynamo.node.extensions.coverage.key_lister import KeyLister
-from dynamo.node.requests.reads.read import Read
+from dynamo.node.requests.reads.read import SlowPathRead
 from tests.planted.replacing import replaced
 
 
@@ -13,7 +13,7 @@ def contexts_fit_any_key():
 
 def stand_ins_pass_for_primaries():
     """Any answer to a read proves that a key is absent."""
-    return replaced(Read, "answered_primary_count", lambda _: lambda _: 1)
+    return replaced(SlowPathRead, "answered_primary_count", lambda _: lambda _: 1)
 
 
 def lists_look_complete():

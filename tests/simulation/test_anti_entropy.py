@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.ids import Actor, Bucket, Key, NodeId, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -36,7 +36,7 @@ ALONE = NodeConfig(
 )
 """Nothing repairs but anti-entropy."""
 
-THREE = Options(settings=ALONE)
+THREE = WorldOptions(settings=ALONE)
 FOUR = replace(THREE, nodes=4)
 
 HEALED_S = 60.0
@@ -402,7 +402,7 @@ def test_a_write_that_is_replacing_a_damaged_orphan_is_not_dropped_with_it():
     async def write_and_drop(node, key):
         writing = asyncio.ensure_future(hold(node, [key]))
         await asyncio.sleep(0)
-        await await_commit(partial(node.stores.objects.drop_lost, b"", b"\xff"))
+        await await_commit(partial(node.stores.objects.drop_lost_records, b"", b"\xff"))
         await writing
         return await read(node.stores.objects, key)
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.api import bulk
 from dynamo.api.bulk import ObjectPut
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
@@ -28,9 +28,9 @@ TOMBSTONE = Value(body=b"", content_type="", deleted=True)
 
 
 def cluster(nodes, **settings):
-    settings = replace(Options().settings, anti_entropy=False, **settings)
-    keeps_siblings = replace(Options().cluster, bucket_defaults={"allow_mult": True})
-    return Options(nodes=nodes, settings=settings, cluster=keeps_siblings)
+    settings = replace(WorldOptions().settings, anti_entropy=False, **settings)
+    keeps_siblings = replace(WorldOptions().cluster, bucket_defaults={"allow_mult": True})
+    return WorldOptions(nodes=nodes, settings=settings, cluster=keeps_siblings)
 
 
 async def put_many(world, keys, quorum, text=None, timeout_s=10.0):

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.errors import QuorumError
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
@@ -54,7 +54,7 @@ def test_changes_of_different_properties_at_the_same_moment_all_hold(seed: int) 
         await world.start_all()
         assert everywhere(world) == changed
 
-    in_world(seed, Options(nodes=3), scenario)
+    in_world(seed, WorldOptions(nodes=3), scenario)
 
 
 def test_changes_made_on_both_sides_of_a_cut_hold_even_if_they_contradict_each_other() -> None:
@@ -80,7 +80,7 @@ def test_changes_made_on_both_sides_of_a_cut_hold_even_if_they_contradict_each_o
         await world.start_all()
         assert everywhere(world) == {**changed, "pr": 1, "pw": 1}
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_a_delete_is_refused_where_a_write_would_be() -> None:
@@ -103,4 +103,4 @@ def test_a_delete_is_refused_where_a_write_would_be() -> None:
             seen = seen_in(await get(world, name, KEY, properties.read_quorum()))
             assert seen.values == {"x"}
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)

@@ -9,22 +9,22 @@ import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.process import ProcessDied
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.cluster.facts import encode_fact
 from dynamo.core.ids import Address, Bucket, NodeId
 from dynamo.errors import BadRequest, DynamoError, OutcomeUnknown
 from dynamo.node.node import Node
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.membership import BucketTypeReply, ConfirmType
+from dynamo.rpc.messages.membership import BucketTypeReply, StoreBucketType
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
 NAME = b"carts"
 TYPE = Bucket(NAME, b"")
-FOUR = Options(nodes=4)
-SLOW_DISKS = Options(nodes=4, commit_s=(0.002, 0.2))
-SLOW_LINKS = Options(nodes=5, seeds=3, weather=LatencyProfile(base_s=(0.005, 0.02)))
+FOUR = WorldOptions(nodes=4)
+SLOW_DISKS = WorldOptions(nodes=4, commit_s=(0.002, 0.2))
+SLOW_LINKS = WorldOptions(nodes=5, seeds=3, weather=LatencyProfile(base_s=(0.005, 0.02)))
 
 LOOK_S = 0.0005
 
@@ -161,7 +161,7 @@ def test_a_confirmation_is_not_forgotten_by_a_node_that_loses_power(seed: int) -
         fact = world.node("n1").properties.creation_fact(NAME, {}, NodeId("n1"))
         for name in world.names[:3]:
             world.crash(name)
-        asked, replies = ConfirmType(encode_fact(fact)), list[Reply]()
+        asked, replies = StoreBucketType(encode_fact(fact)), list[Reply]()
         await world.call("n4", lambda node: node.bucket_types.confirm(asked, replies.append))
         assert [type(reply) for reply in replies] == [BucketTypeReply]
         world.crash("n4", silent=True)
@@ -220,7 +220,7 @@ def test_a_disk_of_the_day_before_is_told_of_the_type_before_its_node_serves() -
     async def scenario(world: World) -> None:
         await world.start_all()
         watch = Watch(world)
-        world.make_disk_lie("n4")
+        world.make_disk_ignore_syncs("n4")
         await create(world, "n1")
         assert await activate(world, "n1")
         world.crash("n4", silent=True)  # with all that it stored since
@@ -256,7 +256,7 @@ def test_nodes_that_join_meanwhile_know_the_type_before_they_serve(seed: int) ->
         await world.wait_until_healthy()
         await watch.done()
 
-    in_world(seed, Options(nodes=7), scenario)
+    in_world(seed, WorldOptions(nodes=7), scenario)
 
 
 @pytest.mark.slow

@@ -9,13 +9,13 @@ import pytest
 from msgspec.structs import replace as replace_fields
 
 from chaos.simulation.links import LatencyProfile
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.datatypes import updates
 from dynamo.core.dumps.contents import DumpCursor, DumpPageRequest, KeySelection
 from dynamo.core.dumps.tries import ChunkOrderCheck
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest, CodecError, NotReady
 from dynamo.node.extensions.chunks import dumps
 from dynamo.node.extensions.chunks.answers import PIN_S_MAX
@@ -34,11 +34,11 @@ from tests.simulation.test_promises import cut_off
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
-THREE = Options(
+THREE = WorldOptions(
     partitions=8,
     weather=LatencyProfile(spike_share=0),
     cluster=ClusterConfig(stragglers_s_max=1.0),
-    settings=replace(Options().settings, heartbeat_interval_s=1.0, gossip_interval_s=2.0),
+    settings=replace(WorldOptions().settings, heartbeat_interval_s=1.0, gossip_interval_s=2.0),
 )
 KEY, DATABASE, FIELDS = Key(b"redis", b"0", b"h"), Bucket(b"redis", b"0"), 100
 DAMAGE = "a chunk is damaged", "a damaged copy is given up"
@@ -169,7 +169,7 @@ def test_a_copy_stays_while_the_writes_that_it_missed_are_copied_for_longer_than
 
         async def fetch(_node):
             before = copier.copied
-            await copier.fetch_tries(
+            await copier.fetch_all_chunks(
                 key, roots_of_encoded(world.node(source).stores.objects.get(key))
             )
             return copier.copied - before
@@ -260,7 +260,7 @@ def test_a_key_moves_to_a_new_replica_and_leaves_the_old_one():
     async def _(world):
         old, other, _ = replicas(world)
         async with increments(world, other, 0.3) as replies:
-            await changed(world, Changes(weight={old: 0}))
+            await changed(world, MembershipChanges(weight={old: 0}))
             await until(lambda: old not in holders(world, KEY), within_s=200, every_s=0.5)
         await settled(world)
         assert sum(await values(world, old)) == len(replies)

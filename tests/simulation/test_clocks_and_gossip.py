@@ -6,7 +6,7 @@ from itertools import product
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
@@ -36,7 +36,7 @@ def put(world, node, body):
 
 
 async def clocks(api):
-    return api.admin.clocks(ANN, await api.objects.get(ANN, NO_OPTIONS, 5))
+    return api.admin.key_clocks_report(ANN, await api.objects.get(ANN, NO_OPTIONS, 5))
 
 
 def test_dots_name_a_stand_in_that_was_removed_and_a_primary_that_restarted():
@@ -57,11 +57,11 @@ def test_dots_name_a_stand_in_that_was_removed_and_a_primary_that_restarted():
         await put(world, primary, b"rice")
         world.crash(stand_in)
         await world.ask(asked, lambda api: api.cluster.removal.remove(stand_in, even_if_up=True))
-        clock = (await world.ask(asked, lambda api: api.admin.copies(ANN))).clock
+        clock = (await world.ask(asked, lambda api: api.admin.key_copies_report(ANN))).clock
         assert sorted(dot.node for dot in clock) == sorted([primary, primary, stand_in])
         assert len({dot.name for dot in clock}) == 3
 
-    in_world(1, Options(nodes=5), scenario)
+    in_world(1, WorldOptions(nodes=5), scenario)
 
 
 def test_a_change_reaches_the_other_side_when_the_split_ends():
@@ -87,7 +87,7 @@ def test_a_change_reaches_the_other_side_when_the_split_ends():
         await world.start_all()
         assert (await heard("n3"))[1] == []  # what it reads from its disk is no news
 
-    in_world(1, Options(), scenario)
+    in_world(1, WorldOptions(), scenario)
 
 
 def test_a_node_is_reported_up_for_as_long_as_requests_are_sent_to_it():
@@ -101,4 +101,4 @@ def test_a_node_is_reported_up_for_as_long_as_requests_are_sent_to_it():
                 await asyncio.sleep(0.002)
         assert node.links.heartbeats.peer_status("n3") == "suspect"
 
-    in_world(1, Options(), scenario)
+    in_world(1, WorldOptions(), scenario)

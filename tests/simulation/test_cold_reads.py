@@ -8,7 +8,7 @@ from itertools import chain
 import pytest
 
 from chaos.simulation.links import LatencyProfile
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.simulation
 KEY = key_of("k")
 READ, WRITE = ReadQuorum(n=3, r=2), WriteQuorum(n=3, w=3)
 READ_S = 0.1
-COLD = Options(read_s=(READ_S, READ_S))
+COLD = WorldOptions(read_s=(READ_S, READ_S))
 
 
 def watched(world):
@@ -160,7 +160,7 @@ def p99s_of_a_cached_key_s():
         return found
 
     still = LatencyProfile(base_s=(0.0001, 0.0001), jitter_s=0, spike_share=0, split_share=0)
-    return in_world(1, Options(read_s=(0.001, 0.001), weather=still), scenario)
+    return in_world(1, WorldOptions(read_s=(0.001, 0.001), weather=still), scenario)
 
 
 def test_cold_reads_do_not_double_the_latency_of_a_cached_key():
@@ -238,4 +238,4 @@ def test_the_chunks_of_a_large_collection_are_read_side_by_side(command):
         assert world.loop.time() - began_s < 150 * page_s
         assert not world.stalls.broken_rules()
 
-    in_world(1, Options(), scenario)
+    in_world(1, WorldOptions(), scenario)

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from chaos.checkers.recordings.values import make_incompressible_text
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.encoding import codec
@@ -26,7 +26,7 @@ from tests.simulation.test_upgrade import install, levels, upgrade
 
 pytestmark = pytest.mark.simulation
 
-THREE = Options(nodes=3, partitions=8)
+THREE = WorldOptions(nodes=3, partitions=8)
 TEXT = "milk and eggs, " * 200
 OBJECT, STRING = Key(b"default", b"b", b"k"), Key(b"redis", b"0", b"k")
 ALL = RequestOptions(r="all", w="all")

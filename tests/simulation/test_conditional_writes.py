@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
@@ -29,7 +29,7 @@ TYPES = {
     "lww": {"allow_mult": False, "last_write_wins": True, "dvv_enabled": False},
     "ones": {"r": 1, "w": 1, "dw": 1},
 }
-FIVE = Options(
+FIVE = WorldOptions(
     nodes=5,
     partitions=8,
     weather=LatencyProfile(spike_share=0),

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.api.bulk import ObjectDelete, ObjectPut
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
@@ -16,7 +16,7 @@ from dynamo.core.datatypes.operations import Add, Update
 from dynamo.core.dumps.contents import RestorePageRequest
 from dynamo.core.encoding.codec import stamps_in
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.regions.changes import ShareRequest
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ANY_TAG, ONLY_CREATES, Condition
@@ -32,7 +32,7 @@ from tests.simulation.support.scenario import in_world
 pytestmark = pytest.mark.simulation
 
 CLUSTER = ClusterConfig(stragglers_s_max=1.0, bucket_types={"one": {"consistent": True}})
-THREE = Options(nodes=3, partitions=8, weather=LatencyProfile(spike_share=0), cluster=CLUSTER)
+THREE = WorldOptions(nodes=3, partitions=8, weather=LatencyProfile(spike_share=0), cluster=CLUSTER)
 FIVE = replace(THREE, nodes=5)
 BUCKET = Bucket(b"one", b"b")
 KEY = Key(*BUCKET, b"k")
@@ -133,7 +133,7 @@ def test_the_context_in_the_report_of_a_key_names_its_version_or_its_tombstone()
     async def _(world, first, second, _):
         async def reported():
             await asyncio.sleep(0.1)
-            return context_in(await world.ask(second, lambda api: api.admin.copies(KEY)))
+            return context_in(await world.ask(second, lambda api: api.admin.key_copies_report(KEY)))
 
         await created(world, first)
         await cut_off(world, first)
@@ -440,7 +440,7 @@ def test_no_increment_is_lost_while_the_replicas_change(change):
         if change == "join":
             await world.start(world.add_machine())
         elif change == "leave":
-            await changed(world, Changes(leave=[first]))
+            await changed(world, MembershipChanges(leave=[first]))
         else:
             await world.ask(
                 first, lambda api: api.buckets.change_properties(BUCKET, {"n_val": change})

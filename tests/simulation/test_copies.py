@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 import pytest
 
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -16,7 +16,7 @@ from tests.simulation.support.scenario import in_world
 pytestmark = pytest.mark.simulation
 
 NAMES = ("n1", "n2", "n3")
-THREE = Options(nodes=3, seeds=3)
+THREE = WorldOptions(nodes=3, seeds=3)
 KEY = key_of("k")
 GIVES_UP_S_MAX = 15.0
 

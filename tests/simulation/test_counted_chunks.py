@@ -12,7 +12,7 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.values import Value
 from dynamo.node import pacing
 from dynamo.node.streaming.state_puller import UNIT_BYTES
@@ -220,7 +220,7 @@ def test_background_copies_keep_the_pace_at_both_ends(slow_pacers, by):
             world.crash(new)
             world.wipe(new)
         if by == "move":
-            await changed(world, Changes(weight={new: 0}))
+            await changed(world, MembershipChanges(weight={new: 0}))
             [new] = {*world.names} - {*others, new}
         else:
             await world.start(new)

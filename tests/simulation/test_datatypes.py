@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Kind
@@ -20,7 +20,7 @@ from dynamo.core.datatypes.operations import (
     SetText,
     Update,
 )
-from dynamo.core.encoding.codec import decode_siblings, needs_level_2
+from dynamo.core.encoding.codec import decode_siblings, has_expiry_or_datatype
 from dynamo.core.ids import Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DeadlineExceeded, DynamoError, LevelTooLow, QuorumError, RequestError
@@ -40,7 +40,7 @@ TWO = ReadQuorum(n=3, r=2, sloppy=False), WriteQuorum(n=3, w=2, sloppy=False)
 ALL = ReadQuorum(n=3, r=3, sloppy=False), WriteQuorum(n=3, w=3, sloppy=False)
 
 PLUS_ONE = AddInteger(Kind.COUNTER, 1)
-THREE = Options(nodes=3, partitions=8)
+THREE = WorldOptions(nodes=3, partitions=8)
 NO_REPAIR = replace(THREE, settings=replace(THREE.settings, anti_entropy=False, read_repair=False))
 
 
@@ -259,6 +259,6 @@ def test_a_cluster_of_level_1_refuses_data_types_and_writes_tombstones_as_it_did
         written = await put(world, "n1", KEY, "plain", ALL[1], return_state=True)
         await delete(world, "n1", KEY, *ALL, context=written.state.context())
         [(_, tombstone)] = (await get(world, "n1", KEY, ALL[0])).dots()
-        assert not needs_level_2(tombstone)
+        assert not has_expiry_or_datatype(tombstone)
 
     in_world(1, THREE, scenario)

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from chaos.simulation.world import Options, until, with_slow_heartbeats
+from chaos.simulation.world import WorldOptions, until, with_slow_heartbeats
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
@@ -27,7 +27,7 @@ def story(nodes):
             await asyncio.sleep(1)
             await told(world)
 
-        options = with_slow_heartbeats(Options(nodes=nodes, partitions=8))
+        options = with_slow_heartbeats(WorldOptions(nodes=nodes, partitions=8))
         in_world(1, options, scenario, excused=["a write could not be stored"])
 
     return run

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
-from chaos.simulation.world import Options, World, until, with_slow_heartbeats
+from chaos.simulation.world import World, WorldOptions, until, with_slow_heartbeats
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
@@ -23,12 +23,12 @@ from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
-FIVE = Options(nodes=5, cluster=ClusterConfig(stragglers_s_max=3.0))
+FIVE = WorldOptions(nodes=5, cluster=ClusterConfig(stragglers_s_max=3.0))
 
 UNHURRIED = with_slow_heartbeats(FIVE)
 """For long stories in which no silence has to be noticed."""
 
-HASTY = Options(
+HASTY = WorldOptions(
     cluster=ClusterConfig(stragglers_s_max=1.0),
     settings=replace(FIVE.settings, replica_timeout_s=1.0, anti_entropy=False),
 )

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from chaos.simulation.links import LatencyProfile
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.quorums.quorum import WriteQuorum
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import primaries
@@ -21,7 +21,9 @@ pytestmark = pytest.mark.simulation
 
 KEY = key_of("k")
 CALM = LatencyProfile(base_s=(0.001, 0.004), spike_share=0)
-FOUR = Options(nodes=4, partitions=8, weather=CALM, cluster=ClusterConfig(stragglers_s_max=2.0))
+FOUR = WorldOptions(
+    nodes=4, partitions=8, weather=CALM, cluster=ClusterConfig(stragglers_s_max=2.0)
+)
 
 
 async def start_with_sentinels(world):
@@ -77,7 +79,7 @@ def test_forwarded_writes_succeed_while_their_coordinator_stops():
         await world.stop(owners[0])
         assert (await write).acks >= 2
 
-    in_world(1, Options(nodes=5), scenario)
+    in_world(1, WorldOptions(nodes=5), scenario)
 
 
 def test_ports_close_when_nobody_names_the_node_and_while_it_still_serves():
@@ -87,7 +89,7 @@ def test_ports_close_when_nobody_names_the_node_and_while_it_still_serves():
         await world.call("n1", lambda node: node.drain())
         assert not server.is_open
 
-    in_world(1, Options(partitions=8, weather=CALM), scenario)
+    in_world(1, WorldOptions(partitions=8, weather=CALM), scenario)
 
 
 @pytest.mark.slow
@@ -95,7 +97,7 @@ def test_a_leaver_closes_its_ports_likewise_and_opens_them_if_it_is_needed_after
     async def scenario(world):
         await start_with_sentinels(world)
         server = Server(world, "n4")
-        await changed(world, Changes(leave=["n4"]))
+        await changed(world, MembershipChanges(leave=["n4"]))
         await until(lambda: not server.is_open, within_s=30)
         world.pause("n4")
         world.retire("n3")
@@ -114,7 +116,7 @@ def test_a_whole_cluster_that_stops_waits_for_no_client():
         async with asyncio.timeout(0.05):
             await asyncio.gather(*(world.call(n, lambda node: node.drain()) for n in world.names))
 
-    in_world(1, Options(partitions=8, weather=CALM), scenario)
+    in_world(1, WorldOptions(partitions=8, weather=CALM), scenario)
 
 
 def test_a_subscriber_gets_messages_as_soon_as_its_restarted_node_serves():
@@ -125,7 +127,7 @@ def test_a_subscriber_gets_messages_as_soon_as_its_restarted_node_serves():
         await RedisSocket(world, "n1").ask("SUBSCRIBE", "news")
         assert [await send(world, name, "PUBLISH news x") for name in ("n2", "n3")] == [[1], [1]]
 
-    in_world(1, Options(partitions=8, weather=CALM), scenario)
+    in_world(1, WorldOptions(partitions=8, weather=CALM), scenario)
 
 
 async def restarts(world):
@@ -135,7 +137,7 @@ async def restarts(world):
 
 
 async def leave(world):
-    await changed(world, Changes(leave=["n4"]))
+    await changed(world, MembershipChanges(leave=["n4"]))
     await move_is_over(world)
 
 

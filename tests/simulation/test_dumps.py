@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.process import ProcessDied
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
@@ -16,7 +16,7 @@ from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Bucket, Key, decode_key, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, LevelTooLow, NotReady, QuorumError, RequestError
 from dynamo.node.extensions.coverage import dump_reader, scans
@@ -33,7 +33,7 @@ from tests.simulation.support.scenario import in_world
 pytestmark = pytest.mark.simulation
 
 SIBLINGS = ClusterConfig(bucket_defaults={"allow_mult": True}, stragglers_s_max=1.0)
-THREE = Options(nodes=3, partitions=8, cluster=SIBLINGS)
+THREE = WorldOptions(nodes=3, partitions=8, cluster=SIBLINGS)
 FIVE = replace(THREE, nodes=5)
 OTHER = replace(THREE, partitions=16, cluster=replace(SIBLINGS, name="other"))
 
@@ -202,7 +202,7 @@ def test_a_gateway_that_is_down_counts_as_silent_until_it_is_declared_dead():
             await dumped(world)
         await world.start("n3")
         await until(lambda: "n3" in world.node("n1").view.reachable, within_s=10)
-        await changed(world, Changes(dead=["n4"]))
+        await changed(world, MembershipChanges(dead=["n4"]))
         world.crash("n3")
         assert KEY in states_in(await dumped(world))
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import RPC_PORT, Options, World, until
+from chaos.simulation.world import RPC_PORT, World, WorldOptions, until
 from dynamo.core.ids import Address, NodeId
 from dynamo.node.placement.move_driver import MoveDriver
 from tests.search import sized
@@ -58,7 +58,7 @@ def test_a_second_machine_with_the_id_of_a_running_node_is_refused_and_stops(
         assert not world.disagreements()
         await until(lambda: not seen_twice(world, "n2"), within_s=15)
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 @pytest.mark.parametrize("silent", [False, True])
@@ -72,7 +72,7 @@ def test_a_node_that_restarts_at_once_is_let_in(seed: int, silent: bool) -> None
         await world.start("n1")
         await world.wait_until_healthy(within_s=6)
 
-    in_world(seed, Options(nodes=3), scenario)
+    in_world(seed, WorldOptions(nodes=3), scenario)
 
 
 async def both_join(world: World) -> NodeId:
@@ -97,7 +97,7 @@ def test_of_two_that_joined_while_the_network_was_split_the_one_with_the_listed_
                 world.node(name).rebalancing.voter.disk_id == listed
             )
 
-    in_world(1, Options(nodes=3, seeds=3), scenario, excused=[TWICE])
+    in_world(1, WorldOptions(nodes=3, seeds=3), scenario, excused=[TWICE])
 
 
 @pytest.mark.slow
@@ -118,7 +118,7 @@ def test_two_that_joined_both_say_so_and_do_not_fight_while_nothing_is_decided(m
         world.crash(twin)
         await world.wait_until_healthy()
 
-    in_world(1, Options(nodes=3, seeds=3), scenario, excused=[TWICE])
+    in_world(1, WorldOptions(nodes=3, seeds=3), scenario, excused=[TWICE])
 
 
 def test_a_node_whose_place_was_taken_while_it_stood_still_stops() -> None:
@@ -132,4 +132,4 @@ def test_a_node_whose_place_was_taken_while_it_stood_still_stops() -> None:
         await until(lambda: world.machines[NodeId("n1")].gave_up is not None, within_s=30)
         assert world.machines[twin].is_serving
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import encode_key
 from dynamo.core.support.metrics import values_by_name
@@ -21,10 +21,10 @@ from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
-HASTY = Options(
+HASTY = WorldOptions(
     partitions=8,
     cluster=ClusterConfig(stragglers_s_max=1.0),
-    settings=replace(Options().settings, replica_timeout_s=1.0),
+    settings=replace(WorldOptions().settings, replica_timeout_s=1.0),
 )
 NO_HINTS = replace(HASTY, settings=replace(HASTY.settings, hinted_handoff=False))
 KEY = key_of("k")

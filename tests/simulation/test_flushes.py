@@ -8,14 +8,14 @@ import pytest
 
 from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.links import Cut, LatencyProfile
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.dumps.contents import KeySelection
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_bucket
 from dynamo.core.queries.query import term_query
-from dynamo.core.queries.rows import name_in
+from dynamo.core.queries.rows import key_name_in
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
@@ -42,7 +42,7 @@ from tests.simulation.test_dumps import dumped, restored, states_in
 
 pytestmark = pytest.mark.simulation
 
-THREE = Options(nodes=3, partitions=8)
+THREE = WorldOptions(nodes=3, partitions=8)
 FRUIT = Bucket(b"default", b"fruit")
 R2 = ReadQuorum(n=3, r=2)
 
@@ -290,7 +290,7 @@ def test_indexes_and_sessions_follow_and_other_buckets_stay():
                     it.key_lister.find_rows(query, R2, Conflicts.LATEST, timeout_s=5)
                 ),
             )
-            return [name_in(query.field, row) for row in rows]
+            return [key_name_in(query.field, row) for row in rows]
 
         session, other, long = SessionState(), Bucket(b"default", b"fruits"), b"x" * KEY_BYTES_MAX
         await put(world, b"apple", session=session)
@@ -385,7 +385,7 @@ def test_dbsize_is_exact_where_replicas_agree_and_where_they_differ(monkeypatch)
     async def scenario(world):
         await redis(world, "n1", *(f"SET k{n} v" for n in range(60)), "DEL k0", "PEXPIRE k1 500")
         await asyncio.sleep(1)
-        with replaced(world.node("n1").key_lister, "keys", lambda _: None):
+        with replaced(world.node("n1").key_lister, "list_keys", lambda _: None):
             assert await redis(world, "n1", "DBSIZE") == [58]
         await isolate(world, "n3")
         await redis(world, "n1", *(f"DEL k{n}" for n in range(20)))

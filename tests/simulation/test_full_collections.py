@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from chaos.simulation.world import Options, until, with_slow_heartbeats
+from chaos.simulation.world import WorldOptions, until, with_slow_heartbeats
 from dynamo.core.ids import Bucket, Key, encode_key
 from tests.simulation import swarm
 from tests.simulation.support.copies import primaries
@@ -21,7 +21,7 @@ def story(told):
         await world.start_all()
         await told(world, primaries(world.node("n1"), KEY))
 
-    options = with_slow_heartbeats(Options(partitions=8))
+    options = with_slow_heartbeats(WorldOptions(partitions=8))
     in_world(1, options, scenario, excused=["a write could not be stored"])
 
 
@@ -40,7 +40,7 @@ async def fill(world, names, *, reserve_bytes=2**20):
         disk = world.machines[name].disk
         disk.full, disk.reserve_bytes = True, reserve_bytes
     spaces = [world.node(name).stores.objects.space for name in names]
-    await until(lambda: all(space.has_given_up for space in spaces), within_s=5)
+    await until(lambda: all(space.has_given_up_freeing for space in spaces), within_s=5)
 
 
 @pytest.mark.parametrize("size", [1, 500])

@@ -13,13 +13,13 @@ from pathlib import Path
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.api.api import Api
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.rebalancing.waves import WAVE_COPIES_MIN
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest
@@ -96,7 +96,7 @@ def test_nodes_that_join_hide_no_write(seed):
         await under_load(world, grow)
         assert is_held_by(world, *world.names)
 
-    in_world(seed, Options(nodes=6), scenario)
+    in_world(seed, WorldOptions(nodes=6), scenario)
 
 
 @pytest.mark.slow
@@ -114,7 +114,7 @@ def test_a_move_in_waves_hides_no_write():
         assert max(len(placement.joint_replicas) for placement in placements) == WAVE_COPIES_MIN
         assert max(len(placement.targets) for placement in placements) > 2 * WAVE_COPIES_MIN
 
-    in_world(1, Options(nodes=3, settings=IN_WAVES), scenario)
+    in_world(1, WorldOptions(nodes=3, settings=IN_WAVES), scenario)
 
 
 @pytest.mark.slow
@@ -124,14 +124,14 @@ def test_nodes_that_leave_hide_no_write_and_hold_nothing_in_the_end(seed):
         await world.start_all()
 
         async def shrink():
-            await changed(world, Changes(leave=["n4", "n5"]))
+            await changed(world, MembershipChanges(leave=["n4", "n5"]))
             await has_left(world, "n4")
             await has_left(world, "n5")
 
         await under_load(world, shrink)
         assert is_held_by(world, "n1", "n2", "n3")
 
-    in_world(seed, Options(nodes=5), scenario)
+    in_world(seed, WorldOptions(nodes=5), scenario)
 
 
 @pytest.mark.parametrize("seed", range(2))
@@ -147,7 +147,7 @@ def test_a_dead_machine_is_replaced_by_a_new_one_that_takes_its_replica_slots(se
             await until(lambda: world.peer_status("n1", "n3") != "up", within_s=20)
             await world.start("n5")
             await until(lambda: world.node("n5").is_serving, within_s=20)
-            await changed(world, Changes(replace={"n3": "n5"}))
+            await changed(world, MembershipChanges(replace={"n3": "n5"}))
             await until(lambda: is_held_by(world, "n1", "n2", "n4", "n5"), within_s=60)
 
         await under_load(world, exchange)
@@ -155,7 +155,7 @@ def test_a_dead_machine_is_replaced_by_a_new_one_that_takes_its_replica_slots(se
         for old, new in zip(before, after, strict=True):
             assert new == tuple("n5" if node == "n3" else node for node in old)
 
-    in_world(seed, Options(nodes=5, seeds=4, settings=ASKS), scenario)
+    in_world(seed, WorldOptions(nodes=5, seeds=4, settings=ASKS), scenario)
 
 
 KEYS = [key_of(f"old{number}") for number in range(60)]
@@ -208,7 +208,7 @@ def test_a_move_goes_on_after_all_nodes_lost_power(stage):
         assert is_held_by(world, *world.names)
         await check_all_there(world)
 
-    in_world(1, Options(nodes=3, settings=IN_WAVES), scenario)
+    in_world(1, WorldOptions(nodes=3, settings=IN_WAVES), scenario)
 
 
 @pytest.mark.slow
@@ -224,7 +224,7 @@ def test_a_new_node_that_restarts_fetches_only_what_it_lacks():
         await world.start_all()
         assert 0 < copied(world) < 130  # its share is about 300
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 @pytest.mark.slow
@@ -237,7 +237,7 @@ def test_one_node_grows_to_three_and_no_read_counts_the_empty_ones_alone():
         world.crash("n1")
         await check_all_there(world, at="n3")
 
-    in_world(1, Options(nodes=1), scenario)
+    in_world(1, WorldOptions(nodes=1), scenario)
 
 
 @pytest.mark.slow
@@ -254,7 +254,7 @@ def test_keys_are_listed_while_they_move():
         while world.disagreements():
             assert await world.call("n5", listed) == sorted(key.key for key in KEYS)
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 @pytest.mark.slow
@@ -273,7 +273,7 @@ def test_any_two_nodes_take_sloppy_requests_during_a_move_without_a_majority(sid
         await world.heal_all()
         await check_all_there(world)
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 @pytest.mark.slow
@@ -288,11 +288,11 @@ def test_a_move_names_what_it_waits_for_and_can_be_given_up_and_begun_again():
         world.machines["n4"].disk.full = False
         await asyncio.sleep(15)
         assert world.node("n1").ring.placement.target_replicas == before
-        await changed(world, Changes(join=["n4"]))
+        await changed(world, MembershipChanges(join=["n4"]))
         await world.wait_until_healthy()
         await check_all_there(world)
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 @pytest.mark.slow
@@ -313,7 +313,7 @@ def test_a_cut_link_holds_up_only_its_partitions_and_is_named():
         [wait] = (await status(world)).waits
         assert (wait.node, "n2" in wait.reason) == (new, True)
 
-    in_world(1, Options(nodes=5, partitions=32, settings=IN_WAVES), scenario)
+    in_world(1, WorldOptions(nodes=5, partitions=32, settings=IN_WAVES), scenario)
 
 
 @pytest.mark.slow
@@ -326,7 +326,7 @@ def test_the_time_left_includes_the_waits_between_waves():
         await until(lambda: not world.node("n1").ring.placement.targets, within_s=30)
         assert 0.5 < left_s / (world.loop.time() - began_s) < 1.5
 
-    in_world(1, Options(nodes=3, partitions=64, settings=IN_WAVES), scenario)
+    in_world(1, WorldOptions(nodes=3, partitions=64, settings=IN_WAVES), scenario)
 
 
 @pytest.mark.slow
@@ -344,7 +344,7 @@ def test_a_refill_is_not_slowed_down_by_the_epochs_of_a_move():
         await until(lambda: world.node("n2").stores.refill.is_over, within_s=30)
 
     seldom = replace(ASKS, join="auto", anti_entropy_interval_s=100.0)
-    in_world(1, Options(nodes=6, settings=seldom), scenario)
+    in_world(1, WorldOptions(nodes=6, settings=seldom), scenario)
 
 
 @pytest.mark.slow
@@ -357,14 +357,18 @@ def test_a_joiner_that_stays_away_is_given_up(monkeypatch):
         assert (await status(world)).waiting == ["n4"]
 
     monkeypatch.setattr(move_driver, "JOINER_AWAY_S_MAX", 15)
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_a_plan_is_committed_through_any_node_unless_the_members_have_changed():
     async def scenario(world):
         await world.start_all()
-        one = await world.call("n1", lambda node: node.plans.plan(Changes(weight={"n2": 2})))
-        other = await world.call("n1", lambda node: node.plans.plan(Changes(leave=["n4"])))
+        one = await world.call(
+            "n1", lambda node: node.plans.plan(MembershipChanges(weight={"n2": 2}))
+        )
+        other = await world.call(
+            "n1", lambda node: node.plans.plan(MembershipChanges(leave=["n4"]))
+        )
         await world.call("n3", lambda node: node.plans.commit(one.plan))
         await world.wait_until_healthy()
         assert world.node("n1").ring.partition_counts(3) == {
@@ -373,7 +377,7 @@ def test_a_plan_is_committed_through_any_node_unless_the_members_have_changed():
         with pytest.raises(BadRequest, match="has changed"):
             await world.call("n1", lambda node: node.plans.commit(other.plan))
 
-    in_world(1, Options(nodes=4), scenario)
+    in_world(1, WorldOptions(nodes=4), scenario)
 
 
 @pytest.mark.slow
@@ -388,14 +392,14 @@ def test_zones_in_the_settings_move_nothing_and_a_plan_spreads_replicas_over_the
             await world.start_all()
             await check_all_there(world, at=name)
         assert world.node("n1").ring.epoch == before
-        await changed(world, Changes(zone=zones))
+        await changed(world, MembershipChanges(zone=zones))
         assert (await status(world)).zones_shared
         await world.wait_until_healthy()
         for nodes in world.node("n1").ring.placement.replicas:
             assert len({zones[node] for node in nodes}) == 3
         await check_all_there(world)
 
-    in_world(1, Options(nodes=6), scenario)
+    in_world(1, WorldOptions(nodes=6), scenario)
 
 
 @pytest.mark.parametrize("is_cut_off", [False, True])
@@ -416,7 +420,7 @@ def test_the_only_seed_returns_with_an_empty_disk_to_its_old_replica_slots(is_cu
         await check_all_there(world)
         assert all(node.ring.placement.replicas == before for node in world.running_nodes())
 
-    in_world(1, Options(nodes=4, seeds=1), scenario)
+    in_world(1, WorldOptions(nodes=4, seeds=1), scenario)
 
 
 def test_a_cluster_that_lost_its_majority_changes_again_once_the_dead_are_removed():
@@ -428,14 +432,14 @@ def test_a_cluster_that_lost_its_majority_changes_again_once_the_dead_are_remove
         await asyncio.sleep(5)
         assert (await status(world)).waiting == ["n4", "n5"]
         with pytest.raises(BadRequest, match="2 of 3"):
-            await changed(world, Changes(dead=["n2", "n3"]))
+            await changed(world, MembershipChanges(dead=["n2", "n3"]))
         for name in ("n2", "n3"):
             await world.call("n1", lambda node, n=name: node.removal.remove(n, even_if_up=False))
         await world.wait_until_healthy()
         world.crash("n1")
         await check_all_there(world, at="n4")
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 @pytest.mark.slow
@@ -446,7 +450,7 @@ def test_another_node_steers_if_the_first_has_a_full_disk():
         await world.start(world.add_machine())
         await until(lambda: "n4" in world.node("n2").ring.nodes, within_s=40)
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_the_tokens_of_a_stray_node_do_not_replace_a_decided_placement():
@@ -461,7 +465,7 @@ def test_the_tokens_of_a_stray_node_do_not_replace_a_decided_placement():
         await world.call("n1", hear)
         await check_all_there(world)
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_a_node_of_another_cluster_with_a_wrong_seed_changes_no_placement():
@@ -485,31 +489,31 @@ def test_a_node_of_another_cluster_with_a_wrong_seed_changes_no_placement():
         }
         await check_all_there(world)
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_members_are_reported_with_the_zone_and_weight_that_a_plan_gave_them():
     async def scenario(world):
         await world.start_all()
-        await changed(world, Changes(zone={"n2": "b"}, weight={"n2": 2}))
+        await changed(world, MembershipChanges(zone={"n2": "b"}, weight={"n2": 2}))
         members = Api(world.node("n1")).admin.members().members
         assert [(one.zone, one.weight) for one in members] == [("", 1), ("b", 2), ("", 1)]
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 @pytest.mark.parametrize(("settings", "warns"), [({}, False), ({"zone": "a"}, True)])
 def test_a_restart_warns_only_of_a_zone_that_is_set_and_does_not_count(settings, warns, caplog):
     async def scenario(world):
         await world.start_all()
-        await changed(world, Changes(zone={"n2": "b"}, weight={"n2": 2}))
+        await changed(world, MembershipChanges(zone={"n2": "b"}, weight={"n2": 2}))
         await world.wait_until_healthy()
         await world.stop("n2")
         world.machines["n2"].settings = settings
         await world.start("n2")
         assert any(getattr(record, "zone", "") == "b" for record in caplog.records) == warns
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_a_stand_in_that_became_a_primary_replaces_what_its_hint_has():
@@ -525,7 +529,7 @@ def test_a_stand_in_that_became_a_primary_replaces_what_its_hint_has():
         await world.start(away[0])
         await world.start(away[1])
         await until(lambda: world.peer_status(away[0], stand_in) == "up", within_s=10)
-        await changed(world, Changes(dead=[away[2]]), at=away[0])
+        await changed(world, MembershipChanges(dead=[away[2]]), at=away[0])
         await until(lambda: away[2] not in world.node(stand_in).ring.nodes, within_s=30)
         await put(world, stand_in, key, "new", one, conflicts=Conflicts.LATEST)
         copy, hints = held(world, key)[stand_in]
@@ -533,8 +537,8 @@ def test_a_stand_in_that_became_a_primary_replaces_what_its_hint_has():
         assert hints
         assert seen_in(together).values == {"new"}
 
-    settings = replace(Options().settings, hinted_handoff=False)
-    in_world(1, Options(nodes=4, seeds=4, settings=settings), scenario)
+    settings = replace(WorldOptions().settings, hinted_handoff=False)
+    in_world(1, WorldOptions(nodes=4, seeds=4, settings=settings), scenario)
 
 
 @pytest.mark.slow
@@ -550,7 +554,7 @@ def test_an_empty_disk_does_not_count_as_the_replica_that_is_left():
         await world.start(wiped)
         await asyncio.sleep(10)
         with pytest.raises(BadRequest, match=f"--accept-loss {lost}"):
-            await changed(world, Changes(dead=dead))
-        await changed(world, Changes(dead=dead, accept_loss=lost))
+            await changed(world, MembershipChanges(dead=dead))
+        await changed(world, MembershipChanges(dead=dead, accept_loss=lost))
 
-    in_world(1, Options(nodes=7), scenario)
+    in_world(1, WorldOptions(nodes=7), scenario)

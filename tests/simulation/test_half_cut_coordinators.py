@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, World
+from chaos.simulation.world import World, WorldOptions
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.errors import QuorumError
@@ -41,7 +41,7 @@ def test_a_write_goes_past_a_primary_that_reaches_too_few() -> None:
         assert written.acks >= 2
         assert set(holders(world, KEY)) >= {second, third}
 
-    in_world(1, Options(nodes=5), scenario)
+    in_world(1, WorldOptions(nodes=5), scenario)
 
 
 def test_a_write_that_every_primary_reaches_too_few_for_is_refused_for_certain() -> None:
@@ -56,4 +56,4 @@ def test_a_write_that_every_primary_reaches_too_few_for_is_refused_for_certain()
         assert refused.value.definite
         assert not holders(world, KEY)
 
-    in_world(1, Options(nodes=5), scenario)
+    in_world(1, WorldOptions(nodes=5), scenario)

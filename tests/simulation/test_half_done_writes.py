@@ -5,7 +5,7 @@ from unittest.mock import patch
 
 import pytest
 
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -48,7 +48,7 @@ def error_of(write, *, replicas_answer):
         return failed.value
 
     with replaced(Peers, "send", refusing):
-        return in_world(1, Options(nodes=4, partitions=8), scenario)
+        return in_world(1, WorldOptions(nodes=4, partitions=8), scenario)
 
 
 def test_a_forwarded_put_is_not_offered_to_the_next_primary():

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import LatencyProfile
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -24,10 +24,10 @@ R2 = ReadQuorum(n=3, r=2)
 
 
 def four_nodes(**settings):
-    return Options(
+    return WorldOptions(
         nodes=4,
         weather=LatencyProfile(base_s=(0.001, 0.001), spike_share=0),
-        settings=replace(Options().settings, anti_entropy=False, **settings),
+        settings=replace(WorldOptions().settings, anti_entropy=False, **settings),
     )
 
 
@@ -131,4 +131,4 @@ def test_requests_that_arise_together_share_their_messages():
         assert [seen_in(state).values for state in found] == [{str(key)} for key in keys]
         assert peers.requests_out - before < 20
 
-    in_world(1, Options(), scenario)
+    in_world(1, WorldOptions(), scenario)

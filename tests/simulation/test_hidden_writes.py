@@ -6,7 +6,7 @@ from itertools import combinations
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Bucket, Key, encode_key
@@ -24,7 +24,7 @@ BUCKET = Bucket(b"default", b"b")
 KEY = Key(*BUCKET, b"k")
 ONE, ALL = RequestOptions(r=1, w=1, dw=1), RequestOptions(r=3, w=3)
 REPAIRS = ("hinted_handoff", "read_repair", "anti_entropy")
-FIVE = Options(nodes=5, partitions=8)
+FIVE = WorldOptions(nodes=5, partitions=8)
 
 
 async def put(world, node, context=None, *, key=KEY, asked=ALL, session=None):
@@ -204,7 +204,7 @@ def test_a_bucket_that_has_chosen_is_neither_reported_nor_counted(remedy):
         await heal_and_read(world, [KEY])
         assert (counted(world), await reported(world)) == (1, [])
 
-    in_world(1, Options(partitions=8), scenario)
+    in_world(1, WorldOptions(partitions=8), scenario)
 
 
 def test_two_clients_that_write_at_the_same_moment_count_once():
@@ -228,7 +228,7 @@ def test_a_node_remembers_only_the_latest_buckets():
         assert sorted(map(int, kept)) == [*range(2, BUCKETS_MAX + 2)]
         assert counted(world) == BUCKETS_MAX + 2
 
-    in_world(1, Options(partitions=8), scenario)
+    in_world(1, WorldOptions(partitions=8), scenario)
 
 
 def test_the_first_primary_counts_versions_that_have_met_in_its_absence():
@@ -246,4 +246,4 @@ def test_the_first_primary_counts_versions_that_have_met_in_its_absence():
         assert counted(world) == 1
 
     settings = replace(FIVE.settings, hinted_handoff=False)  # hints would bring them one by one
-    in_world(1, Options(partitions=8, settings=settings), scenario)
+    in_world(1, WorldOptions(partitions=8, settings=settings), scenario)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.api.api import Api
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key, NodeId, encode_key
@@ -36,9 +36,9 @@ pytestmark = pytest.mark.simulation
 ALONE = NodeConfig(
     node_id=NodeId("any"), data_dir=Path("any"), read_repair=False, anti_entropy=False
 )
-FIVE = Options(nodes=5, settings=ALONE)
-THREE = Options(nodes=3, settings=ALONE)
-SLOW_DISKS = Options(nodes=5, settings=ALONE, commit_s=(0.05, 0.1))
+FIVE = WorldOptions(nodes=5, settings=ALONE)
+THREE = WorldOptions(nodes=3, settings=ALONE)
+SLOW_DISKS = WorldOptions(nodes=5, settings=ALONE, commit_s=(0.05, 0.1))
 
 NOTICED_S = 3.0
 W2 = WriteQuorum(n=3, w=2)
@@ -441,7 +441,7 @@ def test_writes_that_join_one_hint_cannot_outgrow_a_key_together() -> None:
         for name in away:
             assert "resolved" in seen_in(decode_siblings(held(world, key)[name][0])).values
 
-    in_world(1, Options(nodes=7, settings=replace(ALONE, siblings_max=3)), scenario)
+    in_world(1, WorldOptions(nodes=7, settings=replace(ALONE, siblings_max=3)), scenario)
 
 
 @pytest.mark.slow

@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.process import ProcessDied
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.buckets.property_registry import REGISTRY_BYTES_MAX
 from dynamo.core.cluster.facts import PIECE_BYTES_MAX, Fact, encode_fact
 from dynamo.core.cluster.membership import INCARNATION_HEARD_MAX
@@ -29,7 +29,7 @@ from tests.simulation.support.scenario import in_world
 pytestmark = pytest.mark.simulation
 
 
-FIVE = Options(nodes=5)
+FIVE = WorldOptions(nodes=5)
 
 N1 = NodeId("n1")
 
@@ -58,7 +58,7 @@ def test_nodes_that_start_at_once_believe_in_one_level_ring(seed: int) -> None:
         assert max(owned.values()) <= 1.10 * 256 / 5
         assert max(kept.values()) <= 1.10 * 3 * 256 / 5
 
-    in_world(seed, Options(nodes=5, seeds=1 + seed % 5, partitions=256), scenario)
+    in_world(seed, WorldOptions(nodes=5, seeds=1 + seed % 5, partitions=256), scenario)
 
 
 @pytest.mark.slow
@@ -76,7 +76,7 @@ def test_nodes_that_start_while_links_are_cut_agree_after_the_heal(seed: int, mo
         await world.wait_until_healthy(within_s=10)
         assert len(rings(world)) == 1
 
-    in_world(seed, Options(nodes=5, seeds=5), scenario)
+    in_world(seed, WorldOptions(nodes=5, seeds=5), scenario)
 
 
 @pytest.mark.slow
@@ -102,7 +102,7 @@ def test_whatever_happens_while_nodes_join_they_agree_in_the_end(seed: int) -> N
         await asyncio.sleep(5)
         assert rings(world) == {ring}
 
-    in_world(seed, Options(nodes=3 + seed % 5, seeds=1 + seed % 3), scenario)
+    in_world(seed, WorldOptions(nodes=3 + seed % 5, seeds=1 + seed % 3), scenario)
 
 
 @pytest.mark.slow
@@ -144,7 +144,7 @@ def test_a_node_that_was_away_while_others_came_loses_no_write_when_it_returns(s
                 state = await get(world, "n1", key, ReadQuorum(n=3, r=3))
                 assert seen_in(state).values == {"x"}
 
-    in_world(seed, Options(nodes=7), scenario)
+    in_world(seed, WorldOptions(nodes=7), scenario)
 
 
 def hear(world: World, name: str, *, incarnation: int) -> Fact:
@@ -216,7 +216,7 @@ def test_a_node_that_returns_with_other_settings_than_all_others_does_not_serve_
         world.cluster = ours
         await world.start_all()
 
-    in_world(seed, Options(nodes=3, partitions=32), scenario)
+    in_world(seed, WorldOptions(nodes=3, partitions=32), scenario)
 
 
 def test_a_new_node_with_other_settings_says_so_and_ends() -> None:
@@ -232,7 +232,7 @@ def test_a_new_node_with_other_settings_says_so_and_ends() -> None:
         await until(lambda: machine.gave_up is not None, within_s=30)
         assert "have different settings for bucket types" in (machine.gave_up or "")
 
-    in_world(1, Options(nodes=3, seeds=1, partitions=32), scenario)
+    in_world(1, WorldOptions(nodes=3, seeds=1, partitions=32), scenario)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -244,7 +244,7 @@ def test_nodes_whose_settings_were_all_changed_while_they_were_down_serve_again(
         world.cluster = replace(OTHER_TYPES, partitions=32)
         await world.start_all()
 
-    in_world(seed, Options(nodes=3, partitions=32), scenario)
+    in_world(seed, WorldOptions(nodes=3, partitions=32), scenario)
 
 
 # -- many facts ----------------------------------------------------------------------------------
@@ -326,7 +326,7 @@ def test_a_node_serves_no_sooner_than_it_knows_all_that_the_others_do(
         await world.wait_until_healthy()
         assert max(pieces.sizes_bytes) <= PIECE_BYTES_MAX
 
-    in_world(1, Options(nodes=4), scenario)
+    in_world(1, WorldOptions(nodes=4), scenario)
     if kind == "a node that was away":
         said = [record for record in caplog.records if "not serving yet" in record.getMessage()]
         assert 1 <= len(said) <= 7
@@ -351,7 +351,7 @@ def test_a_node_that_was_told_a_part_and_can_reach_nobody_any_more_serves(
             world.crash(name, silent=seed == 1)
         await until(lambda: world.node("n3").is_serving, within_s=20)
 
-    in_world(seed, Options(nodes=3), scenario)
+    in_world(seed, WorldOptions(nodes=3), scenario)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -381,7 +381,7 @@ def test_nodes_that_each_accepted_what_fills_a_registry_agree_in_the_end(seed: i
             with pytest.raises(BadRequest, match="together"):
                 node.properties.change_fact(BUCKETS[0], {"n_val": 1}, node.view.me)
 
-    in_world(seed, Options(nodes=3), scenario)
+    in_world(seed, WorldOptions(nodes=3), scenario)
 
 
 def test_more_than_a_piece_is_refused_in_words() -> None:
@@ -396,7 +396,7 @@ def test_more_than_a_piece_is_refused_in_words() -> None:
             world.node("n2").links.gossip.on_exchange(GossipExchange([], [b"p"] * 257), N1)
         assert world.node("n2").view.facts.hash == before
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_a_node_whose_disk_is_busy_joins_as_soon_as_that_has_time():
@@ -414,7 +414,7 @@ def test_a_node_whose_disk_is_busy_joins_as_soon_as_that_has_time():
         del engine.commit
         await world.wait_until_healthy()
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_a_new_node_whose_disk_fails_stops_instead_of_waiting_for_a_placement():
@@ -425,7 +425,7 @@ def test_a_new_node_whose_disk_fails_stops_instead_of_waiting_for_a_placement():
         machine.engine.fail_next_commit(CommitFault.FLUSH)
         await until(lambda: machine.gave_up is not None, within_s=5)
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
@@ -450,4 +450,4 @@ def test_a_founder_whose_disk_is_overloaded_waits_and_founds_one_cluster(nodes: 
         await world.wait_until_healthy()
         assert founded == {founder.view.placement.to_fact()}
 
-    in_world(1, Options(nodes=nodes, seeds=nodes), scenario)
+    in_world(1, WorldOptions(nodes=nodes, seeds=nodes), scenario)

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
 
@@ -41,4 +41,4 @@ def test_each_key_counts_once_and_a_frozen_node_delays_the_count_little():
         found = await counted(world, "n1")
         assert (found.keys, found.is_estimate) == (198, False)
 
-    in_world(1, Options(nodes=5), scenario)
+    in_world(1, WorldOptions(nodes=5), scenario)

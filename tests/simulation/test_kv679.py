@@ -11,7 +11,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, World, until, with_slow_heartbeats
+from chaos.simulation.world import World, WorldOptions, until, with_slow_heartbeats
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.settings.schema import ClusterConfig
@@ -21,7 +21,7 @@ from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
-FIVE = with_slow_heartbeats(Options(nodes=5, cluster=ClusterConfig(stragglers_s_max=3.0)))
+FIVE = with_slow_heartbeats(WorldOptions(nodes=5, cluster=ClusterConfig(stragglers_s_max=3.0)))
 
 NOTICED_S = 3.0
 SETTLING_S = 22.0

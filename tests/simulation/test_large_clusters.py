@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from tests.search import sized
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.reshaping import changed
@@ -59,7 +59,7 @@ def test_many_nodes_are_born_and_lose_and_gain_members():
         cost = await requests_per_s(world)
         await asyncio.gather(*(put(world, "n9", key, "v", WriteQuorum(n=3, w=2)) for key in KEYS))
         world.retire("n20")
-        await changed(world, Changes(dead=["n20"], leave=["n23"]))
+        await changed(world, MembershipChanges(dead=["n20"], leave=["n23"]))
         await asyncio.gather(*(world.start(world.add_machine()) for _ in range(3)))
         await until(lambda: world.node("n1").view.is_removed("n23"), within_s=60)
         world.retire("n23")
@@ -70,8 +70,8 @@ def test_many_nodes_are_born_and_lose_and_gain_members():
             assert seen_in(state).values == {"v"}
         return cost
 
-    of_17 = in_world(1, Options(nodes=17), few)
-    assert in_world(1, Options(nodes=NODES, partitions=256), many) <= 1.2 * of_17
+    of_17 = in_world(1, WorldOptions(nodes=17), few)
+    assert in_world(1, WorldOptions(nodes=NODES, partitions=256), many) <= 1.2 * of_17
 
 
 @pytest.mark.slow
@@ -87,7 +87,7 @@ def test_a_frozen_node_is_suspected_by_all_although_heartbeats_take_turns():
         world.resume("n7")
         await settled(world)
 
-    in_world(1, Options(nodes=20), scenario)
+    in_world(1, WorldOptions(nodes=20), scenario)
 
 
 @pytest.mark.slow
@@ -111,4 +111,4 @@ def test_sentinels_follow_a_restart_at_once_although_steady_peers_are_seldom_ask
         await world.start("n7")
         await until(lambda: all_name(18), within_s=4, every_s=0.5)
 
-    in_world(1, Options(nodes=18), scenario)
+    in_world(1, WorldOptions(nodes=18), scenario)

@@ -6,9 +6,9 @@ import itertools
 import pytest
 
 from chaos.simulation.links import Bottleneck, Cut
-from chaos.simulation.world import Options, until, with_slow_heartbeats
+from chaos.simulation.world import WorldOptions, until, with_slow_heartbeats
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.storage.tables import Table
 from tests.simulation.support.chunks import lasting_wrong_chunks, small_chunks
 from tests.simulation.support.copies import primaries
@@ -35,7 +35,7 @@ def story(nodes):
             await told(world, *primaries(world.node("n1"), KEY))
             assert not await lasting_wrong_chunks(world)
 
-        in_world(1, with_slow_heartbeats(Options(nodes=nodes, partitions=2)), scenario)
+        in_world(1, with_slow_heartbeats(WorldOptions(nodes=nodes, partitions=2)), scenario)
 
     return run
 
@@ -79,7 +79,7 @@ def test_a_queue_is_served_while_two_of_its_replicas_leave(link):
             slow_down(world, new)
         for node in new if link == "thin" else ():
             world.network.link(first, node).bottleneck = Bottleneck(world.loop, 10_000)
-        await changed(world, Changes(leave=others))
+        await changed(world, MembershipChanges(leave=others))
         assert not await pop_until_moved(world, first)
 
 
@@ -97,7 +97,7 @@ def test_a_queue_that_is_created_during_a_move_is_served():
         )
         await push(world, first)
         slow_down(world, {*world.names} - {first, *others})
-        await changed(world, Changes(leave=others))
+        await changed(world, MembershipChanges(leave=others))
         await asyncio.sleep(2)
         await push(world, first, late)
         assert not await pop_until_moved(world, first, late)

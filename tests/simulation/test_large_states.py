@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
@@ -20,10 +20,10 @@ pytestmark = pytest.mark.simulation
 FRAME_BYTES_MAX = 120_000
 """Where a frame has 64 KiB for what surrounds a state."""
 
-OPTIONS = Options(
+OPTIONS = WorldOptions(
     nodes=5,
     frame_bytes_max=FRAME_BYTES_MAX,
-    settings=replace(Options().settings, siblings_bytes_max=50_000, read_repair=False),
+    settings=replace(WorldOptions().settings, siblings_bytes_max=50_000, read_repair=False),
 )
 W2 = WriteQuorum(n=3, w=2)
 R3 = ReadQuorum(n=3, r=3)

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
@@ -69,7 +69,9 @@ def test_what_a_request_was_shown_is_replaced_whatever_the_clocks_say(ends):
         for name in world.names:
             assert names(await get(world, name, KEY, R2)) == wanted
 
-    in_world(1, Options(settings=replace(Options().settings, read_repair=False)), scenario)
+    in_world(
+        1, WorldOptions(settings=replace(WorldOptions().settings, read_repair=False)), scenario
+    )
 
 
 def test_of_concurrent_writes_the_one_with_the_later_clock_is_shown():
@@ -86,4 +88,4 @@ def test_of_concurrent_writes_the_one_with_the_later_clock_is_shown():
         for name in world.names:
             assert names(await get(world, name, KEY, R2)) == ["fast"]
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)

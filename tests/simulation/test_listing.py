@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, NodeId, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
@@ -24,8 +24,8 @@ from tests.simulation.support.scenario import in_world
 pytestmark = pytest.mark.simulation
 
 BUCKET = Bucket(DEFAULT_BUCKET_TYPE, b"b")
-FIVE = Options(nodes=5)
-UNREPAIRED = Options(
+FIVE = WorldOptions(nodes=5)
+UNREPAIRED = WorldOptions(
     nodes=3,
     settings=NodeConfig(
         node_id=NodeId("any"),

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.versioning import siblings
@@ -32,7 +32,7 @@ READ_ALL = ReadQuorum(n=3, r=3)
 
 NOTICED_S = 3.0
 
-FIVE = Options(nodes=5, cluster=ClusterConfig(stragglers_s_max=3.0))
+FIVE = WorldOptions(nodes=5, cluster=ClusterConfig(stragglers_s_max=3.0))
 UNREPAIRED = replace(
     FIVE,
     settings=replace(FIVE.settings, read_repair=False, anti_entropy=False, hinted_handoff=False),

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.chunks import workspace
 from dynamo.core.datatypes.members import rewrite
@@ -42,7 +42,7 @@ def test_every_node_shows_the_join_and_no_chunk_of_it_is_left_over(monkeypatch, 
     monkeypatch.setattr(workspace, "SLICE_STEPS", 500)
     monkeypatch.setattr(rewrite, "_BATCHES_PER_FLUSH", 2)
 
-    @story(Options(nodes=4))
+    @story(WorldOptions(nodes=4))
     async def _(world, first, second, _third):
         loose = {"r": 1, "w": 1, "dw": 1, "pr": 0, "pw": 0}
         await world.call(first, lambda node: node.bucket_properties.change(DATABASES[0], loose))
@@ -70,7 +70,7 @@ def test_a_write_waits_for_chunks_that_take_longer_than_one_message_may(monkeypa
     monkeypatch.setattr(workspace, "LEAF_BYTES", 128)
     monkeypatch.setattr(copier, "PAGE_BYTES_MAX", 1024)
 
-    @story(Options(nodes=3, commit_s=(0.05, 0.05)))
+    @story(WorldOptions(nodes=3, commit_s=(0.05, 0.05)))
     async def _(world, first, *_):
         loop = asyncio.get_running_loop()
         assert await say(world, first, adding([0])) == 1
@@ -93,7 +93,7 @@ def test_a_command_with_many_members_runs_in_slices_beside_other_writes(monkeypa
 
     monkeypatch.setattr(workspace.ChunkWorkspace, "make_chunk", counted)
 
-    @story(Options(nodes=3))
+    @story(WorldOptions(nodes=3))
     async def _(world, first, second, third):
         async def increments():
             for _ in range(30):
@@ -117,7 +117,7 @@ def test_a_command_with_many_members_runs_in_slices_beside_other_writes(monkeypa
 def test_a_command_with_thousands_of_members_gets_more_time(monkeypatch):
     monkeypatch.setattr(copier, "PAGE_BYTES_MAX", 4096)
 
-    @story(Options(nodes=3, commit_s=(0.05, 0.05)))
+    @story(WorldOptions(nodes=3, commit_s=(0.05, 0.05)))
     async def _(world, first, *_):
         began_s = (loop := asyncio.get_running_loop()).time()
         assert await say(world, first, adding(range(4000))) == 4000

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
 from tests.simulation.support.asking import get, key_of, put, seen_in
@@ -54,8 +54,8 @@ def test_what_is_held_after_a_lost_disk_is_no_vote(before):
         for name in world.names:
             assert seen_in(await get(world, name, KEY, R2)).values == {"v"}
 
-    settings = replace(Options().settings, hinted_handoff=False)
-    in_world(1, Options(nodes=3, seeds=3, settings=settings), scenario)
+    settings = replace(WorldOptions().settings, hinted_handoff=False)
+    in_world(1, WorldOptions(nodes=3, seeds=3, settings=settings), scenario)
 
 
 def test_without_anti_entropy_a_node_has_its_vote_at_once():
@@ -68,8 +68,8 @@ def test_without_anti_entropy_a_node_has_its_vote_at_once():
         all_three = ReadQuorum(n=3, r=3, sloppy=False)
         assert seen_in(await get(world, others[0], KEY, all_three)).values == frozenset()
 
-    settings = replace(Options().settings, anti_entropy=False)
-    in_world(1, Options(nodes=3, settings=settings), scenario)
+    settings = replace(WorldOptions().settings, anti_entropy=False)
+    in_world(1, WorldOptions(nodes=3, settings=settings), scenario)
 
 
 def test_a_key_that_was_never_written_is_not_found_again_once_all_was_compared():
@@ -83,7 +83,7 @@ def test_a_key_that_was_never_written_is_not_found_again_once_all_was_compared()
         await until(lambda: world.node(wiped).stores.refill.is_over, within_s=60.0)
         assert seen_in(await get(world, others[0], KEY, all_three)).values == frozenset()
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 @pytest.mark.slow
@@ -104,7 +104,7 @@ def test_what_is_not_compared_yet_is_remembered_over_a_restart():
         await world.start(keeper)
         await until(lambda: world.node(wiped).stores.refill.is_over, within_s=60.0)
 
-    in_world(1, Options(nodes=3, seeds=3), scenario)
+    in_world(1, WorldOptions(nodes=3, seeds=3), scenario)
 
 
 def test_a_new_cluster_and_a_node_that_was_merely_restarted_know_what_they_hold():
@@ -115,7 +115,7 @@ def test_a_new_cluster_and_a_node_that_was_merely_restarted_know_what_they_hold(
         await world.start_all()
         assert all(node.stores.refill.is_over for node in world.running_nodes())
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_a_node_that_starts_empty_uses_its_seeds_as_soon_as_it_has_joined():
@@ -126,5 +126,5 @@ def test_a_node_that_starts_empty_uses_its_seeds_as_soon_as_it_has_joined():
         await world.start_all()
         assert world.node("n3").view.reachable == set(world.names)
 
-    settings = replace(Options().settings, heartbeat_interval_s=5.0)
-    in_world(1, Options(settings=settings), scenario)
+    settings = replace(WorldOptions().settings, heartbeat_interval_s=5.0)
+    in_world(1, WorldOptions(settings=settings), scenario)

@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest, LevelTooLow, Overloaded, QuorumError
 from dynamo.node.placement.plans import PLANNING_MAX
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.simulation
 
 KEYS = [key_of(f"k{number}") for number in range(32)]
 READ, WRITE = ReadQuorum(n=3, r=2), WriteQuorum(n=3, w=2)
-THREE = Options(nodes=3, partitions=8)
+THREE = WorldOptions(nodes=3, partitions=8)
 
 
 def machines_of(world, nodes):
@@ -55,7 +55,7 @@ def test_every_key_is_read_and_written_when_one_of_three_machines_with_four_node
             await get(world, "n1", KEYS[0], replace(READ, node_confirms=3))
         assert "machine m3" in (await health(world)).verdict.sentence
 
-    in_world(1, Options(nodes=12, seeds=3, shared=3), scenario)
+    in_world(1, WorldOptions(nodes=12, seeds=3, shared=3), scenario)
 
 
 def test_a_node_that_fails_during_a_write_is_replaced_on_its_own_machine():
@@ -68,7 +68,7 @@ def test_a_node_that_fails_during_a_write_is_replaced_on_its_own_machine():
         assert keys
         assert all(len(machines_of(world, holders(world, key))) == 3 for key in keys)
 
-    in_world(1, Options(nodes=6, shared=3), scenario)
+    in_world(1, WorldOptions(nodes=6, shared=3), scenario)
 
 
 @pytest.mark.thorough
@@ -84,7 +84,7 @@ def test_a_machine_that_lost_its_disk_is_refilled(lost):
         await world.start_all()
         await until(lambda: all(len(holders(world, k)) == 3 for k in KEYS), within_s=60, every_s=1)
 
-    in_world(1, Options(nodes=9, seeds=3, shared=3), scenario)
+    in_world(1, WorldOptions(nodes=9, seeds=3, shared=3), scenario)
 
 
 @pytest.mark.thorough
@@ -96,7 +96,7 @@ def test_machines_that_start_one_after_the_other_end_with_replicas_apart():
         for nodes in world.node("n1").view.placement.replicas:
             assert len(machines_of(world, nodes)) == 3
 
-    in_world(1, Options(nodes=6, seeds=3, shared=3, partitions=8, planning_s=0.5), scenario)
+    in_world(1, WorldOptions(nodes=6, seeds=3, shared=3, partitions=8, planning_s=0.5), scenario)
 
 
 def test_the_first_machine_founds_its_cluster_when_a_second_seed_comes():
@@ -107,7 +107,7 @@ def test_the_first_machine_founds_its_cluster_when_a_second_seed_comes():
         await world.start_all()
         assert machines_of(world, world.node("n1").view.placement.voters) == {"m1", "m2"}
 
-    in_world(1, Options(nodes=4, seeds=2, shared=2, partitions=8), scenario)
+    in_world(1, WorldOptions(nodes=4, seeds=2, shared=2, partitions=8), scenario)
 
 
 @pytest.mark.parametrize(
@@ -122,9 +122,9 @@ def test_at_level_1_such_a_node_waits_and_says_why_and_joins_after_the_upgrade(s
         assert status.waiting == ["n4"]
         assert "dynamo cluster upgrade" in status.waits[0].reason
         with pytest.raises(BadRequest, match="level 2"):
-            await changed(world, Changes(join=["n4"]))
+            await changed(world, MembershipChanges(join=["n4"]))
         with pytest.raises(LevelTooLow):
-            await changed(world, Changes(weight={"n1": 0}))
+            await changed(world, MembershipChanges(weight={"n1": 0}))
         await upgrade(world)
         await world.wait_until_healthy()
         assert settings.items() <= world.node("n1").view.placement.members["n4"]._asdict().items()
@@ -170,7 +170,7 @@ def test_a_gateway_that_is_down_keeps_tombstones_until_it_is_declared_dead():
         await delete(world, "n1", KEYS[0], READ, WRITE)
         await asyncio.sleep(40)
         assert holders(world, KEYS[0])
-        await changed(world, Changes(dead=["n4"]))
+        await changed(world, MembershipChanges(dead=["n4"]))
         await until(lambda: not holders(world, KEYS[0]), within_s=40, every_s=1)
 
     cluster = replace(THREE.cluster, stragglers_s_max=2)
@@ -183,10 +183,10 @@ def test_a_member_becomes_a_gateway_and_leaves():
         await world.start_all()
         await put(world, "n1", KEYS[0], "v", WriteQuorum(n=3, w=3))
         gateway = max(holders(world, KEYS[0]))
-        await changed(world, Changes(weight={gateway: 0}))
+        await changed(world, MembershipChanges(weight={gateway: 0}))
         await until(lambda: gateway not in holders(world, KEYS[0]), within_s=120, every_s=1)
         assert seen_in(await get(world, gateway, KEYS[0], READ)).values == {"v"}
-        await changed(world, Changes(leave=[gateway]))
+        await changed(world, MembershipChanges(leave=[gateway]))
         await until(lambda: world.node("n1").view.is_removed(gateway), within_s=60)
 
     in_world(1, replace(THREE, nodes=4), scenario)
@@ -196,7 +196,7 @@ def test_plans_beyond_the_limit_are_refused_at_once():
     async def scenario(world):
         await world.start_all()
         asked = [
-            world.call("n1", lambda node: node.plans.plan(Changes()))
+            world.call("n1", lambda node: node.plans.plan(MembershipChanges()))
             for _ in range(PLANNING_MAX + 1)
         ]
         answers = await asyncio.gather(*asked, return_exceptions=True)

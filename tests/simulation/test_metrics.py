@@ -7,7 +7,7 @@ from typing import cast
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from chaos.simulation.world import Options, World
+from chaos.simulation.world import World, WorldOptions
 from dynamo.api.api import Api
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -115,7 +115,7 @@ def test_every_metric_can_be_read_and_shares_its_names_with_no_other() -> None:
         assert len(set(families)) == len(families)
         assert {f"dynamo_{name}" for name in names} <= set(families)
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def _stats(node: Node) -> dict[str, object]:
@@ -149,7 +149,7 @@ def stats_of_a_node() -> dict[str, object]:
         await node.coordinator.get(KEY, quorum, timeout_s=5)
         stats.update(_stats(node))
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
     return stats
 
 
@@ -186,7 +186,7 @@ def test_reads_and_writes_at_work_are_told() -> None:
             )
         assert _stats(node)["node_put_fsm_active"] == 0
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_listings_at_work_are_told() -> None:
@@ -204,7 +204,7 @@ def test_listings_at_work_are_told() -> None:
         assert [page async for page in pages] == []
         assert _stats(node)["list_fsm_active"] == 0
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_a_write_shows_in_the_commits_of_all_its_replicas() -> None:
@@ -220,7 +220,7 @@ def test_a_write_shows_in_the_commits_of_all_its_replicas() -> None:
             assert now["commit_bytes_total"] >= then["commit_bytes_total"] + len(b"value")
             assert now["commit_queued_bytes"] == 0
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_a_read_shows_in_the_metrics_of_the_node_that_was_asked() -> None:
@@ -235,4 +235,4 @@ def test_a_read_shows_in_the_metrics_of_the_node_that_was_asked() -> None:
         assert node.statistics.read()["node_gets"] == 1
         assert now["node_get_fsm_time_100"] > 0
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)

@@ -60,8 +60,8 @@ class Pair:
         self.network = Network(loop, random.Random(1), weather, self.trace)
         self.a = Process(loop, "a")
         self.b = Process(loop, "b")
-        self.wire_a: Wire = self.network.boot(self.a)
-        self.wire_b: Wire = self.network.boot(self.b)
+        self.wire_a: Wire = self.network.attach_process(self.a)
+        self.wire_b: Wire = self.network.attach_process(self.b)
         self.served: list[Recorder] = []
 
     def serve(self) -> Recorder:
@@ -441,7 +441,7 @@ def test_a_host_without_power_is_silent_until_it_is_on_again() -> None:
         await asyncio.sleep(60)
         assert client.told == ["made"]
         pair.b = Process(pair.a._loop, "b")
-        pair.wire_b = pair.network.boot(pair.b)
+        pair.wire_b = pair.network.attach_process(pair.b)
         await pair.listen()
         client.transport.write(b"x")
         await asyncio.sleep(SETTLE_S)

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, World
+from chaos.simulation.world import World, WorldOptions
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.errors import Overloaded
@@ -45,7 +45,7 @@ def test_a_write_goes_to_the_next_primary_if_the_first_has_too_much_to_do() -> N
         assert written.acks >= 2
         assert asked == [first]
 
-    in_world(1, Options(nodes=5), scenario)
+    in_world(1, WorldOptions(nodes=5), scenario)
 
 
 def test_a_strict_write_is_refused_for_certain_after_two_primaries_with_too_much_to_do() -> None:
@@ -61,7 +61,7 @@ def test_a_strict_write_is_refused_for_certain_after_two_primaries_with_too_much
         assert asked == [first, second]
         assert not holders(world, KEY)
 
-    in_world(1, Options(nodes=5), scenario)
+    in_world(1, WorldOptions(nodes=5), scenario)
 
 
 @pytest.mark.parametrize("nodes", [4, 5])
@@ -76,4 +76,4 @@ def test_a_sloppy_write_does_without_the_primaries_if_there_are_enough_stand_ins
         assert asked == [*overloaded]
         assert bool(holders(world, KEY)) == (nodes == 5)
 
-    in_world(1, Options(nodes=nodes), scenario)
+    in_world(1, WorldOptions(nodes=nodes), scenario)

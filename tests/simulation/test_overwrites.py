@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
@@ -16,7 +16,7 @@ from tests.simulation.support.scenario import in_world
 pytestmark = pytest.mark.simulation
 
 KEY = Key(b"redis", b"0", b"k")
-THREE = Options(nodes=3, partitions=8)
+THREE = WorldOptions(nodes=3, partitions=8)
 
 
 async def apply(api, operation, asked=NO_OPTIONS):

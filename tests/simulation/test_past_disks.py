@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError, QuorumError, StorageError
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.disk.lineage import detached_lineage
@@ -27,11 +27,11 @@ pytestmark = pytest.mark.simulation
 KEYS = [key_of(f"k{number}") for number in range(6)]
 R1, R2 = ReadQuorum(n=3, r=1), ReadQuorum(n=3, r=2, sloppy=False)
 W2, W3 = WriteQuorum(n=3, w=2, sloppy=False), WriteQuorum(n=3, w=3, sloppy=False)
-THREE = Options(
+THREE = WorldOptions(
     nodes=3,
     partitions=8,
     cluster=ClusterConfig(stragglers_s_max=1.0),
-    settings=replace(Options().settings, replica_timeout_s=1.0),
+    settings=replace(WorldOptions().settings, replica_timeout_s=1.0),
 )
 
 
@@ -132,13 +132,13 @@ def test_a_snapshot_that_has_forgotten_a_vote_does_not_fork_the_placement():
         await world.start_all()
         snapshot = snapshot_of(world.machines["n2"])
         world.crash("n3")
-        await changed(world, Changes(zone={"n1": "a"}), at="n1")
+        await changed(world, MembershipChanges(zone={"n1": "a"}), at="n1")
         world.crash("n1")
         go_back(world, "n2", snapshot)
         await asyncio.gather(world.start("n2"), world.start("n3"))
         await asyncio.sleep(3)
         with contextlib.suppress(DynamoError):
-            await changed(world, Changes(zone={"n1": "b"}), at="n3")
+            await changed(world, MembershipChanges(zone={"n1": "b"}), at="n3")
         return any(len(known) > 1 for known in world.placements.values())
 
     assert not in_world(1, THREE, forks)
@@ -154,7 +154,7 @@ def test_nodes_that_restart_without_a_dead_one_can_replace_it():
             world.crash(name)
         await asyncio.gather(*map(world.start, ["n1", "n2", world.add_machine(join="ask")]))
         await asyncio.sleep(4)
-        await changed(world, Changes(replace={"n3": "n4"}))
+        await changed(world, MembershipChanges(replace={"n3": "n4"}))
         await world.wait_until_healthy()
         assert await values(world, "n4") == {"secret"}
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, World
+from chaos.simulation.world import World, WorldOptions
 from dynamo.core.encoding.codec import CONTEXT_ACTORS_MAX
 from dynamo.core.ids import Actor, Key, NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -281,7 +281,7 @@ def test_a_state_too_large_for_a_message_is_found_as_a_broken_protocol() -> None
 
 def is_repaired_by_a_read(seed: int) -> bool:
     """Whether one read brings a replica up to date, with nothing else there to do it."""
-    settings = replace(Options().settings, anti_entropy=False, hinted_handoff=False)
+    settings = replace(WorldOptions().settings, anti_entropy=False, hinted_handoff=False)
 
     async def scenario(world: World) -> bool:
         await world.start_all()
@@ -296,7 +296,7 @@ def is_repaired_by_a_read(seed: int) -> bool:
         await asyncio.sleep(3)
         return len(copies(world, key)) == 1
 
-    return in_world(seed, Options(settings=settings), scenario)
+    return in_world(seed, WorldOptions(settings=settings), scenario)
 
 
 def copies(world: World, key: Key) -> set[bytes | None]:
@@ -335,7 +335,7 @@ def takes_its_context_back(seed: int) -> bool:
             return False
         return seen_in(await get(world, "n1", key, ReadQuorum(n=3, r=3))).values == {"new"}
 
-    return in_world(seed, Options(nodes=5), scenario)
+    return in_world(seed, WorldOptions(nodes=5), scenario)
 
 
 def test_contexts_that_grow_with_every_restart_are_found_where_they_are_refused() -> None:
@@ -363,7 +363,7 @@ def stays_removed(seed: int) -> bool:
         return removed_in(world, removed) == {"n1", "n2", "n3", deaf}
 
     excused = ["this node was removed from the cluster"]
-    return in_world(seed, Options(nodes=5), scenario, excused=excused)
+    return in_world(seed, WorldOptions(nodes=5), scenario, excused=excused)
 
 
 def removed_in(world: World, of: NodeId) -> set[str]:

@@ -11,11 +11,11 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.cluster.placement import first_placement
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing import transitions
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.rebalancing.next_placement import due_placement
 from dynamo.errors import DynamoError
 from dynamo.node.assembly import rebalancing
@@ -32,8 +32,10 @@ pytestmark = pytest.mark.simulation
 
 OLD, NEW, SLEEPER = ("n1", "n2", "n3"), ("n4", "n5", "n6"), "n7"
 KEY = key_of("k")
-NO_REPAIR = replace(Options().settings, anti_entropy=False, hinted_handoff=False, read_repair=False)
-EIGHT = Options(
+NO_REPAIR = replace(
+    WorldOptions().settings, anti_entropy=False, hinted_handoff=False, read_repair=False
+)
+EIGHT = WorldOptions(
     nodes=8, seeds=8, partitions=2, settings=NO_REPAIR, weather=LatencyProfile(spike_share=0)
 )
 
@@ -206,14 +208,14 @@ def test_stand_ins_for_refusals_hide_a_write_although_all_primaries_are_up():
 def test_a_forgotten_promise_lets_two_placements_be_decided_for_one_epoch():
     async def story(world):
         cut(world, ["n1"], world.names[2:])
-        await changed(world, Changes(weight={"n1": 2}), at="n1")
+        await changed(world, MembershipChanges(weight={"n1": 2}), at="n1")
         world.crash("n1")
         world.crash("n2")
         await until(lambda: world.peer_status("n3", "n2") != "up", within_s=10)
         await world.start("n2")
         await until(lambda: world.peer_status("n3", "n2") == "up", within_s=10)
         with contextlib.suppress(DynamoError):
-            await changed(world, Changes(weight={"n3": 2}), at="n3")
+            await changed(world, MembershipChanges(weight={"n3": 2}), at="n3")
         return any(len(known) > 1 for known in world.placements.values())
 
     with move_bugs.a_vote_needs_no_witnesses():  # which would cover for it
@@ -232,14 +234,14 @@ def test_a_leaver_that_ends_with_hints_takes_the_only_copy_of_a_write_with_it():
         await put(world, "n5", key, "v", WriteQuorum(n=3, w=1))
         await world.heal_all()
         assert hints(world, key)
-        await changed(world, Changes(leave=["n5"]))
+        await changed(world, MembershipChanges(leave=["n5"]))
         await until(lambda: world.node("n1").view.is_removed("n5"), within_s=60)
         world.retire("n5")
         state = await get(world, "n1", key, ReadQuorum(n=3, r=3))
         assert bool(left_behind(world)) == (not seen_in(state).values)
         return not seen_in(state).values
 
-    options = Options(nodes=5, settings=NO_REPAIR)
+    options = WorldOptions(nodes=5, settings=NO_REPAIR)
     assert not in_world(1, options, is_lost)
     with move_bugs.a_leaver_ends_with_hints():
         assert in_world(1, options, is_lost)

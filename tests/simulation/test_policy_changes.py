@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Bucket, Key, encode_key
@@ -29,7 +29,7 @@ def story(told):
         await put(world, "n1", b"first", RequestOptions(w=3))
         await told(world)
 
-    in_world(1, Options(partitions=8), scenario)
+    in_world(1, WorldOptions(partitions=8), scenario)
 
 
 async def put(world, node, body, options=ONE):

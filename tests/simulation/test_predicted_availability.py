@@ -15,7 +15,7 @@ from chaos.checkers.predictions.availability import (
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, World
+from chaos.simulation.world import World, WorldOptions
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import RequestError
@@ -70,4 +70,4 @@ def test_every_request_fares_as_the_ring_says(seed: int, kind: Cut) -> None:
                         expected = can_be_answered(home, mode, action, at, reaches)
                         assert answered == expected, f"{action} at {at}, {mode.name}, {home}"
 
-    in_world(seed, Options(nodes=5), scenario)
+    in_world(seed, WorldOptions(nodes=5), scenario)

@@ -15,7 +15,7 @@ from chaos.checkers.predictions.staleness import (
     simulate_visibility,
 )
 from chaos.simulation.links import LatencyProfile
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.copies import primaries
@@ -23,11 +23,11 @@ from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
-OPTIONS = Options(
+OPTIONS = WorldOptions(
     nodes=5,
     commit_s=(0.0, 0.0),
     weather=LatencyProfile(split_share=0),
-    settings=replace(Options().settings, read_repair=False, anti_entropy=False),
+    settings=replace(WorldOptions().settings, read_repair=False, anti_entropy=False),
 )
 
 

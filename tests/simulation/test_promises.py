@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
@@ -26,7 +26,7 @@ from tests.simulation.support.sockets import RedisSocket
 
 pytestmark = pytest.mark.simulation
 
-THREE = Options(nodes=3, partitions=8, weather=LatencyProfile(spike_share=0))
+THREE = WorldOptions(nodes=3, partitions=8, weather=LatencyProfile(spike_share=0))
 HASTY = replace(
     THREE,
     cluster=ClusterConfig(stragglers_s_max=1.0, bucket_types={"sliding": {"ttl_s": 3}}),

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.support.metrics import values_by_name
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.calls import call
@@ -16,7 +16,7 @@ from tests.simulation import swarm
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
 
-CALM = Options(partitions=8, weather=LatencyProfile(spike_share=0))
+CALM = WorldOptions(partitions=8, weather=LatencyProfile(spike_share=0))
 
 
 def in_cluster(story):
@@ -98,7 +98,7 @@ def test_a_node_that_still_loads_the_subscriptions_loses_no_message(monkeypatch)
         await world.start("n1")
         await world.call("n1", lambda node: node.wait_until_joined())
         await publish(world, "n1", "m", 299)
-        assert world.node("n1").broker.polls.unknown_peers()
+        assert world.node("n1").broker.polls.unsynced_peers()
         assert texts(socket) == ["m"]
 
     in_cluster(story)

@@ -5,17 +5,17 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.queries.query import term_query
-from dynamo.core.queries.rows import name_in
+from dynamo.core.queries.rows import key_name_in
 from dynamo.core.values import Value
 from dynamo.errors import LevelTooLow, QuorumError
 from dynamo.node.extensions.coverage import queries
 from dynamo.node.extensions.coverage.index_builder import IndexBuilder
-from dynamo.node.extensions.coverage.query_answers import QueryAnswers
+from dynamo.node.extensions.coverage.query_answers import IndexQueryHandler
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
@@ -26,7 +26,7 @@ from tests.simulation.test_upgrade import install, upgrade
 pytestmark = pytest.mark.simulation
 
 BUCKET = Bucket(*key_of("k")[:2])
-THREE = Options(nodes=3, partitions=8)
+THREE = WorldOptions(nodes=3, partitions=8)
 UNREPAIRED = replace(
     THREE,
     settings=replace(THREE.settings, anti_entropy=False, hinted_handoff=False, read_repair=False),
@@ -46,7 +46,7 @@ async def found(world, user, at="n1"):
     async def query(api):
         asked = term_query(BUCKET, b"user_bin", user.encode(), user.encode())
         pages = api.queries.find_rows(BUCKET, asked, 10)
-        return [name_in(asked.field, row).decode() async for page in pages for row in page]
+        return [key_name_in(asked.field, row).decode() async for page in pages for row in page]
 
     return await world.ask(at, query)
 
@@ -107,7 +107,9 @@ def test_a_page_costs_one_message_for_each_node_and_no_read():
         assert (len(asked), world.sum_counters()["vnode_gets"]) == (4, 0)
 
     asked = []
-    with replaced(QueryAnswers, "_page", lambda right: lambda *a: asked.append(1) or right(*a)):
+    with replaced(
+        IndexQueryHandler, "_page", lambda right: lambda *a: asked.append(1) or right(*a)
+    ):
         in_world(1, replace(THREE, read_s=(0.001, 0.002)), scenario)
 
 

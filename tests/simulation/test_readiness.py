@@ -9,14 +9,14 @@ from itertools import product
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.api.readiness import FrontEnd
 from dynamo.errors import NotReady
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
-SETTINGS = replace(Options().settings, redis_port=6379)
+SETTINGS = replace(WorldOptions().settings, redis_port=6379)
 
 
 async def passing(world, names):
@@ -65,7 +65,7 @@ def test_the_side_of_a_split_that_lacks_a_quorum_fails_until_it_heals(nodes, apa
         await asyncio.sleep(2)
         assert await named(world) == ["12345"[:nodes]] * nodes
 
-    in_world(1, Options(nodes=nodes, settings=SETTINGS), scenario)
+    in_world(1, WorldOptions(nodes=nodes, settings=SETTINGS), scenario)
 
 
 def test_a_node_that_is_being_refilled_sends_clients_away_only_while_another_has_its_data():
@@ -82,7 +82,7 @@ def test_a_node_that_is_being_refilled_sends_clients_away_only_while_another_has
             assert await named(world, ["n2", "n3"]) == sentinels
             assert "refilled" in world.machines[name].api.readiness.why_not_ready()
 
-    in_world(1, Options(seeds=3, partitions=8, settings=SETTINGS), scenario)
+    in_world(1, WorldOptions(seeds=3, partitions=8, settings=SETTINGS), scenario)
 
 
 def test_gateways_do_not_make_the_side_of_a_split_the_larger_one():
@@ -97,7 +97,7 @@ def test_gateways_do_not_make_the_side_of_a_split_the_larger_one():
         await asyncio.sleep(4)
         assert await named(world) == ["", "23", "23", "", ""]
 
-    in_world(1, Options(partitions=8, settings=SETTINGS), scenario)
+    in_world(1, WorldOptions(partitions=8, settings=SETTINGS), scenario)
 
 
 def test_below_level_3_a_node_sends_redis_clients_only_to_itself():
@@ -108,4 +108,4 @@ def test_below_level_3_a_node_sends_redis_clients_only_to_itself():
         await asyncio.sleep(3)
         assert await named(world) == ["1", "2", "3"]
 
-    in_world(1, Options(nodes=3, settings=SETTINGS), scenario)
+    in_world(1, WorldOptions(nodes=3, settings=SETTINGS), scenario)

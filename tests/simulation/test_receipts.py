@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.ids import ACTOR_BYTES, Actor, Key, NodeId, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -26,10 +26,10 @@ from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
-FIVE = Options(nodes=5)
-READ_REPAIR_ALONE = Options(
+FIVE = WorldOptions(nodes=5)
+READ_REPAIR_ALONE = WorldOptions(
     nodes=3,
-    settings=replace(Options().settings, hinted_handoff=False, anti_entropy_interval_s=3600.0),
+    settings=replace(WorldOptions().settings, hinted_handoff=False, anti_entropy_interval_s=3600.0),
 )
 NOTICED_S = 3.0
 WRITE = WriteQuorum(n=3, w=2, dw=2)
@@ -235,7 +235,7 @@ def test_where_no_stand_in_is_left_the_coordinators_hint_is_named() -> None:
         assert wrote.acks == 2, "a hint of the coordinator is no copy that counts"
         agrees(wrote, world, key)
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_a_read_names_whom_it_repaired() -> None:
@@ -411,7 +411,7 @@ def test_a_delete_that_cannot_be_stored_fails_before_it_reads() -> None:
         assert (str(failure), failure.definite) == ("PW-value unsatisfied: 1/3", True)
         assert world.node(first[0]).stats.counters.node_gets == reads
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_a_read_that_never_met_its_quorum_says_so_though_it_was_answered() -> None:
@@ -426,7 +426,7 @@ def test_a_read_that_never_met_its_quorum_says_so_though_it_was_answered() -> No
         account, _ = await read(world, "n1", key_of("nothing"))
         assert account.met_ms is not None
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_what_a_peer_says_of_a_write_that_failed_reaches_no_client_unread() -> None:

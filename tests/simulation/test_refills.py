@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.node import pacing
 from dynamo.node.calls import await_commit
@@ -28,7 +28,7 @@ RATE = 2_000_000
 
 
 def options(**settings):
-    return Options(partitions=32, settings=replace(Options().settings, **settings))
+    return WorldOptions(partitions=32, settings=replace(WorldOptions().settings, **settings))
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import LatencyProfile
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome
 from dynamo.errors import DeadlineExceeded, QuorumError
@@ -20,14 +20,14 @@ pytestmark = pytest.mark.simulation
 
 KEY = key_of("k")
 R1, R3, W3 = ReadQuorum(n=3, r=1), ReadQuorum(n=3, r=3), WriteQuorum(n=3, w=3)
-CALM = Options(weather=LatencyProfile(spike_share=0))
+CALM = WorldOptions(weather=LatencyProfile(spike_share=0))
 
 
 def advance(node):
     """Let a node use an epoch in which all partitions have changed; no gossip tells of it."""
     now = node.ring.placement
     epoch = now.epoch + 1
-    node.view.placement_is_stored(replace(now, epoch=epoch, changed=[epoch] * len(now.changed)))
+    node.view.adopt_stored_placement(replace(now, epoch=epoch, changed=[epoch] * len(now.changed)))
     return epoch
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.encoding.codec import encode_siblings, encode_value
@@ -21,7 +21,7 @@ from tests.simulation.support.scenario import in_world
 pytestmark = pytest.mark.simulation
 
 N1, N3 = NodeId("n1"), NodeId("n3")
-FOUR = Options(nodes=4)
+FOUR = WorldOptions(nodes=4)
 
 
 async def remove_down(world: World, name: str, at: str = "n1") -> None:

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.cluster.levels import LEVEL_MAX
@@ -47,7 +47,7 @@ def test_a_frozen_node_is_slow_then_away_then_back():
         history = await world.call("n1", lambda node: node.reports.history())
         assert [event.text for event in history.events[-2:]] == ["n3 down", "n3 back"]
 
-    in_world(1, Options(), scenario)
+    in_world(1, WorldOptions(), scenario)
 
 
 def test_the_verdict_foretells_the_requests_that_fail():
@@ -64,7 +64,7 @@ def test_the_verdict_foretells_the_requests_that_fail():
         with pytest.raises(QuorumError):
             await get(world, "n1", KEY, ReadQuorum(n=3, r=2))
 
-    in_world(1, Options(), scenario)
+    in_world(1, WorldOptions(), scenario)
 
 
 @pytest.mark.parametrize("has_key", [False, True])
@@ -83,7 +83,11 @@ def test_the_redis_type_counts_once_it_is_used(has_key):
         assert bool(redis) is ("'default'" in before) is has_key
         assert found.to_do.index("network") < found.to_do.index("start")
 
-    in_world(1, Options(nodes=5, settings=replace(Options().settings, redis_port=6379)), scenario)
+    in_world(
+        1,
+        WorldOptions(nodes=5, settings=replace(WorldOptions().settings, redis_port=6379)),
+        scenario,
+    )
 
 
 def test_the_quorums_of_a_single_bucket_count():
@@ -96,7 +100,7 @@ def test_the_quorums_of_a_single_bucket_count():
         found = await verdict(world)
         assert (found.tone, "writes" in found.clients, "ledger" in found.clients) == ("bad", 1, 1)
 
-    in_world(1, Options(), scenario)
+    in_world(1, WorldOptions(), scenario)
 
 
 def test_a_node_is_not_ready_until_it_is_refilled():
@@ -114,7 +118,7 @@ def test_a_node_is_not_ready_until_it_is_refilled():
         await world.start("n2")
         await until(lambda: not admin.why_not_ready(), within_s=60)
 
-    in_world(1, Options(nodes=3, seeds=3), scenario)
+    in_world(1, WorldOptions(nodes=3, seeds=3), scenario)
 
 
 def test_an_upgrade_is_due_only_when_every_member_is_known_to_allow_it():
@@ -136,7 +140,7 @@ def test_an_upgrade_is_due_only_when_every_member_is_known_to_allow_it():
         await world.call("n1", lambda node: node.upgrade.run())
         assert await health(world) == (LEVEL_MAX, False, True)
 
-    in_world(1, Options(nodes=3, seeds=3), scenario)
+    in_world(1, WorldOptions(nodes=3, seeds=3), scenario)
 
 
 def test_a_node_that_others_reach_is_not_called_away():
@@ -147,7 +151,7 @@ def test_a_node_that_others_reach_is_not_called_away():
         cut = await verdict(world)
         assert (cut.tone, cut.away, cut.removable) == ("warn", [], None)
 
-    in_world(1, Options(), scenario)
+    in_world(1, WorldOptions(), scenario)
 
 
 @pytest.mark.slow
@@ -162,7 +166,7 @@ def test_a_join_that_waits_for_a_dead_node_names_both():
         (move,) = (await verdict(world)).also
         assert (move.tone, "n5" in move.sentence, "n3" in move.sentence) == ("warn", True, True)
 
-    in_world(1, Options(nodes=5), scenario)
+    in_world(1, WorldOptions(nodes=5), scenario)
 
 
 def test_a_malformed_report_counts_as_none():
@@ -172,7 +176,7 @@ def test_a_malformed_report_counts_as_none():
             world.node("n2").reports.report_requests.offers["vitals"] = lambda _, said=report: said
             assert "n2" in (await verdict(world)).unknown
 
-    in_world(1, Options(), scenario)
+    in_world(1, WorldOptions(), scenario)
 
 
 @pytest.mark.slow
@@ -196,8 +200,8 @@ def test_a_failed_commit_is_reported_for_a_while_and_all_records_are_bounded():
         assert (await reports.traffic()).notable == []
         assert len(reports.recorder.interval_statistics()) in (STEPS, STEPS + 1)
 
-    settings = replace(Options().settings, heartbeat_interval_s=60.0, gossip_interval_s=60.0)
-    alone = Options(nodes=1, seeds=1, settings=settings)
+    settings = replace(WorldOptions().settings, heartbeat_interval_s=60.0, gossip_interval_s=60.0)
+    alone = WorldOptions(nodes=1, seeds=1, settings=settings)
     in_world(1, alone, scenario, limit_s=4000, excused=["a write could not be stored"])
 
 
@@ -213,7 +217,7 @@ def test_rates_of_all_nodes_add_up_although_their_clocks_differ():
         (hot,) = (await world.call("n1", lambda node: node.reports.traffic())).hot
         assert hot.gets_s == pytest.approx(10, rel=0.35)
 
-    in_world(1, Options(clocks_ms=10**7), scenario)
+    in_world(1, WorldOptions(clocks_ms=10**7), scenario)
 
 
 def test_copies_that_each_lack_a_write_are_merged_and_not_repaired():
@@ -235,8 +239,8 @@ def test_copies_that_each_lack_a_write_are_merged_and_not_repaired():
         await put(world, "n1", KEY, "both", ONE, context=decode_context(found.context))
         assert [one.body for one in (await world.call("n2", copies)).siblings] == [b"both"]
 
-    settings = replace(Options().settings, hinted_handoff=False, anti_entropy=False)
-    in_world(1, Options(nodes=2, settings=settings), scenario)
+    settings = replace(WorldOptions().settings, hinted_handoff=False, anti_entropy=False)
+    in_world(1, WorldOptions(nodes=2, settings=settings), scenario)
 
 
 @pytest.mark.slow
@@ -263,4 +267,4 @@ def test_a_raised_n_val_adds_no_live_replica_before_the_placement_follows(bucket
         after = await world.call("n1", lambda node: node.reports.partitions())
         assert after.replicas == before.replicas
 
-    in_world(1, Options(nodes=4), scenario, excused=["a fact could not be written down"])
+    in_world(1, WorldOptions(nodes=4), scenario, excused=["a fact could not be written down"])

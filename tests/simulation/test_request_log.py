@@ -5,7 +5,7 @@ import logging
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.ids import encode_key
 from dynamo.core.quorums.quorum import Conflicts, WriteQuorum
 from dynamo.core.receipts import Outcome, decode_receipt
@@ -56,7 +56,7 @@ def test_primaries_and_stand_ins_log_the_id_of_a_forwarded_write_with_its_versio
         await asyncio.sleep(1)
         return at, primaries[2]
 
-    at, dead = in_world(1, Options(nodes=5), scenario)
+    at, dead = in_world(1, WorldOptions(nodes=5), scenario)
     [request], replicas = lines("request"), lines("replica after request")
     assert sorted(getattr(line, "stands_in_for", "") for line in replicas) == ["", "", dead]
     [(*said, version)] = {(r.request_id, r.via, r.key_hash, r.version) for r in replicas}
@@ -71,7 +71,7 @@ def test_a_slow_request_is_logged_with_its_own_id_and_its_receipt(lines):
         world.loop.call_later(0.2, world.resume, "n3")
         await asyncio.gather(put_with_id(world, "n1", "r-1", ALL), put(world, "n1", KEY, "v", ALL))
 
-    in_world(1, Options(), scenario)
+    in_world(1, WorldOptions(), scenario)
     slow = {getattr(line, "request_id", ""): line for line in lines("slow request")}
     assert slow.keys() == {"r-1", ""}
     answers = decode_receipt(slow["r-1"].receipt).write.replicas
@@ -88,7 +88,7 @@ def test_many_ids_do_not_flood_the_log_nor_hide_a_failure(lines):
         with pytest.raises(DynamoError):
             await put_with_id(world, "n1", "fails", WriteQuorum(n=4, w=4, dw=4))
 
-    in_world(1, Options(commit_s=(0.001, 0.001)), scenario)
+    in_world(1, WorldOptions(commit_s=(0.001, 0.001)), scenario)
     assert len(lines("request")) == request_log.IDS_PER_S_MAX + 1
     assert [(line.request_id, line.definite) for line in lines("failed request")] == [
         ("fails", True)

@@ -4,7 +4,7 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.process import ProcessDied
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError, QuorumError
@@ -14,7 +14,7 @@ from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
-FIVE = Options(nodes=5)
+FIVE = WorldOptions(nodes=5)
 
 NOTICED_S = 3.0
 """A node that dies or returns is noticed within this, with default settings."""
@@ -165,7 +165,7 @@ def test_a_write_without_any_primary_is_kept_by_stand_ins_and_handed_off() -> No
 
 # -- crashes in the middle -----------------------------------------------------------------------
 
-SLOW_DISK = Options(nodes=5, commit_s=(0.2, 0.2))
+SLOW_DISK = WorldOptions(nodes=5, commit_s=(0.2, 0.2))
 
 
 def test_a_coordinator_that_dies_mid_write_leaves_the_outcome_open() -> None:
@@ -263,7 +263,7 @@ def test_every_acknowledged_write_is_there_after_all_nodes_died_at_once(seed: in
         for text in acknowledged:
             assert await values(world, "n1", key_of(text)) == {text}
 
-    in_world(seed, Options(nodes=5, commit_s=(0.05, 0.2)), scenario)
+    in_world(seed, WorldOptions(nodes=5, commit_s=(0.05, 0.2)), scenario)
 
 
 def test_a_clean_stop_and_start_keeps_everything() -> None:

@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -111,7 +111,7 @@ def test_another_number_of_replicas_hides_no_write(sizes):
         assert not writers.failed
         assert writers.reads > 500
 
-    in_world(1, Options(nodes=6), scenario)
+    in_world(1, WorldOptions(nodes=6), scenario)
 
 
 @pytest.mark.slow
@@ -142,7 +142,7 @@ def test_a_raised_n_val_hides_nothing_while_no_majority_can_follow_it(by):
         for key in keys:
             assert "v" in seen_in(await get(world, "n6", key, ReadQuorum(n=3, r=1))).values
 
-    in_world(1, Options(nodes=6), scenario)
+    in_world(1, WorldOptions(nodes=6), scenario)
 
 
 def test_the_status_is_not_settled_between_a_change_of_n_val_and_its_move():
@@ -160,7 +160,7 @@ def test_the_status_is_not_settled_between_a_change_of_n_val_and_its_move():
         await world.wait_until_healthy()
         assert (await world.call("n2", lambda node: node.rebalancing.plans.status())).is_settled
 
-    in_world(1, Options(nodes=4), scenario)
+    in_world(1, WorldOptions(nodes=4), scenario)
 
 
 @pytest.mark.slow
@@ -186,7 +186,7 @@ def test_a_listing_that_outlasts_two_changes_of_n_val_omits_no_key():
             await put(world, "n1", key_of(key), "v", WriteQuorum(n=5, w=5))
         assert sorted(map(bytes.decode, await world.call("n1", listed))) == sorted(KEYS)
 
-    in_world(1, Options(nodes=5), scenario)
+    in_world(1, WorldOptions(nodes=5), scenario)
 
 
 @pytest.mark.slow
@@ -230,7 +230,7 @@ def test_such_a_listing_asks_the_new_replicas_about_keys_that_one_of_them_shows_
         assert sorted(await world.call("n1", listed)) == sorted(names)
 
     cluster = ClusterConfig(bucket_types={"t": {"n_val": 5}})
-    in_world(1, Options(nodes=5, cluster=cluster), scenario)
+    in_world(1, WorldOptions(nodes=5, cluster=cluster), scenario)
 
 
 def test_buckets_with_fewer_replicas_than_their_type_are_listed_through_any_node():
@@ -248,4 +248,4 @@ def test_buckets_with_fewer_replicas_than_their_type_are_listed_through_any_node
         await put(world, "n1", key_of("k"), "v", WriteQuorum(n=1, w=1))
         assert [await world.call(at, listed) for at in world.names] == [[BUCKET]] * 3
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError
@@ -18,7 +18,7 @@ from tests.simulation.support.scenario import in_world
 pytestmark = pytest.mark.simulation
 
 WINDOW_S = 6
-THREE = Options(nodes=3, partitions=16, cluster=ClusterConfig(stragglers_s_max=WINDOW_S / 3))
+THREE = WorldOptions(nodes=3, partitions=16, cluster=ClusterConfig(stragglers_s_max=WINDOW_S / 3))
 KEYS = [key_of(f"k{number}") for number in range(30)]
 
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.dumps.contents import RestorePageRequest
 from dynamo.settings.schema import ClusterConfig
@@ -15,7 +15,7 @@ from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
-HERE = Options(nodes=3, partitions=2)
+HERE = WorldOptions(nodes=3, partitions=2)
 THERE = replace(HERE, cluster=ClusterConfig(name="other"))
 
 BOARD = "ZADD k " + " ".join(f"100 p{at}" for at in range(400))

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.storage.disk.lineage import detached_lineage
@@ -55,7 +55,7 @@ def test_of_two_halves_one_stops_and_shows_its_writes_once_it_is_detached():
         for at in ("n1", "n2"):
             assert seen_in(await get(world, at, key_of("split"), R1)).values == {at}
 
-    in_world(1, Options(nodes=4, partitions=8), scenario)
+    in_world(1, WorldOptions(nodes=4, partitions=8), scenario)
 
 
 @pytest.mark.slow
@@ -72,7 +72,7 @@ def test_removed_nodes_cannot_end_the_nodes_that_removed_them():
         for key in KEYS:
             assert seen_in(await get(world, "n3", key, R1)).values == {"old"}
 
-    in_world(1, Options(nodes=5, partitions=8), scenario)
+    in_world(1, WorldOptions(nodes=5, partitions=8), scenario)
 
 
 def test_two_sides_that_each_removed_a_dead_node_unite():
@@ -86,4 +86,4 @@ def test_two_sides_that_each_removed_a_dead_node_unite():
         await world.heal_all()
         assert serving(world) == ["n1", "n2", "n3", "n4"]
 
-    in_world(1, Options(nodes=6, partitions=8), scenario)
+    in_world(1, WorldOptions(nodes=6, partitions=8), scenario)

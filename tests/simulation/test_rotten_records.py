@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.ids import Key, NodeId, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError, QuorumError
@@ -57,7 +57,7 @@ def test_what_rots_is_repaired_without_a_client(tables: Iterable[Table], restart
             lambda: not unsettled(world, KEYS) and not wrong_trees(world, KEYS), within_s=60
         )
 
-    in_world(1, Options(), scenario)
+    in_world(1, WorldOptions(), scenario)
 
 
 @pytest.mark.parametrize(
@@ -83,7 +83,7 @@ def test_hints_that_rot_are_accounted_for_and_hide_no_others(tables: Iterable[Ta
         await world.start_all()
         await until(lambda: not unsettled(world, KEYS) and not wrong_ledgers(world), within_s=60)
 
-    in_world(1, Options(), scenario)
+    in_world(1, WorldOptions(), scenario)
 
 
 def storage_key_in(world: World, key: Key) -> bytes:
@@ -108,8 +108,8 @@ def test_a_replica_that_lost_its_record_does_not_vote_for_nothing() -> None:
         state = await get(world, rotten, key, ReadQuorum(n=3, r=2, sloppy=False))
         assert seen_in(state).values == {"acked"}
 
-    settings = replace(Options().settings, hinted_handoff=False, anti_entropy=False)
-    in_world(1, Options(settings=settings), scenario)
+    settings = replace(WorldOptions().settings, hinted_handoff=False, anti_entropy=False)
+    in_world(1, WorldOptions(settings=settings), scenario)
 
 
 def test_a_record_that_an_older_copy_has_replaced_counts_only_after_all_primaries_have_answered():
@@ -136,7 +136,7 @@ def test_a_record_that_an_older_copy_has_replaced_counts_only_after_all_primarie
         world.crash("n1")
         assert seen_in(await get(world, "n2", key, strict)).values == {"old", "new"}
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 async def written_to_n1_alone(world, key, value, **options):
@@ -162,7 +162,7 @@ def test_a_damaged_only_copy_fails_reads_of_all_replicas_until_the_key_is_writte
         assert seen_in(await get(world, "n2", key, of_all)).values == {"new"}
         assert not only_copy_is_damaged(world, key, 3)
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_a_write_without_siblings_replaces_what_only_a_hint_has_of_a_damaged_copy():
@@ -176,7 +176,7 @@ def test_a_write_without_siblings_replaces_what_only_a_hint_has_of_a_damaged_cop
         await verified(world, "n1")
         assert seen_in(await get(world, "n2", key, ReadQuorum(n=3, r=3))).values == {"new"}
 
-    in_world(1, Options(nodes=3), scenario)
+    in_world(1, WorldOptions(nodes=3), scenario)
 
 
 def test_a_record_whose_key_rots_costs_no_write() -> None:
@@ -195,8 +195,8 @@ def test_a_record_whose_key_rots_costs_no_write() -> None:
         state = await get(world, second, key, ReadQuorum(n=3, r=3))
         assert seen_in(state).values == {"a", "b"}
 
-    settings = replace(Options().settings, hinted_handoff=False, anti_entropy=False)
-    in_world(1, Options(settings=settings), scenario)
+    settings = replace(WorldOptions().settings, hinted_handoff=False, anti_entropy=False)
+    in_world(1, WorldOptions(settings=settings), scenario)
 
 
 async def verified(world, name):

@@ -5,13 +5,13 @@ import asyncio
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, with_slow_heartbeats
+from chaos.simulation.world import WorldOptions, with_slow_heartbeats
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import ANY, DEGRADED, HEALTHY, SETTLED_S
 
 pytestmark = pytest.mark.simulation
 
-OPTIONS = with_slow_heartbeats(Options(partitions=8))
+OPTIONS = with_slow_heartbeats(WorldOptions(partitions=8))
 
 
 def test_an_answer_is_promised_in_a_steady_state_that_the_quorum_can_bear():

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Remove, Update
@@ -21,11 +21,11 @@ from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
-UNREPAIRED = Options(
+UNREPAIRED = WorldOptions(
     partitions=8,
     cluster=ClusterConfig(stragglers_s_max=1.0),
     settings=replace(
-        Options().settings,
+        WorldOptions().settings,
         replica_timeout_s=1.0,
         hinted_handoff=False,
         anti_entropy=False,

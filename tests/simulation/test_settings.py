@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.errors import StartupError
 from dynamo.serve import log_why_not_joined
 from dynamo.settings.schema import ClusterConfig, NodeConfig
@@ -19,7 +19,9 @@ def test_a_node_gives_no_message_more_time_than_tombstone_collection_allows():
         assert {node.config.replica_timeout_s for node in world.running_nodes()} == {1.0}
 
     settings = NodeConfig(node_id="any", data_dir=Path("any"), replica_timeout_s=20.0)
-    in_world(1, Options(cluster=ClusterConfig(stragglers_s_max=1.0), settings=settings), scenario)
+    in_world(
+        1, WorldOptions(cluster=ClusterConfig(stragglers_s_max=1.0), settings=settings), scenario
+    )
 
 
 def test_a_node_that_waits_for_the_founder_names_it_and_what_each_seed_does(caplog):
@@ -29,7 +31,7 @@ def test_a_node_that_waits_for_the_founder_names_it_and_what_each_seed_does(capl
         await until(lambda: world.node("n3").links.peers.connected_peers, within_s=10)
         await world.call("n3", log_why_not_joined)
 
-    in_world(1, Options(), scenario)
+    in_world(1, WorldOptions(), scenario)
     (warning,) = (record for record in caplog.records if hasattr(record, "seeds"))
     assert "needs n1" in warning.message
     first, second = warning.seeds.split("; ")
@@ -47,4 +49,4 @@ def test_a_node_under_a_removed_name_is_told_to_take_another():
         with pytest.raises(StartupError, match="node_id"):
             await world.call("n3", lambda node: node.wait_until_removed())
 
-    in_world(1, Options(nodes=4), scenario)
+    in_world(1, WorldOptions(nodes=4), scenario)

@@ -7,7 +7,7 @@ from functools import cache
 import pytest
 
 from chaos.simulation.links import LatencyProfile
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.dumps.contents import RestorePageRequest
 from dynamo.core.ids import Bucket, Key, encode_key
@@ -21,7 +21,7 @@ from tests.simulation.test_costs import HttpSocket
 
 pytestmark = [pytest.mark.simulation]
 
-OPTIONS = Options(partitions=8, weather=LatencyProfile(spike_share=0))
+OPTIONS = WorldOptions(partitions=8, weather=LatencyProfile(spike_share=0))
 
 
 def hung_disk(world, name, delay_s=3000.0):
@@ -112,7 +112,7 @@ def test_an_idle_node_sends_clients_elsewhere_for_as_long_as_it_is_sick(sickness
             assert lagging(world) == [{"n1"}] * 3
             await asyncio.sleep(0.5)
         assert (bool(sick.why_not_ready()), well.why_not_ready()) == (True, "")
-        assert (sick.databases_to_leave(), well.databases_to_leave()) == ({*DATABASES}, set())
+        assert (sick.databases_to_redirect(), well.databases_to_redirect()) == ({*DATABASES}, set())
         assert {*sick.redis_nodes()} == {*well.redis_nodes()} == {"n2", "n3"}
         health = await world.ask("n2", lambda api: api.admin.health_if_known())
         assert health.verdict.troubles == {"n1": "lagging"}

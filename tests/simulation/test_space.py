@@ -8,7 +8,7 @@ import pytest
 
 from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.links import Cut, LatencyProfile
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
@@ -16,7 +16,7 @@ from dynamo.core.datatypes.operations import Add, Update
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
-from dynamo.http.failures import reply_to
+from dynamo.http.failures import reply_for_error
 from dynamo.node.extensions.space.evictor import Evictor
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import holders, primaries, wrong_ledgers
@@ -34,11 +34,11 @@ TYPES = {
     "single": {"allow_mult": False, "r": 1, "w": 1, "dw": 1},
     "strict": {"allow_mult": False, "sloppy_quorum": False},
 }
-THREE = Options(
+THREE = WorldOptions(
     partitions=8,
     weather=LatencyProfile(spike_share=0),
     cluster=ClusterConfig(stragglers_s_max=1.0, bucket_types=TYPES),
-    settings=replace(Options().settings, replica_timeout_s=1.0),
+    settings=replace(WorldOptions().settings, replica_timeout_s=1.0),
 )
 NO_REPAIR = replace(
     THREE,
@@ -371,7 +371,7 @@ def test_a_write_that_fails_for_space_says_so_through_every_node(nodes):
             assert "outcome unknown" not in reply
             with pytest.raises(OutOfSpace) as raised:
                 await put(world, at, key("plain"))
-            answer = reply_to(raised.value, "PUT")
+            answer = reply_for_error(raised.value, "PUT")
             assert (answer.status, "Retry-After" in answer.head) == (507, False)
             assert b"no free space on n" in answer.body
 
@@ -433,7 +433,7 @@ def test_a_replica_goes_on_evicting_while_another_is_always_first(monkeypatch):
             return False
 
         monkeypatch.setattr(Evictor, "replace_with_tombstones", as_if_by_another)
-        monkeypatch.setattr(space, "give_up", lambda: gave_up.append(True))
+        monkeypatch.setattr(space, "give_up_freeing_space", lambda: gave_up.append(True))
         world.machines["n1"].disk.bytes_max = DISK_BYTES // 4
         await until(lambda: space.is_short, within_s=5)
         await until(lambda: not space.is_short, within_s=20)

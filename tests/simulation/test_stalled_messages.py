@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, World
+from chaos.simulation.world import World, WorldOptions
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Actor, NodeId, encode_key
 from dynamo.core.objects.conflicts import state_after_write
@@ -25,7 +25,7 @@ TIMEOUT_S = 0.3
 """Of the write that is held up. A peer silent for a second is suspected and its connection given
 up, and what is under way on it with it; what is held up for less still arrives."""
 
-THREE = Options(nodes=3)
+THREE = WorldOptions(nodes=3)
 
 KEY = key_of("k")
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, World
+from chaos.simulation.world import World, WorldOptions
 from dynamo.api.databases import DATABASES
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -57,7 +57,7 @@ def test_on_the_small_side_of_a_split_a_stored_key_is_missed_with_no_primary() -
         assert found
         assert reached >= 2
 
-    in_world(1, Options(nodes=5), scenario)
+    in_world(1, WorldOptions(nodes=5), scenario)
 
 
 def test_one_primary_that_has_answered_is_enough() -> None:
@@ -70,7 +70,7 @@ def test_one_primary_that_has_answered_is_enough() -> None:
         await asyncio.sleep(NOTICED_S)
         assert await read(world, NodeId(first)) == (True, 1)
 
-    in_world(1, Options(nodes=5), scenario)
+    in_world(1, WorldOptions(nodes=5), scenario)
 
 
 def test_a_primary_that_is_being_refilled_is_not_one_that_has_answered() -> None:
@@ -87,7 +87,7 @@ def test_a_primary_that_is_being_refilled_is_not_one_that_has_answered() -> None
         for name in sorted({*world.names} - {*keepers}):
             assert await read(world, name) == (False, 0)
 
-    in_world(1, Options(nodes=5, seeds=5), scenario)
+    in_world(1, WorldOptions(nodes=5, seeds=5), scenario)
 
 
 def test_primaries_that_are_being_refilled_stand_in_for_a_sloppy_update_but_for_no_read() -> None:
@@ -106,4 +106,4 @@ def test_primaries_that_are_being_refilled_stand_in_for_a_sloppy_update_but_for_
         assert (await redis(world, "n2", "SELECT 1", "GET k"))[1].startswith("TRYAGAIN")
         assert (await redis(world, "n2", "INCR k"))[0].startswith("TRYAGAIN")
 
-    in_world(1, Options(seeds=3, partitions=8), scenario)
+    in_world(1, WorldOptions(seeds=3, partitions=8), scenario)

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.storage.engine import TREES_PREFIX
-from dynamo.storage.records import after_prefix
+from dynamo.storage.records import prefix_range_end
 from dynamo.storage.tables import Table
 from tests.planted import tree_bugs
 from tests.simulation.support.asking import put
@@ -51,7 +51,7 @@ def test_the_rule_finds_a_planted_bug(bug):
 
 
 def rows_of_trees(world):
-    bounds = TREES_PREFIX, after_prefix(TREES_PREFIX)
+    bounds = TREES_PREFIX, prefix_range_end(TREES_PREFIX)
     return [len(one.disk.scan(Table.META, *bounds, 10**6)) for one in world.machines.values()]
 
 
@@ -83,4 +83,4 @@ def test_nodes_store_their_trees_once_older_releases_are_locked_out_and_start_wi
         assert not wrong_trees(world, KEYS)
 
     with small_journal(2**13):
-        in_world(1, Options(nodes=3), scenario)
+        in_world(1, WorldOptions(nodes=3), scenario)

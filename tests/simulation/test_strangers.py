@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.simulation
 
 KEY = key_of("k")
 R2, W1, W3 = ReadQuorum(n=3, r=2), WriteQuorum(n=3, w=1), WriteQuorum(n=3, w=3)
-SMALL = Options(nodes=3, partitions=8)
+SMALL = WorldOptions(nodes=3, partitions=8)
 
 
 async def change_a_property(world, at):

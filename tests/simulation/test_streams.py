@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.errors import PeerLost
 from dynamo.node import pacing
@@ -14,7 +14,7 @@ from dynamo.node.calls import await_commit
 from dynamo.node.part import IncomingCall as Sender
 from dynamo.node.peers.inbound import InboundRequestGate
 from dynamo.node.streaming import orphans, range_streamer
-from dynamo.rpc.messages.anti_entropy import ReadDigests, ReadRange, ReadRoot, ReadStates
+from dynamo.rpc.messages.anti_entropy import ReadDigests, ReadPartitionDigest, ReadRange, ReadStates
 from dynamo.storage.records import partition_prefix
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import key_of
@@ -24,7 +24,9 @@ from tests.unit.storage.samples import A, B, state
 
 pytestmark = pytest.mark.simulation
 
-TWO_PARTITIONS = Options(partitions=2, settings=replace(Options().settings, anti_entropy=False))
+TWO_PARTITIONS = WorldOptions(
+    partitions=2, settings=replace(WorldOptions().settings, anti_entropy=False)
+)
 KEYS = [key_of(f"k{number}") for number in range(700)]
 V = state(A, b"v")
 
@@ -207,7 +209,7 @@ def test_a_stream_skips_a_bucket_of_which_the_node_is_no_replica():
             for p in world.node(other).rebalancing.parts
             if type(p) is range_streamer.RangeStreamer
         ]
-        whole = range_streamer.Range(partition_prefix(0), partition_prefix(1))
+        whole = range_streamer.StorageKeyRange(partition_prefix(0), partition_prefix(1))
         fetched, rest = await world.call(other, lambda _: part.fetch_page(owner, whole))
         assert not fetched
         fetched, rest = await world.call(other, lambda _: part.fetch_page(owner, rest))
@@ -251,8 +253,10 @@ def test_a_root_does_not_confirm_a_write_whose_commit_fails():
     async def write_and_ask(node):
         node.stores.objects.merge(key := encode_key(KEYS[0]), V, lambda _error: None)
         answer = asyncio.get_running_loop().create_future()
-        request = ReadRoot(node.ring.partition_of(key))
-        node.maintenance.orphans.handlers()[ReadRoot](request, Sender("n2", 0, answer.set_result))
+        request = ReadPartitionDigest(node.ring.partition_of(key))
+        node.maintenance.orphans.handlers()[ReadPartitionDigest](
+            request, Sender("n2", 0, answer.set_result)
+        )
         return (await answer).digests
 
     async def scenario(world):

@@ -8,10 +8,10 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
@@ -21,7 +21,7 @@ from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
-THREE = Options(nodes=3, partitions=16, cluster=ClusterConfig(stragglers_s_max=2.0))
+THREE = WorldOptions(nodes=3, partitions=16, cluster=ClusterConfig(stragglers_s_max=2.0))
 FOUR = replace(THREE, nodes=4)
 KEYS = [key_of(f"k{number}") for number in range(40)]
 ALL = WriteQuorum(n=3, w=3, sloppy=False)
@@ -157,7 +157,7 @@ def test_a_leaver_hands_over_the_keys_of_a_type_that_was_dropped_from_the_settin
             await world.stop(name)
         world.cluster = replace(world.cluster, bucket_types={})
         await world.start_all()
-        await changed(world, Changes(leave=["n4"]))
+        await changed(world, MembershipChanges(leave=["n4"]))
         await until(lambda: world.node("n1").view.is_removed("n4"), within_s=30)
         world.retire("n4")
         assert not left_behind(world)
@@ -171,7 +171,7 @@ def test_a_leaver_names_the_node_that_does_not_confirm_its_copies():
     async def scenario(world):
         await world.start_all()
         await write(world, KEYS)
-        await changed(world, Changes(leave=["n4"]))
+        await changed(world, MembershipChanges(leave=["n4"]))
         await until(lambda: world.node("n4").rebalancing.decommissioner.is_dismissed, within_s=10)
         split(world, ["n4"], ["n2"])
         await asyncio.sleep(10)
@@ -221,7 +221,7 @@ def test_writes_of_three_of_five_outlive_two_nodes_that_die_while_n_val_rises():
         for node in world.running_nodes():
             del node.maintenance.puller.pause
         await asyncio.sleep(2)
-        await changed(world, Changes(dead=["n1", "n2"]), at="n4")
+        await changed(world, MembershipChanges(dead=["n1", "n2"]), at="n4")
         await world.wait_until_healthy(within_s=60)
         assert min(len(holders(world, key)) for key in KEYS) >= 3
 

@@ -4,12 +4,12 @@ from collections.abc import Callable
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
-FIVE = Options(nodes=5)
+FIVE = WorldOptions(nodes=5)
 
 NOTICED_S = 3.0
 """A node that dies or returns is noticed within this, with default settings."""

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import (
     Add,
@@ -104,7 +104,7 @@ def history(seed, *, falls_back):
         for node in world.running_nodes():
             batcher = node.coordinator.batcher
             # The ways differ in speed, and so in the time of a write and in the order of the keys.
-            node.time.now_ms = node.time.majority_passed_ms = lambda: now_ms
+            node.time.now_ms = node.time.majority_lower_bound_ms = lambda: now_ms
             dot_generator = node.stores.objects.dot_generator
             dot_generator.next_dot = lambda dot_generator=dot_generator: (dot_generator.actor, 0)
             if falls_back:
@@ -124,12 +124,12 @@ def history(seed, *, falls_back):
         for node in world.running_nodes():
             metrics.update(values_by_name(node.coordinator.batcher.metrics()))
 
-    settings = replace(Options().settings, anti_entropy=False, siblings_max=4)
+    settings = replace(WorldOptions().settings, anti_entropy=False, siblings_max=4)
     # A claim dates from its read, whose length differs too.
     with replaced(
         updater, "UpdateContext", lambda right: lambda now, _, *a, **k: right(now, now, *a, **k)
     ):
-        in_world(seed, Options(nodes=4, settings=settings), scenario)
+        in_world(seed, WorldOptions(nodes=4, settings=settings), scenario)
     return told, metrics
 
 
@@ -144,7 +144,9 @@ def test_the_read_of_an_update_asks_one_peer_and_checks_no_other():
         counted = world.sum_counters()
         assert counted["vnode_gets"] == 2 * 20 + counted["reads_hedged"]
 
-    in_world(1, Options(settings=replace(Options().settings, anti_entropy=False)), scenario)
+    in_world(
+        1, WorldOptions(settings=replace(WorldOptions().settings, anti_entropy=False)), scenario
+    )
 
 
 @pytest.mark.slow

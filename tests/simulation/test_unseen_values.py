@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.api.databases import DATABASES
 from dynamo.settings.schema import ClusterConfig
 from tests.planted import unseen_bugs
@@ -16,7 +16,7 @@ from tests.simulation.support.sides import split
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
-FIVE = Options(nodes=5, cluster=ClusterConfig(partitions=16, bucket_types=TYPES))
+FIVE = WorldOptions(nodes=5, cluster=ClusterConfig(partitions=16, bucket_types=TYPES))
 
 
 async def in_a_split(world):
@@ -29,7 +29,7 @@ async def in_a_split(world):
             await asyncio.gather(*(clients.take(step, node, name) for name in 2 * NAMES))
             await until(lambda: world.node("n1").view.reachable == {"n1"}, within_s=30)
     await world.heal_all()
-    await until(lambda: not world.describe_unsettled(), within_s=120, every_s=1)
+    await until(lambda: not world.describe_unfinished_moves(), within_s=120, every_s=1)
     await clients.judge()
     assert clients.counts["keys missed by stand-ins"]
     assert clients.counts["foreign contexts taken"]
@@ -70,7 +70,7 @@ def test_a_loose_redis_database_misses_keys_unless_it_asks_for_a_primary(primari
         assert not await world.ask(
             "n1", lambda api: api.buckets.change_properties(DATABASES[0], loose)
         )
-        await until(lambda: not world.describe_unsettled(), within_s=30)
+        await until(lambda: not world.describe_unfinished_moves(), within_s=30)
         split(world, ["n1"], world.names[1:])
         await until(lambda: world.node("n1").view.reachable == {"n1"}, within_s=30)
         for line in ("DBSIZE", "EXISTS {}", "EXPIRE {} 99", "DEL {}"):

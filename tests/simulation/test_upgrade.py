@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.process import ProcessDied
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.health_summary import Severity
@@ -19,7 +19,7 @@ from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
-THREE = Options(nodes=3, partitions=8)
+THREE = WorldOptions(nodes=3, partitions=8)
 KEY = key_of("k")
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
 from dynamo.core.users.registry import UserRegistry
@@ -12,7 +12,7 @@ from tests.simulation.test_upgrade import at_level_1
 
 pytestmark = pytest.mark.simulation
 
-THREE = Options(nodes=3, partitions=8)
+THREE = WorldOptions(nodes=3, partitions=8)
 READ, WRITE = Grant(Permission.GET), Grant(Permission.PUT)
 
 

@@ -6,7 +6,7 @@ import pickle
 import pytest
 
 from dynamo import OutOfSpace, QuorumError
-from dynamo.client.answers import Answer, server_error
+from dynamo.client.answers import HttpAnswer, server_error
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.requests import ClientRequest
@@ -27,9 +27,11 @@ def refusal(definite):
 
 @either
 def test_it_reaches_the_client_with_all_its_facts(definite):
-    reply = http.reply_to(to_error(to_failed(refusal(definite))), "PUT")
+    reply = http.reply_for_error(to_error(to_failed(refusal(definite))), "PUT")
     headers = dict(line.lower().split(": ") for line in reply.head.splitlines())
-    error = server_error(Answer(status=reply.status, headers=headers, body=reply.body), read=False)
+    error = server_error(
+        HttpAnswer(status=reply.status, headers=headers, body=reply.body), read=False
+    )
     assert (reply.status, "retry-after" in headers) == (507, False)
     assert type(error) is OutOfSpace
     assert vars(error) == vars(refusal(definite))
@@ -38,7 +40,7 @@ def test_it_reaches_the_client_with_all_its_facts(definite):
 
 @either
 def test_a_redis_client_gets_oom_only_if_the_command_had_no_effect(definite):
-    said = str(resp.reply_to(refusal(definite)))
+    said = str(resp.error_reply_for(refusal(definite)))
     assert said.startswith(f"OOM {REASON}" if definite else f"ERR outcome unknown: {REASON}")
     assert "no effect" not in said
 

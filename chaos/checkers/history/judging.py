@@ -8,10 +8,10 @@ import enum
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from chaos.checkers.history.orders import OrderResults, search_orders
+from chaos.checkers.history.orders import LinearizabilityResults, check_keys_linearizable
 from chaos.checkers.history.phantom_values import find_phantom_values
 from chaos.checkers.history.reading import History
-from chaos.checkers.history.reads import SETTLED_S, ReadResults
+from chaos.checkers.history.reads import SETTLED_S, StaleAndLostResults
 from chaos.checkers.history.session_guarantees import SessionResults
 from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, worst_verdict
 from chaos.checkers.rules.sessions import Guarantee
@@ -29,7 +29,7 @@ class HistoryRule(enum.StrEnum):
     FRESH = "reads miss no write that was acknowledged before"
     ORDERED = "every key is linearizable"
 
-    def for_subject(self, subject: str = "") -> Rule:
+    def to_safety_rule(self, subject: str = "") -> Rule:
         """This rule as a safety `Rule`; `subject` names what it checks, such as `read`."""
         return Rule(self, subject, is_safety=True)
 
@@ -67,15 +67,19 @@ def judge_history(history: History) -> HistoryOutcomes:
     if not count:
         return HistoryOutcomes(_undecided(HistoryRule, "no read was answered"))
     invented = [*find_phantom_values(history)]
-    written = HistoryRule.WRITTEN.for_subject("read").judge(None, count, breaches=invented)
+    written = HistoryRule.WRITTEN.to_safety_rule("read").judge(None, count, breaches=invented)
     if history.keeps_siblings and not history.contexts:
         blind = (HistoryRule.KEPT, HistoryRule.OWN, HistoryRule.ONWARD, HistoryRule.FRESH)
         return HistoryOutcomes(
-            (written, *_undecided(blind, _BLIND), _order(search_orders(history, invented)))
+            (
+                written,
+                *_undecided(blind, _BLIND),
+                _order(check_keys_linearizable(history, invented)),
+            )
         )
-    reads, pasts = ReadResults(history), SessionResults(history)
+    reads, pasts = StaleAndLostResults(history), SessionResults(history)
     suspects = [*invented, *reads.stale, *pasts.broken[Guarantee.MONOTONIC_READS]]
-    order = _order(search_orders(history, suspects))
+    order = _order(check_keys_linearizable(history, suspects))
     return HistoryOutcomes(
         (written, _losses(reads), *_sessions(pasts), _staleness(reads), order),
         remark=_left_out(reads),
@@ -87,7 +91,7 @@ def verdict_for_level(judged: HistoryOutcomes, level: str) -> Verdict:
     return worst_verdict(one.verdict for one in judged.rules if one.rule in LEVELS[level])
 
 
-def _left_out(reads: ReadResults) -> str:
+def _left_out(reads: StaleAndLostResults) -> str:
     if not reads.ambiguous:
         return ""
     return (
@@ -97,10 +101,10 @@ def _left_out(reads: ReadResults) -> str:
 
 
 def _undecided(rules: Iterable[HistoryRule], reason: str) -> tuple[RuleOutcome, ...]:
-    return tuple(rule.for_subject().judge(None, unknown=reason) for rule in rules)
+    return tuple(rule.to_safety_rule().judge(None, unknown=reason) for rule in rules)
 
 
-def _losses(reads: ReadResults) -> RuleOutcome:
+def _losses(reads: StaleAndLostResults) -> RuleOutcome:
     unknown = "" if reads.looked_for else _NOT_READ
     if reads.unsettled:
         unknown = (
@@ -108,25 +112,25 @@ def _losses(reads: ReadResults) -> RuleOutcome:
             f" have been on the way: read every key once more, {SETTLED_S:g} s after the last write"
             " or later"
         )
-    rule = HistoryRule.KEPT.for_subject("acknowledged write")
+    rule = HistoryRule.KEPT.to_safety_rule("acknowledged write")
     return rule.judge(None, reads.looked_for, breaches=reads.lost, unknown=unknown)
 
 
 def _sessions(pasts: SessionResults) -> Iterator[RuleOutcome]:
     for guarantee, past in zip(Guarantee, ("written", "seen"), strict=True):
-        rule, count = HistoryRule(guarantee).for_subject("read"), pasts.reads[guarantee]
+        rule, count = HistoryRule(guarantee).to_safety_rule("read"), pasts.reads[guarantee]
         unknown = "" if count else f"no client read a key of which it had {past} a value"
         yield rule.judge(None, count, breaches=pasts.broken[guarantee], unknown=unknown)
 
 
-def _staleness(reads: ReadResults) -> RuleOutcome:
-    rule, count = HistoryRule.FRESH.for_subject("read"), reads.after_writes
+def _staleness(reads: StaleAndLostResults) -> RuleOutcome:
+    rule, count = HistoryRule.FRESH.to_safety_rule("read"), reads.after_writes
     depths = {"most_writes_missed": reads.versions_max, "oldest_s": reads.behind_s_max}
     numbers, unknown = depths if reads.stale else {}, "" if count else _NOT_READ
     return rule.judge(None, count, numbers, breaches=reads.stale, unknown=unknown)
 
 
-def _order(orders: OrderResults) -> RuleOutcome:
-    rule, given_up = HistoryRule.ORDERED.for_subject("key"), len(orders.undecided)
+def _order(orders: LinearizabilityResults) -> RuleOutcome:
+    rule, given_up = HistoryRule.ORDERED.to_safety_rule("key"), len(orders.undecided)
     unknown = f"the search was given up for {pluralize(given_up, 'key')}" if given_up else ""
     return rule.judge(None, orders.keys, breaches=orders.refuted, unknown=unknown)

@@ -21,7 +21,7 @@ GIVEN_UP_MAX: Final = 10
 
 
 @dataclass(slots=True, kw_only=True)
-class OrderResults:
+class LinearizabilityResults:
     """The number of keys, those that are not linearizable, and those whose search was given up."""
 
     keys: int
@@ -29,13 +29,13 @@ class OrderResults:
     undecided: list[str] = field(default_factory=list)
 
 
-def search_orders(history: History, suspects: Iterable[Breach]) -> OrderResults:
+def check_keys_linearizable(history: History, suspects: Iterable[Breach]) -> LinearizabilityResults:
     """Search each key for an order. `suspects` are reads that missed a write, with that write."""
     keys = group_by_key(history.operations)
     proofs: dict[str, tuple[int, ...]] = {}
     for suspect in suspects:
         proofs.setdefault(history.operation(suspect.operations[0]).key, suspect.operations)
-    found = OrderResults(keys=len(keys))
+    found = LinearizabilityResults(keys=len(keys))
     for (_, key), own in sorted(keys.items(), key=lambda item: len(item[1])):
         result: Result = SearchGivenUp(steps=0)
         if key in proofs:

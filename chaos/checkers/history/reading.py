@@ -16,7 +16,7 @@ import msgspec
 
 from chaos.checkers.history.entries import JsonEntry, parse_entries
 from chaos.checkers.history.instants import ClockKind, parse_instant
-from chaos.checkers.history.spellings import Spellings
+from chaos.checkers.history.spellings import SpellingNormalizer
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.errors import RecordingError
@@ -76,7 +76,7 @@ def read_history(content: bytes) -> History:
         RecordingError: it is no valid history; the text says where, what was needed and what was
             found.
     """
-    reader = _Reader(Spellings(islice(parse_entries(content), OPERATIONS_MAX)))
+    reader = _Reader(SpellingNormalizer(islice(parse_entries(content), OPERATIONS_MAX)))
     for entry in parse_entries(content):
         reader.add(entry)
     return reader.history()
@@ -92,7 +92,7 @@ class _Reader:
         clock: what the first time counts from, and where it was found.
     """
 
-    spellings: Spellings
+    spellings: SpellingNormalizer
     operations: list[Operation] = field(default_factory=list)
     positions: list[str] = field(default_factory=list)
     contexts: list[Operation] = field(default_factory=list)

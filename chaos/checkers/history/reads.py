@@ -6,14 +6,14 @@ from chaos.checkers.history.keys import KeyHistory, split_by_key
 from chaos.checkers.history.reading import History
 from chaos.checkers.history.wording import describe_read, describe_write, quote
 from chaos.checkers.outcomes import Breach
-from chaos.checkers.rules.staleness import ReadCheck, check_reads
+from chaos.checkers.rules.staleness import ReadStaleness, check_reads_for_staleness
 from chaos.checkers.support.missed_writes import acknowledged_writes
 
 SETTLED_S: Final = 1.0
 """A write counts as lost if a read misses it this long after the last write to its key."""
 
 
-class ReadResults:
+class StaleAndLostResults:
     """The stale reads and lost writes of a history.
 
     Attributes:
@@ -43,14 +43,17 @@ class ReadResults:
 
     def _add(self, key: KeyHistory) -> None:
         self.ambiguous += len(key.ambiguous)
-        checks = {one.operation: one for one in check_reads(key.operations, self._history.modes)}
+        checks = {
+            one.operation: one
+            for one in check_reads_for_staleness(key.operations, self._history.modes)
+        }
         for read in key.reads:
             self._add_staleness(checks[read.index])
         last = max((*key.reads, *key.ambiguous), key=lambda read: read.invoked_s, default=None)
         if last is not None and last.index in checks:
             self._add_losses(key, checks[last.index])
 
-    def _add_staleness(self, check: ReadCheck) -> None:
+    def _add_staleness(self, check: ReadStaleness) -> None:
         self.after_writes += check.newest_write is not None
         if not check.missed:
             return
@@ -63,7 +66,7 @@ class ReadResults:
         self.versions_max = max(self.versions_max, len(check.missed))
         self.behind_s_max = max(self.behind_s_max, check.behind_s)
 
-    def _add_losses(self, key: KeyHistory, last: ReadCheck) -> None:
+    def _add_losses(self, key: KeyHistory, last: ReadStaleness) -> None:
         writes = [operation for operation in key.operations if operation.is_write]
         self.looked_for += sum(
             write.returned_s < last.at_s for write in acknowledged_writes(writes)

@@ -11,7 +11,7 @@ from contextlib import suppress
 from chaos.checkers.history.entries import DECODER, JsonEntry
 
 
-class Spellings:
+class SpellingNormalizer:
     """The non-string values of each field of a file. Items of `values` and `saw` are `value`s."""
 
     def __init__(self, entries: Iterable[JsonEntry]) -> None:

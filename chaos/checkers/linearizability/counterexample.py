@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from chaos.checkers.linearizability import register
-from chaos.checkers.linearizability.register import Call, RegisterSearch, State
+from chaos.checkers.linearizability.register import RegisterCall, RegisterSearch, State
 from chaos.checkers.recordings.values import parse_value_name
 
 
@@ -18,14 +18,14 @@ class ShrinkPredicate:
         self._initial = initial
         self._left = steps
 
-    def __call__(self, calls: Sequence[Call]) -> bool:
+    def __call__(self, calls: Sequence[RegisterCall]) -> bool:
         search = RegisterSearch(calls, self._initial)
         found = search.run(self._left)
         self._left -= search.steps
         return found is not None and not found.complete
 
 
-def shrink_calls(calls: list[Call], is_refuted: ShrinkPredicate) -> list[Call]:
+def shrink_calls(calls: list[RegisterCall], is_refuted: ShrinkPredicate) -> list[RegisterCall]:
     """Leave out what is not needed to see that there is no order.
 
     A history that has an order still has one without some of its reads, or without a value that
@@ -46,7 +46,9 @@ def shrink_calls(calls: list[Call], is_refuted: ShrinkPredicate) -> list[Call]:
     ]
 
 
-def _shortest_prefix(calls: Sequence[Call], is_refuted: ShrinkPredicate) -> list[Call]:
+def _shortest_prefix(
+    calls: Sequence[RegisterCall], is_refuted: ShrinkPredicate
+) -> list[RegisterCall]:
     """The shortest prefix of the history that is already not linearizable."""
     returns_s = sorted({call.until_s for call in calls if not call.is_indeterminate})
     first = bisect_left(
@@ -58,7 +60,7 @@ def _shortest_prefix(calls: Sequence[Call], is_refuted: ShrinkPredicate) -> list
     return _known_at(calls, returns_s[first])
 
 
-def _known_at(calls: Iterable[Call], at_s: float) -> list[Call]:
+def _known_at(calls: Iterable[RegisterCall], at_s: float) -> list[RegisterCall]:
     """The calls as known at `at_s`: writes still under way may take effect later, or never."""
     return register.drop_unread_writes(
         [
@@ -69,7 +71,7 @@ def _known_at(calls: Iterable[Call], at_s: float) -> list[Call]:
     )
 
 
-def _without_values(calls: list[Call], is_refuted: ShrinkPredicate) -> list[Call]:
+def _without_values(calls: list[RegisterCall], is_refuted: ShrinkPredicate) -> list[RegisterCall]:
     """Remove as many values as possible, in ever smaller groups (Zeller's ddmin)."""
     heap = max(len({call.state for call in calls}) // 2, 1)
     while True:
@@ -84,7 +86,7 @@ def _without_values(calls: list[Call], is_refuted: ShrinkPredicate) -> list[Call
         heap //= 2
 
 
-def _without_single(calls: list[Call], is_refuted: ShrinkPredicate) -> list[Call]:
+def _without_single(calls: list[RegisterCall], is_refuted: ShrinkPredicate) -> list[RegisterCall]:
     """Leave out reads, then writes that nobody reads, one by one."""
     for call in sorted(calls, key=lambda call: call.is_write):
         rest = [other for other in calls if other is not call]
@@ -97,7 +99,7 @@ def _without_single(calls: list[Call], is_refuted: ShrinkPredicate) -> list[Call
 # ---- why, in words
 
 
-def explain_calls(calls: Sequence[Call], initial: State) -> str:
+def explain_calls(calls: Sequence[RegisterCall], initial: State) -> str:
     """Explain in words why these calls, which are already shrunk, are not linearizable."""
     return (
         _impossible_read(calls, initial)
@@ -107,7 +109,7 @@ def explain_calls(calls: Sequence[Call], initial: State) -> str:
     )
 
 
-def _impossible_read(calls: Sequence[Call], initial: State) -> str | None:
+def _impossible_read(calls: Sequence[RegisterCall], initial: State) -> str | None:
     for read in calls:
         if read.is_write or read.state == initial:
             continue
@@ -138,8 +140,8 @@ class _Zone:
     """
 
     state: State
-    known: Call | None
-    last: Call
+    known: RegisterCall | None
+    last: RegisterCall
 
     @property
     def known_s(self) -> float:
@@ -151,7 +153,7 @@ class _Zone:
         return self.known_s < self.last.from_s
 
 
-def _zone(state: State, calls: Sequence[Call], *, at_first: bool) -> _Zone:
+def _zone(state: State, calls: Sequence[RegisterCall], *, at_first: bool) -> _Zone:
     own = [call for call in calls if call.state == state]
     return _Zone(
         state=state,
@@ -160,7 +162,7 @@ def _zone(state: State, calls: Sequence[Call], *, at_first: bool) -> _Zone:
     )
 
 
-def _two_values(calls: Sequence[Call], initial: State) -> str | None:
+def _two_values(calls: Sequence[RegisterCall], initial: State) -> str | None:
     """Explain why no order fits the calls of two values that were each written once."""
     states = list(dict.fromkeys(call.state for call in calls))
     writes = Counter(call.state for call in calls if call.is_write)
@@ -177,7 +179,7 @@ def _two_values(calls: Sequence[Call], initial: State) -> str | None:
     return None
 
 
-def _came_back(old: _Zone, between: Sequence[Call]) -> str:
+def _came_back(old: _Zone, between: Sequence[RegisterCall]) -> str:
     """Explain that the old value was read again after another had replaced it."""
     new = _name(between[0].state)
     last = f"{old.last.client} asked at {_at(old.last.from_s)} and was shown {_name(old.state)}"
@@ -213,7 +215,7 @@ def _known(zone: _Zone) -> str:
     return f"{zone.known.client} had read {value} by {_at(zone.known.until_s)}"
 
 
-def _told(call: Call) -> str:
+def _told(call: RegisterCall) -> str:
     """One call in words."""
     value, began = _name(call.state), _at(call.from_s)
     if not call.is_write:

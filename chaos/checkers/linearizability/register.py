@@ -23,7 +23,7 @@ NOTHING: Final[State] = ()
 # ---- what counts
 
 
-class Call(NamedTuple):
+class RegisterCall(NamedTuple):
     """An operation on a register.
 
     Attributes:
@@ -44,19 +44,19 @@ class Call(NamedTuple):
         return self.until_s == math.inf
 
 
-def make_register_calls(operations: Iterable[Operation]) -> list[Call]:
+def make_register_calls(operations: Iterable[Operation]) -> list[RegisterCall]:
     """The operations that constrain an order, as calls sorted by invocation time."""
     calls = [call for operation in operations if (call := _call(operation)) is not None]
     return sorted(drop_unread_writes(calls), key=lambda call: (call.from_s, call.operation))
 
 
-def drop_unread_writes(calls: Sequence[Call]) -> list[Call]:
+def drop_unread_writes(calls: Sequence[RegisterCall]) -> list[RegisterCall]:
     """Drop writes with an unknown outcome that nobody read: an order never needs them."""
     read = {call.state for call in calls if not call.is_write}
     return [call for call in calls if not call.is_indeterminate or call.state in read]
 
 
-def _call(one: Operation) -> Call | None:
+def _call(one: Operation) -> RegisterCall | None:
     is_ok = one.outcome is Outcome.OK
     if not one.is_write:
         state = one.shown if is_ok else None
@@ -67,10 +67,10 @@ def _call(one: Operation) -> Call | None:
     if state is None:
         return None
     until_s = one.returned_s if is_ok else math.inf
-    return Call(one.index, one.client, one.is_write, state, one.invoked_s, until_s)
+    return RegisterCall(one.index, one.client, one.is_write, state, one.invoked_s, until_s)
 
 
-def call_indexes(calls: Iterable[Call]) -> tuple[int, ...]:
+def call_indexes(calls: Iterable[RegisterCall]) -> tuple[int, ...]:
     """The indexes of their operations."""
     return tuple(call.operation for call in calls)
 
@@ -78,10 +78,12 @@ def call_indexes(calls: Iterable[Call]) -> tuple[int, ...]:
 # ---- the model
 
 
-class RegisterSearch(OrderSearch[Call, State]):
+class RegisterSearch(OrderSearch[RegisterCall, State]):
     """Searches for an order in which each read shows the last write."""
 
-    def __init__(self, calls: Sequence[Call], initial: State, *, looks_ahead: bool = True) -> None:
+    def __init__(
+        self, calls: Sequence[RegisterCall], initial: State, *, looks_ahead: bool = True
+    ) -> None:
         """`calls` must be sorted by invocation time.
 
         With `looks_ahead`, the search never replaces a value that has yet to be read. Without it,
@@ -113,6 +115,6 @@ class RegisterSearch(OrderSearch[Call, State]):
         super().undo_move(numbers)
         self._count(self.calls[numbers[0]], 1)
 
-    def _count(self, call: Call, change: int) -> None:
+    def _count(self, call: RegisterCall, change: int) -> None:
         counted = self._writers if call.is_write else self._readers
         counted[call.state] += change

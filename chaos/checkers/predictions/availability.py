@@ -44,7 +44,7 @@ class RequestTarget(NamedTuple):
     node: str
 
 
-def predicted_percent(
+def predicted_answered_percent(
     asked: Mapping[RequestTarget, float],
     placements: Iterable[Placement],
     mode: ConsistencyMode,

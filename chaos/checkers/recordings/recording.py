@@ -27,7 +27,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.errors import RecordingError
 
 LATE = "sent late, at most, s"
-"""The key in `TrialHead.figures` for the most that the lab lagged behind its schedule."""
+"""The key in `TrialMetadata.figures` for the most that the lab lagged behind its schedule."""
 
 
 CONDITION_FAILED = 412
@@ -226,7 +226,7 @@ class TrialEvent(msgspec.Struct, frozen=True, kw_only=True):
     at_s: float
 
 
-class Sample(msgspec.Struct, frozen=True, kw_only=True):
+class ClusterSample(msgspec.Struct, frozen=True, kw_only=True):
     """The state of all nodes at one moment, read directly and not through the proxies.
 
     Attributes:
@@ -292,7 +292,7 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
     hinted_for: tuple[str, ...] = ()
 
 
-class Probe(msgspec.Struct, frozen=True, kw_only=True, rename={"description": "said"}):
+class SelfTestResult(msgspec.Struct, frozen=True, kw_only=True, rename={"description": "said"}):
     """The result of a self-test of the lab's own tools, such as whether a cut really cuts.
 
     Attributes:
@@ -304,7 +304,7 @@ class Probe(msgspec.Struct, frozen=True, kw_only=True, rename={"description": "s
     description: str
 
 
-class TrialHead(msgspec.Struct, frozen=True, kw_only=True):
+class TrialMetadata(msgspec.Struct, frozen=True, kw_only=True):
     """A trial's metadata: everything but its operations, samples and final states.
 
     Attributes:
@@ -333,7 +333,7 @@ class TrialHead(msgspec.Struct, frozen=True, kw_only=True):
     marks: tuple[TrialEvent, ...] = ()
     faults: tuple[RecordedFault, ...] = ()
     placements: tuple[Placement, ...] = ()
-    probes: tuple[Probe, ...] = ()
+    probes: tuple[SelfTestResult, ...] = ()
     converged_after_s: float | None = None
     convergence_s_max: float = 60.0
     cut_short: str = ""
@@ -342,7 +342,7 @@ class TrialHead(msgspec.Struct, frozen=True, kw_only=True):
     settings: Mapping[str, object] = {}
     figures: Mapping[str, float] = {}
 
-    def mark_s(self, name: str) -> float | None:
+    def event_time_s(self, name: str) -> float | None:
         """The time of the last `TrialEvent` with this name; None if there is none."""
         return next((mark.at_s for mark in reversed(self.marks) if mark.name == name), None)
 
@@ -357,9 +357,9 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
         copies: which nodes stored the write-once keys, after the acknowledgement and during a move.
     """
 
-    head: TrialHead
+    head: TrialMetadata
     operations: tuple[Operation, ...] = ()
-    samples: tuple[Sample, ...] = ()
+    samples: tuple[ClusterSample, ...] = ()
     final: tuple[ReplicaState, ...] = ()
     last_reads: tuple[Operation, ...] = ()
     lists: tuple[KeyList, ...] = ()
@@ -370,7 +370,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
         return self.head.name
 
 
-class Run(msgspec.Struct, frozen=True, kw_only=True, rename={"trials": "takes"}):
+class RunMetadata(msgspec.Struct, frozen=True, kw_only=True, rename={"trials": "takes"}):
     """The metadata of one run of an experiment.
 
     Attributes:
@@ -396,14 +396,14 @@ class Run(msgspec.Struct, frozen=True, kw_only=True, rename={"trials": "takes"})
 class Recording(msgspec.Struct, frozen=True, kw_only=True):
     """A run with all its trials."""
 
-    run: Run
+    run: RunMetadata
     trials: tuple[Trial, ...]
 
 
 _T = TypeVar("_T")
 
 
-def save_run(directory: Path, run: Run) -> None:
+def save_run(directory: Path, run: RunMetadata) -> None:
     """Write a run's metadata to `run.json`."""
     write_file(directory / "run.json", _pretty(run))
 
@@ -422,13 +422,13 @@ def save_trial(directory: Path, trial: Trial) -> None:
     write_file(own / "take.json", _pretty(trial.head))
 
 
-def read_run(directory: Path) -> Run:
+def read_run(directory: Path) -> RunMetadata:
     """Read a run's metadata from `run.json`.
 
     Raises:
         RecordingError: there is none, or it is broken.
     """
-    return _decoded(directory / "run.json", Run)
+    return _decoded(directory / "run.json", RunMetadata)
 
 
 def load_recording(directory: Path) -> Recording:
@@ -447,9 +447,9 @@ def _trial(own: Path) -> Trial:
 
     operations = sorted(_decoded_lines(own / "history.jsonl", Operation), key=lambda o: o.index)
     return Trial(
-        head=_decoded(own / "take.json", TrialHead),
+        head=_decoded(own / "take.json", TrialMetadata),
         operations=tuple(operations),
-        samples=tuple(_decoded_lines(own / "samples.jsonl", Sample)),
+        samples=tuple(_decoded_lines(own / "samples.jsonl", ClusterSample)),
         final=tuple(_decoded_lines(own / "final.jsonl", ReplicaState)),
         last_reads=if_recorded("reads.jsonl", Operation),
         lists=if_recorded("lists.jsonl", KeyList),

@@ -3,7 +3,7 @@
 So a reader can check that a value is intact and belongs to its key, and which write stored it.
 
 A long value is its name and a filler. The filler follows from the name, so recordings keep the name
-alone: `text_of` gives it for exactly the bytes that were written.
+alone: `verified_value_name` gives it for exactly the bytes that were written.
 """
 
 import zlib
@@ -88,7 +88,9 @@ def parse_value_name(text: str) -> TaggedValue | None:
     return TaggedValue(key, client, int(number), payload, *map(int, filler_bytes))
 
 
-def text_of(body: bytes, content_type: str | None = None, meta: Metadata | None = None) -> str:
+def verified_value_name(
+    body: bytes, content_type: str | None = None, meta: Metadata | None = None
+) -> str:
     """A stored value as recordings have it. Content type and metadata are checked if given.
 
     Returns:

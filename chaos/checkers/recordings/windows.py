@@ -39,7 +39,7 @@ def fault_window(trial: Trial) -> Window | None:
 
 def detected_window(trial: Trial) -> Window | None:
     """The part of the fault window after all nodes had noticed the fault."""
-    whole, settled_s = fault_window(trial), trial.head.mark_s("settled")
+    whole, settled_s = fault_window(trial), trial.head.event_time_s("settled")
     return None if whole is None or settled_s is None else Window(settled_s, whole.until_s)
 
 

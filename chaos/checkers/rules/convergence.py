@@ -75,8 +75,8 @@ def _apart(place: Place, end: FinalState, states: Sequence[ReplicaState]) -> Ite
 
 def _reads_meanwhile(trial: Trial) -> list[Operation]:
     """Reads between the end of faults and load, and the convergence."""
-    began_s = max(trial.head.mark_s(name) or 0.0 for name in ("healed", "quiet"))
-    if trial.head.mark_s("quiet") is None or trial.head.converged_after_s is None:
+    began_s = max(trial.head.event_time_s(name) or 0.0 for name in ("healed", "quiet"))
+    if trial.head.event_time_s("quiet") is None or trial.head.converged_after_s is None:
         return []
     until_s = began_s + trial.head.converged_after_s
     return [

@@ -32,7 +32,7 @@ def check_w_copies(trial: Trial) -> RuleOutcome:
 
 def check_copies_in_move(trial: Trial) -> RuleOutcome:
     """Check that no key has fewer copies after a membership change began than just before."""
-    ordered_s = trial.head.mark_s("ordered") or 0.0
+    ordered_s = trial.head.event_time_s("ordered") or 0.0
     before = {one.bucket_and_key: one for one in trial.copies if one.until_s < ordered_s}
     later = [one for one in trial.copies if one.from_s > ordered_s and one.bucket_and_key in before]
     breaches: dict[tuple[str, str], Breach] = {}

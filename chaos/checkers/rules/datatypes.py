@@ -11,7 +11,7 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.support.messages import key_path
-from chaos.checkers.support.objects import describe_unread, effective_writes
+from chaos.checkers.support.objects import describe_unread_keys, effective_writes
 
 RULE: Final = Rule(
     "counters and sets have every acknowledged update once", "last read", is_safety=True
@@ -31,7 +31,7 @@ def check(trial: Trial) -> RuleOutcome:
         )
     ]
     acknowledged = sum(one.outcome is Outcome.OK for some in updates.values() for one in some)
-    numbers, unknown = {"acknowledged_updates": acknowledged}, describe_unread(trial, updates)
+    numbers, unknown = {"acknowledged_updates": acknowledged}, describe_unread_keys(trial, updates)
     return RULE.judge(trial, len(reads), numbers, breaches=breaches, unknown=unknown)
 
 

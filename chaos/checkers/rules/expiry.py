@@ -11,8 +11,8 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings import expiry
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.support.messages import key_path
-from chaos.checkers.support.objects import Place, describe_unread, group_by_key
-from chaos.checkers.support.spans import before_disk_loss
+from chaos.checkers.support.objects import Place, describe_unread_keys, group_by_key
+from chaos.checkers.support.spans import requests_before_disk_loss
 
 ON_TIME: Final = Rule(
     "a value lives as long as its TTL says, through every node", "request", is_safety=True
@@ -28,7 +28,9 @@ def check_ttls(trial: Trial) -> RuleOutcome:
 
     A touch that was refused must not prolong a value, so a read comes after its first expiry.
     """
-    answered = [op for op in before_disk_loss(trial, trial.operations) if op.outcome is Outcome.OK]
+    answered = [
+        op for op in requests_before_disk_loss(trial, trial.operations) if op.outcome is Outcome.OK
+    ]
     alive_s: dict[Place, float] = {}
     early = []
     for op in answered:
@@ -47,7 +49,9 @@ def check_ttls(trial: Trial) -> RuleOutcome:
 
 def check_longest_ttl(trial: Trial) -> RuleOutcome:
     """Check that a short TTL does not expire a counter that concurrently got a long one."""
-    done = [op for op in before_disk_loss(trial, trial.operations) if op.outcome is Outcome.OK]
+    done = [
+        op for op in requests_before_disk_loss(trial, trial.operations) if op.outcome is Outcome.OK
+    ]
     unseen = {
         op.bucket_and_key for op in done if op.note == expiry.SHORT and _sum(op) < expiry.LONG_ADDS
     }
@@ -67,7 +71,7 @@ def check_longest_ttl(trial: Trial) -> RuleOutcome:
             breaches.append(
                 Breach(f"{text} made it {_sum(long)} {expiry.LONG}", (long.index,), read=read)
             )
-    unknown = describe_unread(trial, extended)
+    unknown = describe_unread_keys(trial, extended)
     return LONGEST.judge(trial, len(extended), breaches=breaches, unknown=unknown)
 
 
@@ -79,7 +83,7 @@ def check_leases(trial: Trial) -> RuleOutcome:
     """Check that the leases granted on a key fit, without overlap, into their requests' times."""
     won = [
         op
-        for op in before_disk_loss(trial, trial.operations)
+        for op in requests_before_disk_loss(trial, trial.operations)
         if op.workload == "leases" and op.outcome is Outcome.OK
     ]
     crowds = [breach for winners in group_by_key(won).values() for breach in _crowds(winners)]

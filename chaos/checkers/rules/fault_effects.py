@@ -18,10 +18,10 @@ from chaos.checkers.outcomes import Numbers, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import (
     Action,
+    ClusterSample,
     Operation,
     Outcome,
     RecordedFault,
-    Sample,
     StoreKind,
     Trial,
     region_of,
@@ -101,7 +101,7 @@ class _Window:
     span: Window
 
     @cached_property
-    def samples(self) -> Sequence[Sample]:
+    def samples(self) -> Sequence[ClusterSample]:
         """The samples taken during the fault, and shortly after."""
         until_s = self.span.until_s + LAG_S
         return [s for s in self.scene.trial.samples if self.span.from_s <= s.at_s <= until_s]
@@ -142,7 +142,7 @@ _Sign = Callable[[_Window], Numbers]
 """Looks for one effect of a fault. Returns the number that shows it, or an empty mapping."""
 
 
-def check_lab(trial: Trial) -> tuple[RuleOutcome, RuleOutcome]:
+def check_fault_injection(trial: Trial) -> tuple[RuleOutcome, RuleOutcome]:
     """Both checks of the lab on itself, which hold for any store."""
     return check_probes(trial), check(trial)
 

@@ -16,7 +16,7 @@ from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import (
     KeyRecord,
     Place,
-    describe_undumped,
+    describe_unread_replicas,
     key_histories,
     states_by_key,
 )
@@ -73,7 +73,7 @@ def check(trial: Trial) -> RuleOutcome:
     numbers = {"acknowledged_writes": updates.acked, "overwritten_unseen_as_allowed": updates.lost}
     breaches = [b for one in objects for b in _breaches(one, stamps.get(one.place, {}))]
     return RULE.judge(
-        trial, len(objects), numbers, breaches=breaches, unknown=describe_undumped(objects)
+        trial, len(objects), numbers, breaches=breaches, unknown=describe_unread_replicas(objects)
     )
 
 

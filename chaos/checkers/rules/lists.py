@@ -12,14 +12,14 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Action, KeyList, Operation, Trial
 from chaos.checkers.support.objects import KeyRecord, key_histories
-from chaos.checkers.support.spans import before_disk_loss
+from chaos.checkers.support.spans import requests_before_disk_loss
 
 RULE: Final = Rule("a list has every key that exists, once, and no other", "list", is_safety=True)
 
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare each list with the writes and deletes around it."""
-    judged = before_disk_loss(trial, trial.lists)
+    judged = requests_before_disk_loss(trial, trial.lists)
     objects = key_histories(trial, Conflicts.SIBLINGS)
     longest = max((len(one.keys) for one in judged), default=0)
     numbers = {"queries": sum(one.is_query for one in judged), "keys_in_the_longest": longest}

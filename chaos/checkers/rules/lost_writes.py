@@ -10,7 +10,7 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Action, Operation, Trial
-from chaos.checkers.support.objects import KeyRecord, describe_undumped, key_histories
+from chaos.checkers.support.objects import KeyRecord, describe_unread_replicas, key_histories
 
 RULE: Final = Rule("no acknowledged write is lost", "acknowledged write", is_safety=True)
 
@@ -31,7 +31,9 @@ def check(trial: Trial) -> RuleOutcome:
     numbers = {"keys": len(judged), "keys_left_out": len(objects) - len(judged)}
     writes = (write for one in judged for write in _lost(one))
     breaches = [Breach(f"{one.label} {_HOW_LOST[one.action]}", (one.index,)) for one in writes]
-    return RULE.judge(trial, acked, numbers, breaches=breaches, unknown=describe_undumped(objects))
+    return RULE.judge(
+        trial, acked, numbers, breaches=breaches, unknown=describe_unread_replicas(objects)
+    )
 
 
 def find_lost_writes(trial: Trial) -> frozenset[int]:

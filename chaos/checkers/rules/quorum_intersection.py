@@ -10,7 +10,7 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.rules.staleness import check_reads, staleness_by_mode
+from chaos.checkers.rules.staleness import check_reads_for_staleness, staleness_by_mode
 
 RULE: Final = Rule(
     "with strict quorums and R + W > N, no read misses an acknowledged write",
@@ -39,7 +39,7 @@ def check(trial: Trial) -> RuleOutcome:
     wipes = [fault for fault in trial.head.faults if fault.kind == "wipe"]
     lost_s = [fault.began.from_s for fault in wipes if not gone.issuperset(fault.targets)]
     until_s = min(lost_s, default=float("inf"))
-    seen = [one for one in check_reads(own, trial.head.modes) if one.at_s < until_s]
+    seen = [one for one in check_reads_for_staleness(own, trial.head.modes) if one.at_s < until_s]
     operations = {operation.index: operation for operation in own}
     numbers = {f"with {mode}": found.reads for mode, found in staleness_by_mode(seen).items()}
     breaches = [

@@ -9,7 +9,7 @@ from typing import Final
 from chaos.checkers.findings import Table
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.rules.sessions import Guarantee, find_violations
-from chaos.checkers.rules.staleness import check_reads, staleness_by_mode
+from chaos.checkers.rules.staleness import check_reads_for_staleness, staleness_by_mode
 
 TITLE: Final = "Stale reads in the whole trial"
 
@@ -30,7 +30,9 @@ def tabulate_stale_reads(trials: Sequence[Trial]) -> Table | None:
 def _rows(trial: Trial) -> Iterator[dict[str, object]]:
     modes = trial.head.modes
     kept = find_violations(trial.operations, modes)
-    for mode, found in staleness_by_mode(check_reads(trial.operations, modes)).items():
+    for mode, found in staleness_by_mode(
+        check_reads_for_staleness(trial.operations, modes)
+    ).items():
         depths = {
             "median_writes_missed": found.writes_missed.median,
             "most": found.writes_missed.maximum,

@@ -14,7 +14,7 @@ from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.rules.jobs import QUEUE
 from chaos.checkers.support import objects
 from chaos.checkers.support.messages import key_path
-from chaos.checkers.support.spans import before_disk_loss
+from chaos.checkers.support.spans import requests_before_disk_loss
 
 RULE: Final = Rule(
     "Redis clients read every acknowledged write, and a lock has one winner", "read", is_safety=True
@@ -24,20 +24,20 @@ RULE: Final = Rule(
 def select_redis_keys(trial: Trial) -> Trial:
     """The part of a trial that this rule is about: `commands.py` and `jobs.py` judge the rest."""
     others = {op.bucket for op in trial.operations if op.note in COMMANDS or op.workload == QUEUE}
-    return objects.drop_buckets(objects.select_conflicts(trial, Conflicts.REDIS), others)
+    return objects.drop_buckets(objects.select_by_conflict_mode(trial, Conflicts.REDIS), others)
 
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare each read with the writes to its key that may have had an effect."""
     writes = objects.effective_writes(trial)
-    judged = (*before_disk_loss(trial, trial.operations), *trial.last_reads)
+    judged = (*requests_before_disk_loss(trial, trial.operations), *trial.last_reads)
     reads = [one for one in judged if one.outcome is Outcome.OK and one.shown is not None]
     breaches = [
         breach for read in reads for breach in check_read(read, writes.get(read.bucket_and_key, ()))
     ]
     won = 0
     for place, some in writes.items():
-        tried = before_disk_loss(trial, (one for one in some if one.workload == "locks"))
+        tried = requests_before_disk_loss(trial, (one for one in some if one.workload == "locks"))
         winners = [one for one in tried if one.outcome is Outcome.OK]
         won += len(winners)
         if len(winners) > 1:
@@ -45,7 +45,7 @@ def check(trial: Trial) -> RuleOutcome:
             breaches.append(Breach(text, tuple(one.index for one in winners)))
     acknowledged = sum(one.outcome is Outcome.OK for some in writes.values() for one in some)
     numbers = {"acknowledged_writes": acknowledged, "locks_won": won}
-    unknown = objects.describe_unread(trial, writes)
+    unknown = objects.describe_unread_keys(trial, writes)
     return RULE.judge(trial, len(reads), numbers, breaches=breaches, unknown=unknown)
 
 

@@ -11,7 +11,7 @@ from typing import Final
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.support.objects import KeyRecord, describe_undumped, key_histories
+from chaos.checkers.support.objects import KeyRecord, describe_unread_replicas, key_histories
 
 RULE: Final = Rule("no deleted or replaced value comes back", "replaced value", is_safety=True)
 
@@ -26,7 +26,9 @@ def check(trial: Trial) -> RuleOutcome:
     numbers = {"keys": len(judged), "keys_left_out": len(objects) - len(judged)}
     breaches = [breach for one in judged for breach in _back(one, gone[one.place])]
     count = sum(map(len, gone.values()))
-    return RULE.judge(trial, count, numbers, breaches=breaches, unknown=describe_undumped(objects))
+    return RULE.judge(
+        trial, count, numbers, breaches=breaches, unknown=describe_unread_replicas(objects)
+    )
 
 
 def _gone(one: KeyRecord, *, is_shown_kept: bool) -> frozenset[int]:

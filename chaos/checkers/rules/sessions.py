@@ -21,7 +21,7 @@ from chaos.checkers.recordings.recording import Action, Operation, Outcome, Tria
 from chaos.checkers.support import missed_writes
 from chaos.checkers.support.missed_writes import MissedWriteFinder
 from chaos.checkers.support.objects import group_by_key
-from chaos.checkers.support.spans import before_disk_loss
+from chaos.checkers.support.spans import requests_before_disk_loss
 
 RULE: Final = Rule(
     "a read with a token is not behind what its client wrote or read", "read", is_safety=True
@@ -62,7 +62,8 @@ def check(trial: Trial) -> RuleOutcome:
     modes = {mode.name for mode in trial.head.modes if mode.token}
     own = [op for op in trial.operations if op.mode in modes]
     reads = {
-        op.index: op for op in before_disk_loss(trial, filter(missed_writes.is_answered_read, own))
+        op.index: op
+        for op in requests_before_disk_loss(trial, filter(missed_writes.is_answered_read, own))
     }
     breaches = [
         Breach(f"{reads[read].label} lacks write #{missed[0]} ({broken})", (missed[0], read))

@@ -14,7 +14,7 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Action, Trial
 from chaos.checkers.support.messages import key_path
-from chaos.checkers.support.objects import KeyRecord, describe_undumped, key_histories
+from chaos.checkers.support.objects import KeyRecord, describe_unread_replicas, key_histories
 from dynamo.core.reports.wording import pluralize
 
 RULE: Final = Rule("siblings are exactly the writes that nobody replaced", "key", is_safety=True)
@@ -28,7 +28,7 @@ def check(trial: Trial) -> RuleOutcome:
     numbers = {"most_siblings": most, "keys_left_out": len(objects) - len(judged)}
     breaches = [breach for one in judged for breach in _wrong(one)]
     return RULE.judge(
-        trial, len(judged), numbers, breaches=breaches, unknown=describe_undumped(objects)
+        trial, len(judged), numbers, breaches=breaches, unknown=describe_unread_replicas(objects)
     )
 
 

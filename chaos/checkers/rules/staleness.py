@@ -20,7 +20,7 @@ from chaos.checkers.support.missed_writes import LastWriteWinsFinder, MissedWrit
 from chaos.checkers.support.objects import group_by_key
 
 
-class ReadCheck(NamedTuple):
+class ReadStaleness(NamedTuple):
     """One read, compared with what was acknowledged before it.
 
     Attributes:
@@ -52,14 +52,14 @@ class ReadCheck(NamedTuple):
 
 
 @cache_by_identity
-def check_reads(
+def check_reads_for_staleness(
     operations: Iterable[Operation], modes: Sequence[ConsistencyMode], *, alike: bool = False
-) -> tuple[ReadCheck, ...]:
+) -> tuple[ReadStaleness, ...]:
     """Check each successful read for missed writes. The results are in the order of sending.
 
     With `alike`, keys with siblings are judged like last-write-wins keys, so that modes compare.
     """
-    found: list[ReadCheck] = []
+    found: list[ReadStaleness] = []
     for own in group_by_key(operations).values():
         rule = LastWriteWinsFinder(own) if alike else missed_writes.choose_finder(own, modes)
         found += _read_checks_of_one(own, rule)
@@ -68,7 +68,7 @@ def check_reads(
 
 def _read_checks_of_one(
     operations: Sequence[Operation], rule: MissedWriteFinder
-) -> list[ReadCheck]:
+) -> list[ReadStaleness]:
     writes = missed_writes.acknowledged_writes(operations)
     acknowledged_s = [write.returned_s for write in writes]
     return [
@@ -80,8 +80,8 @@ def _read_checks_of_one(
 
 def _read_check(
     read: Operation, before: Sequence[Operation], missed: Sequence[Operation]
-) -> ReadCheck:
-    return ReadCheck(
+) -> ReadStaleness:
+    return ReadStaleness(
         operation=read.index,
         mode=read.mode,
         side=read.side,
@@ -94,8 +94,8 @@ def _read_check(
 
 
 def reads_in_window(
-    seen: Iterable[ReadCheck], from_s: float, until_s: float = math.inf
-) -> tuple[ReadCheck, ...]:
+    seen: Iterable[ReadStaleness], from_s: float, until_s: float = math.inf
+) -> tuple[ReadStaleness, ...]:
     """The reads that were sent in a window of time."""
     return tuple(read_check for read_check in seen if from_s <= read_check.at_s < until_s)
 
@@ -131,7 +131,7 @@ class Staleness:
         return 100 * self.stale / self.reads if self.reads else 0.0
 
 
-def sum_staleness(seen: Iterable[ReadCheck]) -> Staleness:
+def sum_staleness(seen: Iterable[ReadStaleness]) -> Staleness:
     """Summarise some reads."""
     looked = tuple(seen)
     stale = [read_check for read_check in looked if read_check.is_stale]
@@ -143,17 +143,17 @@ def sum_staleness(seen: Iterable[ReadCheck]) -> Staleness:
     )
 
 
-def staleness_by_side(seen: Iterable[ReadCheck]) -> dict[tuple[str, str], Staleness]:
+def staleness_by_side(seen: Iterable[ReadStaleness]) -> dict[tuple[str, str], Staleness]:
     """Summarise the reads of each mode and side, sorted by name."""
-    groups: dict[tuple[str, str], list[ReadCheck]] = defaultdict(list)
+    groups: dict[tuple[str, str], list[ReadStaleness]] = defaultdict(list)
     for read_check in seen:
         groups[read_check.mode, read_check.side].append(read_check)
     return {group: sum_staleness(groups[group]) for group in sorted(groups)}
 
 
-def staleness_by_mode(seen: Iterable[ReadCheck]) -> dict[str, Staleness]:
+def staleness_by_mode(seen: Iterable[ReadStaleness]) -> dict[str, Staleness]:
     """Summarise the reads of each mode, sorted by name."""
-    groups: dict[str, list[ReadCheck]] = defaultdict(list)
+    groups: dict[str, list[ReadStaleness]] = defaultdict(list)
     for read_check in seen:
         groups[read_check.mode].append(read_check)
     return {mode: sum_staleness(groups[mode]) for mode in sorted(groups)}

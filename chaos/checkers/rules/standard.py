@@ -29,7 +29,7 @@ from chaos.checkers.rules import (
     sessions,
     sibling_sets,
 )
-from chaos.checkers.support.objects import drop_buckets, select_conflicts
+from chaos.checkers.support.objects import drop_buckets, select_by_conflict_mode
 
 SIBLING_CHECKS: Final = (lost_writes.check, sibling_sets.check, resurrection.check)
 
@@ -46,18 +46,18 @@ def check_standard_rules(
     modes = [mode for mode in trial.head.modes if mode.name in asked]
     conflicts = {mode.conflicts for mode in modes}
     plain, redis = (
-        select_conflicts(trial, Conflicts.SIBLINGS, Conflicts.LWW),
+        select_by_conflict_mode(trial, Conflicts.SIBLINGS, Conflicts.LWW),
         redis_clients.select_redis_keys(trial),
     )
-    consistent = select_conflicts(trial, Conflicts.CONSISTENT)
+    consistent = select_by_conflict_mode(trial, Conflicts.CONSISTENT)
     timed = {op.bucket for op in trial.operations if op.workload == RIVAL_TTLS}
-    computed = drop_buckets(select_conflicts(trial, Conflicts.COUNTER, Conflicts.SET), timed)
+    computed = drop_buckets(select_by_conflict_mode(trial, Conflicts.COUNTER, Conflicts.SET), timed)
     intersecting = quorum_intersection.intersecting_modes(plain)
     rules = (
         # First, because later rules take a damaged value for a lost write.
         (integrity.check, plain, plain.operations or not asked),
         (copies.check_w_copies, plain, trial.copies),
-        (copies.check_copies_in_move, plain, trial.copies and trial.head.mark_s("ordered")),
+        (copies.check_copies_in_move, plain, trial.copies and trial.head.event_time_s("ordered")),
         (lists.check, plain, trial.lists),
         *((check, plain, Conflicts.SIBLINGS in conflicts) for check in SIBLING_CHECKS),
         (last_write_wins.check, plain, Conflicts.LWW in conflicts),
@@ -77,7 +77,7 @@ def check_standard_rules(
     )
     is_counted = not any(fault.kind == "wipe" for fault in trial.head.faults)
     return (
-        *fault_effects.check_lab(trial),
+        *fault_effects.check_fault_injection(trial),
         *(check(keys) for check, keys, applies in rules if applies),
         hints.check(trial, exact=is_counted, may_expire=hints_may_expire),
         health.check(trial),

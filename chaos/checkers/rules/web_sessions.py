@@ -4,7 +4,7 @@ from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
-from chaos.checkers.support.objects import describe_unread
+from chaos.checkers.support.objects import describe_unread_keys
 
 RULE: Final = Rule("no session is lost, and a logout holds", "login", is_safety=True)
 
@@ -48,6 +48,6 @@ def check(trial: Trial) -> RuleOutcome:
 
 def describe_unread_logins(trial: Trial) -> list[str]:
     """Describe the sessions that cannot be judged, because no final read of them was answered."""
-    return describe_unread(
+    return describe_unread_keys(
         trial, (one.bucket_and_key for one in acknowledged_requests(trial, Action.PUT))
     )

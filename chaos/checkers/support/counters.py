@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from chaos.checkers.recordings.recording import Sample, Trial
+from chaos.checkers.recordings.recording import ClusterSample, Trial
 from chaos.checkers.support.processes import ProcessSamples, samples_by_process
 
 KEYS_REPAIRED: Final = ("exchange_keys_pulled_total", "exchange_keys_pushed_total")
@@ -14,7 +14,7 @@ HINTS_STORED: Final = ("hints_stored_total",)
 HINTS_DELIVERED: Final = ("hints_delivered_total",)
 
 
-def hints_held(sample: Sample) -> float:
+def hints_held(sample: ClusterSample) -> float:
     """How many hints the sampled nodes held together."""
     return sum(figures.get("hints_held", 0.0) for figures in sample.nodes.values())
 

@@ -125,7 +125,7 @@ def key_histories(trial: Trial, conflicts: Conflicts) -> Sequence[KeyRecord]:
 
 
 @cache_by_identity
-def select_conflicts(trial: Trial, *kinds: Conflicts) -> Trial:
+def select_by_conflict_mode(trial: Trial, *kinds: Conflicts) -> Trial:
     """A trial without the buckets that handle conflicts in other ways."""
     others = {mode.name for mode in trial.head.modes if mode.conflicts not in kinds}
     left_out = {op.bucket for op in (*trial.operations, *trial.last_reads) if op.mode in others}
@@ -159,7 +159,7 @@ def effective_writes(trial: Trial) -> dict[Place, list[Operation]]:
     )
 
 
-def describe_unread(trial: Trial, places: Iterable[Place]) -> list[str]:
+def describe_unread_keys(trial: Trial, places: Iterable[Place]) -> list[str]:
     """Which of these keys cannot be judged, because none of their last reads was answered."""
     answered = {read.bucket_and_key for read in trial.last_reads if read.outcome is Outcome.OK}
     return [f"{key_path(place)} was not read in the end" for place in sorted({*places} - answered)]
@@ -171,7 +171,7 @@ def placements_by_key(trial: Trial) -> Mapping[Place, Placement]:
     return {(one.bucket, one.key): one for one in trial.head.placements}
 
 
-def describe_undumped(objects: Iterable[KeyRecord]) -> list[str]:
+def describe_unread_replicas(objects: Iterable[KeyRecord]) -> list[str]:
     """Describe the keys that cannot be judged, because a primary could not be read in the end."""
     return [one.final.why_incomplete for one in objects if one.final.why_incomplete]
 

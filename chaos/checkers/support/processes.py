@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from chaos.checkers.recordings.recording import Sample
+from chaos.checkers.recordings.recording import ClusterSample
 
 
 @dataclass(slots=True, kw_only=True)
@@ -15,7 +15,7 @@ class ProcessSamples:
     figures: list[Mapping[str, float]] = field(default_factory=list)
 
 
-def samples_by_process(samples: Iterable[Sample]) -> list[ProcessSamples]:
+def samples_by_process(samples: Iterable[ClusterSample]) -> list[ProcessSamples]:
     """All processes of all nodes, in the order of their first sample."""
     newest: dict[str, ProcessSamples] = {}
     found: list[ProcessSamples] = []

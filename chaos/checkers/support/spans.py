@@ -19,7 +19,7 @@ def certain_fault_span(fault: RecordedFault, end_s: float = float("inf")) -> Win
     return Window(fault.began.until_s, end_s if fault.ended is None else fault.ended.from_s)
 
 
-def before_disk_loss(trial: Trial, requests: Iterable[_Request]) -> list[_Request]:
+def requests_before_disk_loss(trial: Trial, requests: Iterable[_Request]) -> list[_Request]:
     """The requests that returned before a disk was lost; later ones may rightly miss a write."""
     lost_s = [fault.began.from_s for fault in trial.head.faults if fault.kind == "wipe"]
     return [one for one in requests if all(one.returned_s < at_s for at_s in lost_s)]

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, Self
 
 from chaos.checkers.recordings.recording import TimeBounds
 from chaos.clusters.local.ports import HOST, free_ports
-from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, task_group
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, first_error_task_group
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
 from chaos.clusters.proxies.toxiproxy.traffic import ByteCounter, open_connections
 from chaos.errors import MeshError, SettingError
@@ -26,9 +26,9 @@ from chaos.faults.links import (
     LinkState,
     Step,
     all_links,
+    link_state_after,
+    plan_proxy_changes,
     state,
-    state_after,
-    steps_towards,
 )
 from dynamo.core.ids import Address, NodeId, is_node_id
 
@@ -179,13 +179,15 @@ class Mesh:
         """Make the next changes to all proxies at once. Returns when, and the links' new states."""
         plan = _plan(actual, wanted)
         from_s = self._clock_s()
-        async with task_group() as group:
+        async with first_error_task_group() as group:
             for link, its_steps in plan.items():
                 group.create_task(self._apply_steps(link, its_steps))
         edge = TimeBounds(from_s=from_s, until_s=self._clock_s())
         seen = await self._read()
         wrong = [
-            link for link in seen if seen[link] != state_after(actual[link], plan.get(link, ()))
+            link
+            for link in seen
+            if seen[link] != link_state_after(actual[link], plan.get(link, ()))
         ]
         if wrong:
             raise MeshError(f"the server took changes and has others: {_listed(wrong)}")
@@ -233,7 +235,7 @@ class Mesh:
 def _plan(
     actual: Mapping[Link, LinkState], wanted: Mapping[Link, LinkState]
 ) -> dict[Link, tuple[Step, ...]]:
-    found = ((link, steps_towards(actual[link], wanted[link])) for link in sorted(wanted))
+    found = ((link, plan_proxy_changes(actual[link], wanted[link])) for link in sorted(wanted))
     return {link: its_steps for link, its_steps in found if its_steps}
 
 

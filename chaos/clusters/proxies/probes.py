@@ -12,10 +12,10 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple, Self
 
-from chaos.checkers.recordings.recording import Probe
+from chaos.checkers.recordings.recording import SelfTestResult
 from chaos.clusters.local.ports import HOST
 from chaos.clusters.proxies.mesh import Mesh, NodePorts
-from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, task_group
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, first_error_task_group
 from chaos.errors import MeshError
 from chaos.faults import links
 from chaos.faults.links import CutKind, Direction, Link, LinkEffect, Stream, Toxic
@@ -96,7 +96,7 @@ class ProbeResult:
         )
 
 
-class LinkPrimitive(NamedTuple):
+class LinkFaultProbe(NamedTuple):
     """One way to break a link, and what must be seen then.
 
     With `may_reset`, a request may see a reset where an orderly close is expected.
@@ -135,21 +135,21 @@ class LinkPrimitive(NamedTuple):
             or seen.done + seen.done_later > expected.done + expected.done_later
         )
 
-    async def probe(self, echo: "EchoServer") -> Probe:
+    async def probe(self, echo: "EchoServer") -> SelfTestResult:
         """Observe the fault, and again with more patience if a busy machine may have spoiled it."""
         for timeout_s in (ANSWER_S_MAX, *RETRY_TIMEOUTS_S):
             seen = await observe_fault(echo, self.effect, timeout_s)
             if (passed := self.matches(seen)) or self.shows_leak(seen):
                 break
         message = f"as expected: {seen}" if passed else f"expected {self.expected}; seen {seen}"
-        return Probe(name=self.name, passed=passed, description=message)
+        return SelfTestResult(name=self.name, passed=passed, description=message)
 
 
 def _reset_as_closed(answer: ProbeAnswer) -> ProbeAnswer:
     return _CLOSED if answer is _RESET else answer
 
 
-class Slowdown(NamedTuple):
+class SlowdownProbe(NamedTuple):
     """A toxic, and the least time that an exchange of `size_bytes` must take under it."""
 
     name: str
@@ -158,7 +158,7 @@ class Slowdown(NamedTuple):
     least_ms: int
     description: str
 
-    async def probe(self, echo: "EchoServer") -> Probe:
+    async def probe(self, echo: "EchoServer") -> SelfTestResult:
         """Measure how long it takes until all bytes have come back."""
         clock_s = asyncio.get_running_loop().time
         connection = await echo.connect()
@@ -171,7 +171,7 @@ class Slowdown(NamedTuple):
             raise MeshError(f"a slowed exchange had the answer: {answer}")
         await echo.set_link_fault(LinkEffect())
         message = f"{self.description}: took {took_ms:.0f} ms, expected at least {self.least_ms} ms"
-        return Probe(name=self.name, passed=took_ms >= self.least_ms, description=message)
+        return SelfTestResult(name=self.name, passed=took_ms >= self.least_ms, description=message)
 
 
 def _cut(kind: CutKind, *directions: Direction) -> LinkEffect:
@@ -183,43 +183,43 @@ def _toxics(*toxics: Toxic) -> LinkEffect:
 
 
 PRIMITIVES: Final = (
-    LinkPrimitive(
+    LinkFaultProbe(
         "refuse",
         _cut(CutKind.REFUSE, _REQUESTS),
         ProbeResult(busy=_CLOSED, idle=_CLOSED, connecting=_REFUSED, fresh=_REFUSED),
     ),
-    LinkPrimitive("drop requests", _cut(CutKind.DROP, _REQUESTS), ProbeResult()),
-    LinkPrimitive("drop replies", _cut(CutKind.DROP, _REPLIES), ProbeResult(done=2)),
-    LinkPrimitive("drop both", _cut(CutKind.DROP, _REQUESTS, _REPLIES), ProbeResult()),
-    LinkPrimitive(
+    LinkFaultProbe("drop requests", _cut(CutKind.DROP, _REQUESTS), ProbeResult()),
+    LinkFaultProbe("drop replies", _cut(CutKind.DROP, _REPLIES), ProbeResult(done=2)),
+    LinkFaultProbe("drop both", _cut(CutKind.DROP, _REQUESTS, _REPLIES), ProbeResult()),
+    LinkFaultProbe(
         "stall requests", _cut(CutKind.STALL, _REQUESTS), ProbeResult(done_later=2, healed=_OK)
     ),
-    LinkPrimitive("stall replies", _cut(CutKind.STALL, _REPLIES), ProbeResult(done=2, healed=_OK)),
-    LinkPrimitive(
+    LinkFaultProbe("stall replies", _cut(CutKind.STALL, _REPLIES), ProbeResult(done=2, healed=_OK)),
+    LinkFaultProbe(
         "stall both",
         _cut(CutKind.STALL, _REQUESTS, _REPLIES),
         ProbeResult(done_later=2, healed=_OK),
     ),
-    LinkPrimitive(
+    LinkFaultProbe(
         "close after a while",
         _toxics(links.timeout(_UP, 50), links.timeout(_DOWN, 50)),
         ProbeResult(busy=_CLOSED, idle=_CLOSED, fresh=_CLOSED),
         may_reset=True,
     ),
-    LinkPrimitive(
+    LinkFaultProbe(
         "reset at requests", _toxics(links.reset_peer(_UP)), ProbeResult(busy=_CLOSED, fresh=_RESET)
     ),
-    LinkPrimitive(
+    LinkFaultProbe(
         "reset at replies",
         _toxics(links.reset_peer(_DOWN)),
         ProbeResult(busy=_CLOSED, fresh=_RESET, done=2),
     ),
-    LinkPrimitive(
+    LinkFaultProbe(
         "torn requests",
         _toxics(links.limit_data(_UP, _TORN_BYTES)),
         ProbeResult(busy=_CLOSED, fresh=_CLOSED),
     ),
-    LinkPrimitive(
+    LinkFaultProbe(
         "torn replies",
         _toxics(links.limit_data(_DOWN, _TORN_BYTES)),
         ProbeResult(busy=_TORN, fresh=_TORN, done=2),
@@ -228,11 +228,11 @@ PRIMITIVES: Final = (
 """What Toxiproxy 2.12 was seen to do to connections (asyncio, Linux)."""
 
 _SLOWDOWNS: Final = (
-    Slowdown("latency", links.latency(_UP, 60), len(ECHO_FRAME), 60, "60 ms on requests"),
+    SlowdownProbe("latency", links.latency(_UP, 60), len(ECHO_FRAME), 60, "60 ms on requests"),
     # Less than 200 ms, since the last piece goes out before its time is up.
-    Slowdown("bandwidth", links.bandwidth(_UP, 100), 20_000, 160, "20000 bytes at 100 kB/s"),
+    SlowdownProbe("bandwidth", links.bandwidth(_UP, 100), 20_000, 160, "20000 bytes at 100 kB/s"),
     # Slices may be joined again on their way, so only the 14 pauses between them can be seen.
-    Slowdown(
+    SlowdownProbe(
         "slices", links.slicer(_UP, 64, delay_us=10_000), 1000, 140, "1000 bytes in slices of 64"
     ),
 )
@@ -373,7 +373,7 @@ async def _try_new_connection(
 
 async def run_probes(
     api: ToxiproxyClient, names: Collection[str] = PROBE_NAMES
-) -> tuple[Probe, ...]:
+) -> tuple[SelfTestResult, ...]:
     """Run these probes through the server of `api`, all at once, in about a second.
 
     Raises:
@@ -384,7 +384,7 @@ async def run_probes(
             echoes = {
                 n: await stack.enter_async_context(EchoServer().run_server(api)) for n in names
             }
-            async with task_group() as group:
+            async with first_error_task_group() as group:
                 tasks = [group.create_task(_PROBES[name](echo)) for name, echo in echoes.items()]
     except (TimeoutError, OSError, MeshError) as error:
         raise MeshError(f"the links could not be tried: {str(error) or 'timed out'}") from error

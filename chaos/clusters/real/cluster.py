@@ -11,7 +11,7 @@ from chaos.clusters.cluster import FILES_ROLLED_BACK, Cluster, NodeFaults
 from chaos.clusters.observer import Observer
 from chaos.clusters.proxies.mesh import Mesh
 from chaos.clusters.real import disks, logs
-from chaos.clusters.real.power_cut import roll_back
+from chaos.clusters.real.power_cut import roll_back_unsynced_writes
 from chaos.errors import ClusterError, NodeLost
 from chaos.faults.fault import Fault
 from chaos.faults.kinds import FaultScope
@@ -60,7 +60,7 @@ class RealCluster(Cluster):
     def why_impossible(self, fault: Fault) -> str:
         if fault.kind == "lose-replies" and not self.clients:
             return "the clients reach these nodes directly, and lose no replies; use a fixture"
-        return why_not_real(fault, tracks_syncs=self._synced_copies is not None)
+        return why_impossible_on_real_nodes(fault, tracks_syncs=self._synced_copies is not None)
 
     def _node(self, node: str) -> NodeProcess:
         return cast("NodeProcess", self._processes()[node])
@@ -89,7 +89,9 @@ class RealCluster(Cluster):
         await self._processes()[node].kill()
         if loses_power and self._synced_copies:
             data_dir = disks.data_dir(self._node(node))
-            files = await asyncio.to_thread(roll_back, data_dir, self._synced_copies)
+            files = await asyncio.to_thread(
+                roll_back_unsynced_writes, data_dir, self._synced_copies
+            )
             self.counts[FILES_ROLLED_BACK] += len(files)
 
     def _set_paused(self, node: str, *, is_paused: bool) -> None:
@@ -134,7 +136,7 @@ class RealCluster(Cluster):
         return "" if await self._observer.are_replicas_equal(serving) else "replicas differ"
 
 
-def why_not_real(fault: Fault, *, tracks_syncs: bool) -> str:
+def why_impossible_on_real_nodes(fault: Fault, *, tracks_syncs: bool) -> str:
     """Why real nodes cannot suffer a fault; "" if they can."""
     if fault.kind == "power-cut" and not tracks_syncs:
         return (

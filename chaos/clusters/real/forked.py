@@ -13,7 +13,7 @@ from typing import Final, cast
 from chaos.clusters.local.modules import module_command
 from dynamo.local.node_process import READY_S_MAX, STOP_S_MAX, NodeProcess
 from dynamo.settings.toml_files import Settings, write
-from dynamo.settings.variables import without_settings
+from dynamo.settings.variables import without_setting_variables
 
 _FORK_SERVER_EXITED: Final = "the process that forks the nodes has exited"
 
@@ -97,7 +97,7 @@ async def run_fork_server(data_dir: Path) -> AsyncIterator[Callable[..., NodePro
         data_dir,  # unused; shows in `ps` which cluster this server belongs to
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
-        env=without_settings(os.environ),
+        env=without_setting_variables(os.environ),
         start_new_session=True,  # Ctrl-C on a terminal must reach only the parent
     )
     assert server.stdin is not None

@@ -47,7 +47,7 @@ _UNFINISHED: Final = re.compile(r"\d+-\d+\.new")  # the process was killed while
 def command_with_sync_tracking(
     command: Sequence[str], data_dir: Path, copies: Path
 ) -> tuple[str, ...]:
-    """The command that runs another one so that `roll_back` can undo what it did not sync.
+    """Wrap a command, so that `roll_back_unsynced_writes` can undo what it did not sync.
 
     Args:
         command: of one process or of several.
@@ -115,7 +115,7 @@ def _compile(target: Path) -> Path:
     return target
 
 
-def roll_back(data_dir: Path, copies: Path) -> list[Path]:
+def roll_back_unsynced_writes(data_dir: Path, copies: Path) -> list[Path]:
     """Reset the files of a dead process to their last synced content.
 
     Calling it again changes nothing. The copies stay, for the next start of the process.

@@ -92,7 +92,7 @@ async def start_proxied_cluster(
     with closing(ClusterDirectory(data_dir, nodes=nodes, fresh=fresh)) as directory:
         if (directory.path / ADMIN_LOGIN).exists():
             raise SettingError(f"the cluster in {data_dir} needs logins; use another --data-dir")
-        names = directory.node_ids + directory.unused_ids(ADDED_NODES_MAX)
+        names = directory.node_ids + directory.next_node_ids(ADDED_NODES_MAX)
         shared = None if directory.shared_path.exists() else _SETTINGS
     http_ports = {name: base_port + node_number_of(name) - 1 for name in names}
     ports = [NodePorts(name, port + RPC_PORT_OFFSET, port) for name, port in http_ports.items()]

@@ -164,7 +164,7 @@ class LoadGenerator:
         conditions = self._cluster.show(), self._placements_version, self._n, self._r, self._w
         if conditions != self._scored_conditions:
             for score in self._scores.values():
-                score.restart(time.monotonic())
+                score.reset_totals(time.monotonic())
             self._scored_conditions = conditions if self._poller.are_faults_detected() else None
 
     async def _request(self, kind: str, number: int) -> None:

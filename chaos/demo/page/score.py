@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from chaos.checkers.recordings.recording import Operation, Outcome
-from chaos.checkers.rules.staleness import check_reads
+from chaos.checkers.rules.staleness import check_reads_for_staleness
 
 PLOT_WINDOW_S: Final = 60
 OPERATIONS_KEPT: Final = 32
@@ -37,7 +37,7 @@ class KeyHistory:
         """Whether a recorded read missed a write that was acknowledged before it was sent."""
         return any(
             self._operations[write].invoked_s > self._dropped_until_s
-            for check in check_reads(list(self._operations.values()), ())
+            for check in check_reads_for_staleness(list(self._operations.values()), ())
             if check.operation == read.index
             for write in check.missed
         )
@@ -72,7 +72,7 @@ class Scoreboard:
         self._totals = defaultdict[str, Counter[str]](Counter)
         self._since_s = 0.0
 
-    def restart(self, now_s: float) -> None:
+    def reset_totals(self, now_s: float) -> None:
         """Reset the totals, to count only requests sent from now on. The plot keeps its data."""
         self._totals.clear()
         self._since_s = now_s
@@ -86,7 +86,7 @@ class Scoreboard:
             self._totals[node].update(counts)
 
     def total(self, side: Iterable[str]) -> Counter[str]:
-        """The summed results of the requests to the nodes in `side` since the last `restart`."""
+        """The summed results of the requests to the nodes in `side` since `reset_totals`."""
         return _sum(self._totals, side)
 
     def counts_by_second(self, side: Iterable[str], now_s: float) -> list[Counter[str]]:

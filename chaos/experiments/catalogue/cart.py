@@ -14,7 +14,7 @@ from chaos.experiments.catalogue.halves import plan_half_split
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.additions import describe_mode, final_values, measure_loss
 from chaos.experiments.measurements.availability import measure_availability
-from chaos.experiments.measurements.cart_returns import ReturnedItem, explain_returns
+from chaos.experiments.measurements.cart_returns import ReturnedItem, explain_returned_items
 from chaos.experiments.trial.plan import TrialPlan, load_per_mode
 from chaos.faults.links import preferred_cut
 from chaos.report.words import percent
@@ -130,7 +130,9 @@ def _carts(trial: Trial, mode: ConsistencyMode) -> CartTotals:
         returned=[
             one
             for place in (objects if mode.conflicts is Conflicts.SIBLINGS else ())
-            for one in explain_returns(objects[place], values[place], outcomes[place].returned)
+            for one in explain_returned_items(
+                objects[place], values[place], outcomes[place].returned
+            )
         ],
     )
 

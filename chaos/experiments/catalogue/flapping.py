@@ -13,7 +13,7 @@ from chaos.checkers.support.counters import HINTS_STORED, counter_increase
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_each_trial
-from chaos.experiments.measurements.availability import all_up_since_s
+from chaos.experiments.measurements.availability import all_nodes_up_since_s
 from chaos.experiments.measurements.moves import measure_phases
 from chaos.experiments.measurements.partitions import OPINIONS
 from chaos.experiments.trial.plan import TrialPlan, load_per_mode
@@ -90,7 +90,7 @@ def _flapping(trial: Trial) -> Window:
         trial.head.faults[0].began.from_s,
         possible_fault_span(trial.head.faults[-1]).until_s,
     )
-    return Window(from_s, all_up_since_s(trial, healed_s + _DIALLED_S) or healed_s)
+    return Window(from_s, all_nodes_up_since_s(trial, healed_s + _DIALLED_S) or healed_s)
 
 
 def _flaps(kind: CutKind, rng: Random) -> Iterator[ScheduledFault]:

@@ -41,7 +41,7 @@ TAKEN_IN: Final = Rule("a node that resumes is seen as up again")
 
 
 @conclude_each_trial
-def measure_first_second(trial: Trial) -> Iterator[Finding]:
+def measure_before_suspicion(trial: Trial) -> Iterator[Finding]:
     """Before the node is suspected, only requests that do not need it are answered."""
     [pause] = trial.head.faults
     first = Window(pause.began.until_s, pause.began.until_s + FORGIVEN_S)
@@ -78,7 +78,7 @@ def check_seen_up_again(trial: Trial) -> Iterator[Finding]:
     """All nodes see each other as up soon after the pause."""
     [pause] = trial.head.faults
     resumed_s = certain_fault_span(pause).until_s
-    up_s = availability.all_up_since_s(trial, resumed_s)
+    up_s = availability.all_nodes_up_since_s(trial, resumed_s)
     after_s = None if up_s is None else up_s - resumed_s
     numbers = {"all_up_after_s": after_s, "limit_s": TAKEN_IN_S_MAX}
     holds = after_s is not None and after_s <= TAKEN_IN_S_MAX
@@ -145,7 +145,7 @@ class FrozenNode(Experiment):
     )
     expect = (
         partial(availability.check_predicted_availability, tail_s=PATIENCE_S),
-        measure_first_second,
+        measure_before_suspicion,
         measure_late_writes,
         check_seen_up_again,
         measure_phases,

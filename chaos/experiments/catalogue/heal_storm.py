@@ -56,7 +56,7 @@ DRAINED: Final = Rule("hints are delivered under load", "hint", needs_cases=True
 @conclude_each_trial
 def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
     """What clients saw in the first seconds after the split, compared with the time before."""
-    healed_s = trial.head.mark_s("healed") or 0.0
+    healed_s = trial.head.event_time_s("healed") or 0.0
     storm = [*Window(healed_s, min(healed_s + STORM_S, load_end_s(trial) - TAIL_S)).select(trial)]
     calm = [op for op in fault_free_window(trial).select(trial) if op.note != PRELOAD]
     before_ms, after_ms = latency_quantile_ms(calm, 0.99), latency_quantile_ms(storm, 0.99)
@@ -78,7 +78,7 @@ def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
 @conclude_each_trial
 def check_hints_drain(trial: Trial) -> Iterator[Finding]:
     """How fast hints and anti-entropy repaired the replicas while clients went on."""
-    healed_s, end_s = trial.head.mark_s("healed") or 0.0, load_end_s(trial)
+    healed_s, end_s = trial.head.event_time_s("healed") or 0.0, load_end_s(trial)
     whole = [one for one in trial.samples if len(one.nodes) == len(trial.head.nodes)]
 
     def held_at(at_s: float) -> float:

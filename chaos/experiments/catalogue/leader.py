@@ -20,8 +20,8 @@ from chaos.checkers.recordings.recording import (
 )
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.rules import health, jobs, web_sessions
-from chaos.checkers.rules.fault_effects import check_lab
-from chaos.checkers.rules.staleness import check_reads
+from chaos.checkers.rules.fault_effects import check_fault_injection
+from chaos.checkers.rules.staleness import check_reads_for_staleness
 from chaos.clusters.local.waiting import wait_until
 from chaos.errors import ClusterError
 from chaos.experiments.catalogue.regions import REGION_NODES
@@ -30,7 +30,7 @@ from chaos.experiments.measurements.availability import longest_outage_s
 from chaos.experiments.trial.context import NOTICED_S_MAX, TrialContext
 from chaos.experiments.trial.deployments.sentinel import SENTINELS, SERVERS
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan, load_per_mode
-from chaos.experiments.trial.run_plan import make_traffics
+from chaos.experiments.trial.run_plan import make_planned_traffic
 from chaos.faults.fault import Fault
 from chaos.faults.links import preferred_cut
 from chaos.workloads.logins import Logins
@@ -169,7 +169,7 @@ class LeaderComparison(Experiment):
         )
 
     async def run_trial(self, stage: TrialContext) -> None:
-        traffics = make_traffics(stage.plan)
+        traffics = make_planned_traffic(stage.plan)
         primary = await _primary(stage)
         async with stage.run_load(*traffics):
             await stage.run_for(CALM_S, "all is well")
@@ -185,7 +185,7 @@ class LeaderComparison(Experiment):
         is_ours = trial.head.store is not StoreKind.REDIS
         counts = jobs.count_jobs(trial)
         return (
-            *check_lab(trial),
+            *check_fault_injection(trial),
             *([health.check(trial)] if is_ours else []),
             *([jobs.check(trial, counts, is_promised=is_ours)] if counts else []),
             _promised(trial),
@@ -249,7 +249,7 @@ def measure_cost(trial: Trial) -> FaultCost:
         far_outage_s=longest_outage_s([one for one in sets if one.side == FAR], loaded),
         lost=len(web_sessions.find_lost_logins(trial)),
         writes=len(web_sessions.acknowledged_requests(trial, Action.PUT)),
-        stale=sum(read.is_stale for read in check_reads(sent, trial.head.modes)),
+        stale=sum(read.is_stale for read in check_reads_for_staleness(sent, trial.head.modes)),
         reads=len(reads),
         locks_shared=sum(count > 1 for count in holders.values()),
         locks=len(holders),

@@ -85,7 +85,7 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
 
 def _sent_bytes(trial: Trial, broken_s: float, back_s: float) -> float:
     """What nodes sent each other from the restart on, above what they send when idle."""
-    calm_s = trial.head.mark_s("warm") or 0.0
+    calm_s = trial.head.event_time_s("warm") or 0.0
     idle_hz = counters.counter_increase(trial, _SENT, calm_s, broken_s) / (broken_s - calm_s)
     sampled_s = trial.samples[-1].at_s - back_s  # the last sample is after convergence
     return max(0.0, counters.counter_increase(trial, _SENT, back_s) - idle_hz * sampled_s)

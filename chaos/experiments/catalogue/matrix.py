@@ -13,13 +13,13 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import CapDot, Findings, Interval, make_observation
+from chaos.checkers.findings import CapMapPoint, Findings, Interval, make_observation
 from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.modes import CONSISTENT, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.checkers.recordings.windows import TAIL_S, detected_window, fault_free_window
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
-from chaos.checkers.rules.staleness import check_reads
+from chaos.checkers.rules.staleness import check_reads_for_staleness
 from chaos.checkers.support.uncertainty import Proportion, estimate_proportion
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment
@@ -121,7 +121,7 @@ def _load(size: _Size, seed: str) -> tuple[LoadSpec, ...]:
     )
 
 
-def measure_costs(trials: Sequence[Trial], fault: str) -> Iterator[CapDot]:
+def measure_costs(trials: Sequence[Trial], fault: str) -> Iterator[CapMapPoint]:
     """What each mode cost in these trials once the fault was detected; additions count throughout.
 
     So that modes compare, a read that only lacks a concurrent sibling is not stale here.
@@ -130,7 +130,7 @@ def measure_costs(trials: Sequence[Trial], fault: str) -> Iterator[CapDot]:
     for number, trial in enumerate(trials):
         known = detected_window(trial) or fault_free_window(trial)
         window = known._replace(until_s=known.until_s - TAIL_S)
-        checks = check_reads(trial.operations, trial.head.modes, alike=True)
+        checks = check_reads_for_staleness(trial.operations, trial.head.modes, alike=True)
         is_stale = {read.operation: read.is_stale for read in checks}
         for op in window.select(select_workloads(trial, REGISTERS, STRINGS)):
             if op.note != PRELOAD:
@@ -144,7 +144,7 @@ def measure_costs(trials: Sequence[Trial], fault: str) -> Iterator[CapDot]:
         refusals, losses = estimate_proportion(asked), estimate_proportion(added)
         staleness = estimate_proportion(stale[mode.name])
         if asked or added:
-            yield CapDot(
+            yield CapMapPoint(
                 mode=mode.name,
                 fault=fault,
                 unavailable=refusals.percent if asked else None,
@@ -272,7 +272,7 @@ class Matrix(Experiment):
 
 def _plan(name: str, hardship: FaultScenario, kind: CutKind, load: Sequence[LoadSpec]) -> TrialPlan:
     fault = hardship.fault
-    if fault and fault.is_of_links:
+    if fault and fault.is_link_fault:
         fault = dataclasses.replace(fault, how=kind)
     return TrialPlan(
         name=name,

@@ -15,7 +15,7 @@ from chaos.checkers.predictions.staleness import VisibilityCurve, simulate_visib
 from chaos.checkers.recordings.modes import STRICT, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Recording, Trial
 from chaos.checkers.recordings.windows import fault_free_window, fault_window, requests_in
-from chaos.checkers.rules.staleness import ReadCheck, check_reads
+from chaos.checkers.rules.staleness import ReadStaleness, check_reads_for_staleness
 from chaos.checkers.support.objects import placements_by_key
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.delays import MeasuredDelays
@@ -164,8 +164,8 @@ def _delays(links: Sequence[Link]) -> list[Fault]:
 
 def _points(trial: Trial, delayed: Iterable[Operation], delays: MeasuredDelays) -> list[CurvePoint]:
     looks = {op.index: op for op in delayed if op.note.startswith("lag_ms")}
-    by_point: dict[tuple[str, str], list[ReadCheck]] = defaultdict(list)
-    for read_check in check_reads(trial.operations, trial.head.modes):
+    by_point: dict[tuple[str, str], list[ReadStaleness]] = defaultdict(list)
+    for read_check in check_reads_for_staleness(trial.operations, trial.head.modes):
         look = looks.get(read_check.operation)
         if look is not None and read_check.newest_write is not None:
             by_point[look.mode, look.note].append(read_check)
@@ -184,7 +184,7 @@ def _points(trial: Trial, delayed: Iterable[Operation], delays: MeasuredDelays) 
 
 
 def _point(
-    mode: ConsistencyMode, lag_s: float, seen: Sequence[ReadCheck], chances: Sequence[float]
+    mode: ConsistencyMode, lag_s: float, seen: Sequence[ReadStaleness], chances: Sequence[float]
 ) -> CurvePoint:
     count = len(seen)
     return CurvePoint(
@@ -209,7 +209,7 @@ class _Expected:
         self._rng = np.random.default_rng(0)
         self._visibility = cache(self._computed)
 
-    def chance(self, look: Operation, read_check: ReadCheck, mode: ConsistencyMode) -> float:
+    def chance(self, look: Operation, read_check: ReadStaleness, mode: ConsistencyMode) -> float:
         assert read_check.newest_write is not None
         written_at = self._nodes[read_check.newest_write]
         primaries = self._placements[look.bucket_and_key].primaries

@@ -19,7 +19,7 @@ from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import fault_window, requests_in
-from chaos.checkers.rules.staleness import check_reads
+from chaos.checkers.rules.staleness import check_reads_for_staleness
 from chaos.checkers.support.objects import placements_by_key
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.trial.context import Traffic, TrialContext
@@ -182,7 +182,11 @@ def _tried(trial: Trial, mode: ConsistencyMode) -> RacedKeys:
         mode=mode,
         operations=operations,
         results=history_check.check_each_key(operations),
-        stale=tuple(s.operation for s in check_reads(operations, trial.head.modes) if s.is_stale),
+        stale=tuple(
+            s.operation
+            for s in check_reads_for_staleness(operations, trial.head.modes)
+            if s.is_stale
+        ),
     )
 
 

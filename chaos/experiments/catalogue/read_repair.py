@@ -15,7 +15,7 @@ from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.experiments.trial.run_plan import run_plan
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
-from chaos.workloads.clients.lab_client import Target
+from chaos.workloads.clients.lab_client import LabRequestTarget
 from chaos.workloads.registers import Registers
 
 KEYS: Final = 100
@@ -75,14 +75,16 @@ class ReadRepair(Experiment):
     async def run_trial(self, stage: TrialContext) -> None:
         await run_plan(stage)
         await stage.wait_until_noticed()
-        stage.figures[BEHIND] = await stage.count_differing()
+        stage.figures[BEHIND] = await stage.count_divergent_keys()
         stage.say("reading each key once")
         [client, *_] = stage.clients.values()
         for _, bucket, key in stage.placements:
-            await client.get(Target(STRICT, "read once", bucket, key, client.draw_node(stage.rng)))
+            await client.get(
+                LabRequestTarget(STRICT, "read once", bucket, key, client.draw_node(stage.rng))
+            )
 
         async def all_mended() -> bool:
-            stage.figures[LEFT] = await stage.count_differing()
+            stage.figures[LEFT] = await stage.count_divergent_keys()
             return not stage.figures[LEFT]
 
         await wait_until(all_mended, within_s=REPAIR_S_MAX)

@@ -11,14 +11,14 @@ from chaos.checkers.recordings.modes import SLOPPY, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, StoreKind, Trial
 from chaos.checkers.rules import convergence, datatypes, health, redis_clients, web_sessions
 from chaos.checkers.rules.coverage import SIBLINGS
-from chaos.checkers.rules.fault_effects import check_lab
+from chaos.checkers.rules.fault_effects import check_fault_injection
 from chaos.checkers.rules.standard import SIBLING_CHECKS
 from chaos.errors import ClusterError
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import unanswered_breaches
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan, load_per_mode
-from chaos.experiments.trial.run_plan import make_traffics, run_plan
+from chaos.experiments.trial.run_plan import make_planned_traffic, run_plan
 from chaos.faults.fault import Fault
 from chaos.faults.links import preferred_cut
 from chaos.faults.schedule import ScheduledFault
@@ -100,7 +100,7 @@ class TwoRegions(Experiment):
         await (run_plan(stage) if stage.plan.name == "cut" else _lose_us(stage))
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
-        always = (*check_lab(trial), health.check(trial), check_none_fails(trial))
+        always = (*check_fault_injection(trial), health.check(trial), check_no_request_fails(trial))
         if trial.name == "lost":
             return (*always, check_loss_within_lag(trial))
         return (
@@ -111,7 +111,7 @@ class TwoRegions(Experiment):
         )
 
     def conclude(self, recording: Recording) -> Findings:
-        cut = check_none_fails(recording.trials[0])
+        cut = check_no_request_fails(recording.trials[0])
         lost = check_loss_within_lag(recording.trials[1])
         template = (
             "With the link cut, {failed} of {sent:request} failed. With us lost, {lost:write} had"
@@ -123,7 +123,7 @@ class TwoRegions(Experiment):
 
 async def _lose_us(stage: TrialContext) -> None:
     (cut,) = stage.plan.faults
-    async with stage.run_load(*make_traffics(stage.plan)):
+    async with stage.run_load(*make_planned_traffic(stage.plan)):
         await stage.run_for(stage.plan.calm_s, "all is well")
         async with stage.inject(cut.fault) as text:
             await stage.run_for(cut.lasts_s, text)
@@ -135,7 +135,7 @@ async def _lose_us(stage: TrialContext) -> None:
                 raise ClusterError(f"us does not tell its lag: {error}") from error
             if eu.lag_ms is not None:
                 stage.figures[LAG] = eu.lag_ms / 1000
-            await stage.inject_for_good(Fault.of("kill", SIDES["us"]))
+            await stage.inject_permanently(Fault.of("kill", SIDES["us"]))
             stage.members = SIDES["eu"]
         await stage.run_for(stage.plan.after_s, "eu goes on alone")
 
@@ -149,9 +149,9 @@ def _only(trial: Trial, workload: str) -> Trial:
     return replace(trial, operations=writes, last_reads=reads)
 
 
-def check_none_fails(trial: Trial) -> RuleOutcome:
+def check_no_request_fails(trial: Trial) -> RuleOutcome:
     """Every request to a region that lives is answered."""
-    lost_s = trial.head.mark_s("asked") or trial.head.duration_s
+    lost_s = trial.head.event_time_s("asked") or trial.head.duration_s
     asked = [one for one in trial.operations if one.side == "eu" or one.returned_s < lost_s]
     return ANSWERED.judge(trial, len(asked), breaches=unanswered_breaches(asked))
 
@@ -159,7 +159,7 @@ def check_none_fails(trial: Trial) -> RuleOutcome:
 def check_loss_within_lag(trial: Trial) -> RuleOutcome:
     """Check that region `eu` lacks only writes that `us` acknowledged within its reported lag."""
     lost, lag_s = web_sessions.find_lost_logins(trial), trial.head.figures.get(LAG)
-    asked_s = trial.head.mark_s("asked") or 0.0
+    asked_s = trial.head.event_time_s("asked") or 0.0
     breaches = [
         Breach(f"{one.label} is lost, {asked_s - one.returned_s:.2f} s before", (one.index,))
         for one in lost

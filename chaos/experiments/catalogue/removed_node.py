@@ -78,7 +78,7 @@ class RemovedNode(Experiment):
             others = [node for node in NODES if node not in (away, gone)]
             late = Fault.of("delay", others, away, one_way=True, only="requests", delay_ms=500)
             async with stage.inject(late), stage.inject(Fault.of("kill", away)):
-                await stage.inject_for_good(Fault.of("wipe", gone))
+                await stage.inject_permanently(Fault.of("wipe", gone))
                 await stage.wait_until_noticed()
                 await stage.remove_member(gone)
                 await stage.run_for(1, f"{gone} is removed, and {away} does not know")

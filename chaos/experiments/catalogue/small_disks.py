@@ -11,13 +11,13 @@ from chaos.checkers.recordings.modes import STRICT
 from chaos.checkers.recordings.recording import StoreKind, Trial
 from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.checkers.rules import convergence, health, lost_writes, resurrection
-from chaos.checkers.rules.fault_effects import check_lab
+from chaos.checkers.rules.fault_effects import check_fault_injection
 from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.catalogue.regions import REGION_NODES, SIDES
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
-from chaos.experiments.trial.run_plan import make_traffics
+from chaos.experiments.trial.run_plan import make_planned_traffic
 from chaos.faults.fault import Fault
 from chaos.faults.links import preferred_cut
 from chaos.faults.schedule import ScheduledFault
@@ -118,7 +118,7 @@ class SmallDisks(Experiment):
         writers = [_Writer(stage, side[:2]) for side in stage.plan.sides.values() or [NODES]]
         if evicts or stage.plan.sides:
             await stage.set_database(str(DATABASE), {"eviction": "volatile-ttl"})
-        async with stage.run_load(*make_traffics(stage.plan)):
+        async with stage.run_load(*make_planned_traffic(stage.plan)):
             await stage.run_for(stage.plan.calm_s, "all is well")
             async with stage.inject(stage.plan.faults[0].fault):
                 await stage.wait_until_noticed()
@@ -140,7 +140,7 @@ class SmallDisks(Experiment):
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
         """Fewer rules than usual: hints are dropped for space, and regions read stale values."""
         checks = (lost_writes.check, resurrection.check, convergence.check, health.check)
-        return (*check_lab(trial), *(check(trial) for check in checks))
+        return (*check_fault_injection(trial), *(check(trial) for check in checks))
 
 
 class _Writer:
@@ -209,7 +209,7 @@ async def _repair(stage: TrialContext) -> None:
     """
 
     async def is_stored() -> bool:
-        return not await stage.count_differing()
+        return not await stage.count_divergent_keys()
 
     stage.say("waiting until every replica has made space for what it lacks")
     await wait_until(is_stored, within_s=stage.plan.convergence_s_max)

@@ -11,7 +11,11 @@ from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import TAIL_S
 from chaos.checkers.rules.coverage import HINT, REPAIR, SIBLINGS, UNMET
 from chaos.checkers.rules.last_write_wins import find_lost_updates
-from chaos.checkers.rules.staleness import check_reads, staleness_by_mode, sum_staleness
+from chaos.checkers.rules.staleness import (
+    check_reads_for_staleness,
+    staleness_by_mode,
+    sum_staleness,
+)
 from chaos.checkers.support.counters import KEYS_REPAIRED, READ_REPAIRS, counter_increase
 from chaos.checkers.support.objects import group_by_key
 from chaos.experiments.catalogue.soak_plan import ROUND_S, SPARE, draw_rounds
@@ -55,8 +59,8 @@ _FOUND: Final[Mapping[str, tuple[str, ...]]] = {
 
 def check_recovery(trial: Trial) -> RuleOutcome:
     """Check that requests are answered again, some seconds after the last fault."""
-    quiet_s = trial.head.mark_s("quiet") or 0.0
-    since_s = max(quiet_s - WELL_S - TAIL_S, trial.head.mark_s("healed") or 0.0)
+    quiet_s = trial.head.event_time_s("quiet") or 0.0
+    since_s = max(quiet_s - WELL_S - TAIL_S, trial.head.event_time_s("healed") or 0.0)
     asked = [op for op in trial.operations if since_s <= op.intended_s < quiet_s - TAIL_S]
     numbers = {"answered_percent": percent_answered(asked), "needed_percent": WELL_PERCENT}
     return RECOVERED.judge(
@@ -69,7 +73,9 @@ def measure_round(trial: Trial) -> Iterator[Finding]:
     """Whether the cluster recovered, and what the round cost its clients."""
     yield check_recovery(trial)
     yield Measurement("requests_answered_percent", percent_answered(trial.operations))
-    for mode, found in staleness_by_mode(check_reads(trial.operations, trial.head.modes)).items():
+    for mode, found in staleness_by_mode(
+        check_reads_for_staleness(trial.operations, trial.head.modes)
+    ).items():
         yield Measurement("stale_reads_percent", found.percent, group=mode)
     if (lost := find_lost_updates(trial)).acked:
         yield Measurement("dropped_by_last_write_wins_percent", lost.lost_percent)
@@ -81,7 +87,11 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
     """What was broken, what the nodes did about it, and what clients did."""
     kinds = Counter(fault.kind for trial in trials for fault in trial.head.faults)
     asked = [op for trial in trials for op in trial.operations]
-    seen = [read for trial in trials for read in check_reads(trial.operations, trial.head.modes)]
+    seen = [
+        read
+        for trial in trials
+        for read in check_reads_for_staleness(trial.operations, trial.head.modes)
+    ]
     yield make_observation(
         "{faults:fault} ({kinds}) in {rounds:round}. In the whole run,"
         " {answered_percent} of {requests:request} were answered and {stale_percent} of reads were"

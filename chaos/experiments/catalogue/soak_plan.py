@@ -30,7 +30,7 @@ from chaos.workloads.claims import NameClaims
 from chaos.workloads.counters import DataTypeUpdates
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.expiring import ConcurrentTtls, ExpiringValues
-from chaos.workloads.multi_key import LISTED, Batches, KeyLists
+from chaos.workloads.multi_key import LISTED, BulkReadsAndWrites, KeyLists
 from chaos.workloads.redis_clients import LOOSE, REDIS, RedisClients
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
@@ -60,7 +60,7 @@ WORKLOADS: Final[Mapping[str, _Work]] = {
     "cart": _Work(ShoppingCarts, 0.4, (3, 8)),
     "deletes": _Work(Deletes, 0.5, (4, 12)),
     "blind": _Work(BlindWrites, 0.5, (3, 8)),
-    "batches": _Work(Batches, 0.1, (8, 20)),
+    "batches": _Work(BulkReadsAndWrites, 0.1, (8, 20)),
     "claims": _Work(NameClaims, 0.4, (3, 8)),
 }
 

@@ -13,7 +13,7 @@ from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import longest_outage_s
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import AROUND_S, NODES, ClientPlan, TrialPlan, load_per_mode
-from chaos.experiments.trial.run_plan import make_traffics
+from chaos.experiments.trial.run_plan import make_planned_traffic
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind
 from chaos.report.times import percent_answered
@@ -97,7 +97,7 @@ class TokenBucketCalls(Experiment):
 
     async def run_trial(self, stage: TrialContext) -> None:
         plan = stage.plan
-        async with stage.run_load(*make_traffics(plan)):
+        async with stage.run_load(*make_planned_traffic(plan)):
             await stage.run_for(plan.calm_s, "all is well")
             [(first, second, _)] = [one.primaries for one in stage.placements.values()]
             fault = (

@@ -13,7 +13,7 @@ from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.arrivals import OVERFULL
-from chaos.checkers.support.objects import select_conflicts
+from chaos.checkers.support.objects import select_by_conflict_mode
 from chaos.report.times import percent_answered, quantile
 from chaos.workloads.workload import PRELOAD
 from dynamo.core.reports.wording import pluralize
@@ -52,7 +52,7 @@ def unanswered_breaches(
 
 def load_end_s(trial: Trial) -> float:
     """When the clients stopped."""
-    return trial.head.mark_s("quiet") or trial.head.duration_s
+    return trial.head.event_time_s("quiet") or trial.head.duration_s
 
 
 def find_suspicions(trial: Trial, window: Window) -> tuple[int, list[Breach]]:
@@ -67,7 +67,7 @@ def find_suspicions(trial: Trial, window: Window) -> tuple[int, list[Breach]]:
     ]
 
 
-def all_up_since_s(trial: Trial, from_s: float) -> float | None:
+def all_nodes_up_since_s(trial: Trial, from_s: float) -> float | None:
     """The time of the first sample since `from_s` from which on all nodes saw each other as up."""
     members, since_s = len(trial.head.nodes), None
     for sample in reversed([one for one in trial.samples if one.at_s >= from_s]):
@@ -82,7 +82,9 @@ def check_predicted_availability(
 ) -> Findings:
     """Compares the requests answered during a fault with what the keys' placement allows."""
     # Leave out consistent buckets: the node that is asked need not coordinate their reads.
-    trials = [select_conflicts(one, *{*Conflicts} - {Conflicts.CONSISTENT}) for one in trials]
+    trials = [
+        select_by_conflict_mode(one, *{*Conflicts} - {Conflicts.CONSISTENT}) for one in trials
+    ]
     rows = measure_availability(trials, tail_s=tail_s)
     rules = [
         check_all_sides_asked(one, rows) for one in trials if one.head.faults and one.operations
@@ -134,7 +136,7 @@ def _row(
         action=action,
         measured=measured,
         measured_before=percent_answered(asked(windows.undetected_window(trial))),
-        predicted=predictions.predicted_percent(
+        predicted=predictions.predicted_answered_percent(
             predictions.count_targets(counted, action), trial.head.placements, mode, action, reaches
         ),
         requests=len(counted),

@@ -27,7 +27,7 @@ class ReturnedItem(NamedTuple):
     merging_read: Operation | None
 
 
-def explain_returns(
+def explain_returned_items(
     operations: Sequence[Operation], values: Collection[str], returned: Iterable[str]
 ) -> Iterator[ReturnedItem]:
     """How the `returned` items came back into one cart, from its operations and final values."""

@@ -8,7 +8,7 @@ from chaos.checkers.findings import Finding, Measurement, Observation, Table, ma
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.recording import Operation, Trial
 from chaos.checkers.recordings.windows import Window
-from chaos.checkers.rules.staleness import check_reads, reads_in_window
+from chaos.checkers.rules.staleness import check_reads_for_staleness, reads_in_window
 from chaos.checkers.support.arrivals import OVERFULL
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.experiment import conclude_each_trial
@@ -25,9 +25,9 @@ def split_into_phases(trial: Trial) -> dict[str, Window]:
     if not head.faults:
         return {}
     spans = {"fault": _faulty(trial)}
-    if (ordered_s := head.mark_s("ordered")) is not None:
-        spans["moving"] = Window(ordered_s, head.mark_s("moved") or head.duration_s)
-    edges_s = {head.mark_s("warm") or 0.0, head.duration_s}.union(*spans.values())
+    if (ordered_s := head.event_time_s("ordered")) is not None:
+        spans["moving"] = Window(ordered_s, head.event_time_s("moved") or head.duration_s)
+    edges_s = {head.event_time_s("warm") or 0.0, head.duration_s}.union(*spans.values())
     parts: dict[str, Window] = {}
     for from_s, until_s in pairwise(sorted(edges_s)):
         now = [name for name, span in spans.items() if span.from_s <= from_s < span.until_s]
@@ -64,14 +64,16 @@ def check_move(trial: Trial) -> Iterator[Finding]:
     yield Measurement("duration_of_the_move_s", took_s)
     ending = "did not end" if took_s is None else "took {duration_of_the_move_s}"
     yield make_observation(f"The move {ending} ({{title}}). From its start on:", title=head.title)
-    yield from _by_mode(trial, Window(head.mark_s("ordered") or head.duration_s, head.duration_s))
+    yield from _by_mode(
+        trial, Window(head.event_time_s("ordered") or head.duration_s, head.duration_s)
+    )
     yield _table(trial)
 
 
 @conclude_each_trial
 def check_all_answered(trial: Trial) -> Iterator[Finding]:
     """Check that no request fails from the membership change on, or without one from the fault."""
-    since_s = trial.head.mark_s("ordered") or trial.head.mark_s("broken") or 0.0
+    since_s = trial.head.event_time_s("ordered") or trial.head.event_time_s("broken") or 0.0
     asked = _sent(Window(since_s, trial.head.duration_s).select(trial))
     yield ANSWERED.judge(
         trial, len(asked), {"from_s": since_s}, breaches=unanswered_breaches(asked)
@@ -79,7 +81,7 @@ def check_all_answered(trial: Trial) -> Iterator[Finding]:
 
 
 def _took_s(trial: Trial) -> float | None:
-    ordered_s, moved_s = trial.head.mark_s("ordered"), trial.head.mark_s("moved")
+    ordered_s, moved_s = trial.head.event_time_s("ordered"), trial.head.event_time_s("moved")
     return None if ordered_s is None or moved_s is None else moved_s - ordered_s
 
 
@@ -88,7 +90,7 @@ def _sent(operations: Iterable[Operation]) -> list[Operation]:
 
 
 def _stale(trial: Trial, window: Window, mode: str, side: str | None = None) -> int:
-    reads = reads_in_window(check_reads(trial.operations, trial.head.modes), *window)
+    reads = reads_in_window(check_reads_for_staleness(trial.operations, trial.head.modes), *window)
     return sum(read.is_stale for read in reads if read.mode == mode and side in (None, read.side))
 
 

@@ -6,14 +6,14 @@ from typing import Final
 from chaos.checkers.findings import Finding, Measurement, Table, make_observation
 from chaos.checkers.predictions.availability import (
     count_targets,
-    predicted_percent,
+    predicted_answered_percent,
     reachability_in_trial,
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.recordings.windows import detected_window, requests_in, steady_window
 from chaos.checkers.rules import staleness
-from chaos.checkers.rules.staleness import ReadCheck
+from chaos.checkers.rules.staleness import ReadStaleness
 from chaos.checkers.support.counters import counter_increase
 from chaos.experiments.experiment import conclude_each_trial, conclude_from_all_trials
 from chaos.experiments.measurements.availability import ACTIONS
@@ -32,7 +32,9 @@ def tabulate_by_node(trial: Trial, action: str) -> Table:
     def cell(node: str, mode: ConsistencyMode) -> tuple[float | None, float | None]:
         own = [op for op in asked if (op.node, op.mode) == (node, mode.name)]
         sent, placed = count_targets(own, action), trial.head.placements
-        return percent_answered(own), predicted_percent(sent, placed, mode, action, reaches)
+        return percent_answered(own), predicted_answered_percent(
+            sent, placed, mode, action, reaches
+        )
 
     nodes = trial.head.nodes
     return Table(
@@ -73,11 +75,11 @@ def measure_stale_reads(trials: Sequence[Trial]) -> Iterator[Finding]:
     )
 
 
-def _seen(trial: Trial) -> Sequence[ReadCheck]:
+def _seen(trial: Trial) -> Sequence[ReadStaleness]:
     window = steady_window(trial)
     return (
         staleness.reads_in_window(
-            staleness.check_reads(trial.operations, trial.head.modes), *window
+            staleness.check_reads_for_staleness(trial.operations, trial.head.modes), *window
         )
         if window
         else ()

@@ -44,7 +44,7 @@ def deleted_keys(trial: Trial) -> set[Place]:
 
 def keys_without_value(trial: Trial) -> set[Place]:
     """The keys that had only a tombstone when the faults were over."""
-    forgotten_s = trial.head.mark_s(FORGOTTEN) or float("inf")
+    forgotten_s = trial.head.event_time_s(FORGOTTEN) or float("inf")
     puts = (op for op in trial.operations if op.action is Action.PUT and op.note != PRELOAD)
     return deleted_keys(trial) - {
         put.bucket_and_key for put in puts if put.invoked_s <= forgotten_s
@@ -53,7 +53,7 @@ def keys_without_value(trial: Trial) -> set[Place]:
 
 def collected_after_s(trial: Trial) -> float | None:
     """From the end of the last fault until no tombstone was left."""
-    forgotten_s, healed_s = trial.head.mark_s(FORGOTTEN), trial.head.mark_s("healed")
+    forgotten_s, healed_s = trial.head.event_time_s(FORGOTTEN), trial.head.event_time_s("healed")
     return None if forgotten_s is None or healed_s is None else forgotten_s - healed_s
 
 
@@ -75,7 +75,7 @@ def find_resurrections(trial: Trial) -> dict[int, Breach]:
     tombstones were collected do.
     """
     overlap = {mode.name for mode in trial.head.modes if mode.has_overlapping_quorums}
-    forgotten_s = trial.head.mark_s(FORGOTTEN) or float("inf")
+    forgotten_s = trial.head.event_time_s(FORGOTTEN) or float("inf")
     found: dict[int, Breach] = {}
     for operations in group_by_key(trial.operations).values():
         causality = Causality(operations)

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from rich.console import Console
 
-from chaos.checkers.findings import Judgement
+from chaos.checkers.findings import RunJudgement
 from chaos.checkers.outcomes import Verdict, worst_verdict
 from chaos.checkers.recordings.recording import Recording, load_recording, read_run
 from chaos.clusters.local.packages import missing_packages
@@ -17,7 +17,7 @@ from chaos.errors import RecordingError, SettingError
 from chaos.experiments.catalogue.index import SETS, find_experiments
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner import files, real_run
-from chaos.experiments.runner.judging import find_anomalies, judge_run, why_invalid
+from chaos.experiments.runner.judging import find_anomalies, judge_run, reason_to_repeat_trial
 from chaos.experiments.runner.progress import ProgressBar
 from chaos.experiments.runner.real_run import RunRequest
 from chaos.experiments.trial.deployments.startup import DEPLOYMENTS
@@ -27,7 +27,7 @@ from chaos.report.build import build_report, export_judgement
 from dynamo.process.installation import install_command_for_extra
 
 
-class Batch(NamedTuple):
+class ExperimentBatch(NamedTuple):
     """What a command asks for: a run for each experiment, all of them kept in `directory`."""
 
     title: str
@@ -35,7 +35,7 @@ class Batch(NamedTuple):
     runs: Sequence[RunRequest]
 
 
-async def run_batch(batch: Batch, console: Console) -> Verdict:
+async def run_batch(batch: ExperimentBatch, console: Console) -> Verdict:
     """Run, judge and report each experiment.
 
     Raises:
@@ -54,14 +54,14 @@ async def run_batch(batch: Batch, console: Console) -> Verdict:
         for order in batch.runs:
             bar.begin_experiment(order.experiment)
             recording = await real_run.run(
-                order, api, version, bar, spoiled=partial(why_invalid, order.experiment)
+                order, api, version, bar, spoiled=partial(reason_to_repeat_trial, order.experiment)
             )
             bar.print_line("judging, and drawing the report")
             judgements.append(_report(order.experiment, recording, order.directory, console))
     return _conclude(batch.title, judgements, batch.directory, console)
 
 
-def simulate_batch(batch: Batch, console: Console) -> Verdict:
+def simulate_batch(batch: ExperimentBatch, console: Console) -> Verdict:
     """Like `run_batch`, but in the simulation. Must not be called inside an event loop."""
     from chaos.experiments.runner import simulated_run  # a real run need not import the store
 
@@ -79,7 +79,7 @@ def simulate_batch(batch: Batch, console: Console) -> Verdict:
 
 
 def _conclude(
-    title: str, judgements: Sequence[Judgement], directory: Path, console: Console
+    title: str, judgements: Sequence[RunJudgement], directory: Path, console: Console
 ) -> Verdict:
     if len(judgements) > 1:
         from chaos.report.overview import build_overview  # needs the optional packages
@@ -157,7 +157,7 @@ def report_recordings(directory: Path, console: Console) -> Verdict:
     return _conclude(name, judgements, directory, console)
 
 
-def _report_again(directory: Path, console: Console) -> Judgement:
+def _report_again(directory: Path, console: Console) -> RunJudgement:
     recording = load_recording(directory)
     kept = files.saved_copy_path(directory, name := recording.run.experiment)
     [experiment] = [files.read_experiment(kept)] if kept.exists() else find_experiments(name)
@@ -171,7 +171,7 @@ def _report_again(directory: Path, console: Console) -> Judgement:
 
 def _report(
     experiment: Experiment, recording: Recording, directory: Path, console: Console
-) -> Judgement:
+) -> RunJudgement:
     files.save_copy(experiment, directory)
     judgement = judge_run(experiment, recording)
     if missing_packages():

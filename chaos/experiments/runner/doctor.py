@@ -6,7 +6,7 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
-from chaos.checkers.recordings.recording import Probe
+from chaos.checkers.recordings.recording import SelfTestResult
 from chaos.clusters.local.packages import EXTRA_MODULES
 from chaos.clusters.local.ports import free_base_port, free_ports
 from chaos.clusters.proxies.probes import run_probes
@@ -19,42 +19,42 @@ _NODES: Final = 5
 _LINKS: Final = 60
 
 
-async def check_machine(say: LinePrinter) -> tuple[Probe, ...]:
+async def check_machine(say: LinePrinter) -> tuple[SelfTestResult, ...]:
     """Run all checks. Installs Toxiproxy if it is missing, and reports each step to `say`."""
     return (*_packages(), _ports(), *await _toxiproxy(say))
 
 
-def _packages() -> tuple[Probe, ...]:
+def _packages() -> tuple[SelfTestResult, ...]:
     versions = {"Python": platform.python_version(), "dynamo": STORE_VERSION}
     versions |= {package: version(package) for package in EXTRA_MODULES}
     return tuple(
-        Probe(name=name, passed=True, description=description)
+        SelfTestResult(name=name, passed=True, description=description)
         for name, description in versions.items()
     )
 
 
-def _ports() -> Probe:
+def _ports() -> SelfTestResult:
     try:
         ports = free_ports(_LINKS)
         base_port = free_base_port(_NODES)
     except MeshError as error:
-        return Probe(name="ports", passed=False, description=str(error))
+        return SelfTestResult(name="ports", passed=False, description=str(error))
     description = f"{_LINKS} for links from {ports[0]} on, {_NODES} nodes from {base_port} on"
-    return Probe(name="ports", passed=True, description=description)
+    return SelfTestResult(name="ports", passed=True, description=description)
 
 
-async def _toxiproxy(say: LinePrinter) -> tuple[Probe, ...]:
+async def _toxiproxy(say: LinePrinter) -> tuple[SelfTestResult, ...]:
     try:
         found = await find_or_install(say)
     except ServerMissing as error:
-        return (Probe(name="Toxiproxy", passed=False, description=str(error)),)
+        return (SelfTestResult(name="Toxiproxy", passed=False, description=str(error)),)
     place = f"{found.description}, {found.how}"
     try:
         with tempfile.TemporaryDirectory() as directory:
             async with open_server(found, Path(directory)) as (api, its_version):
                 probes = await run_probes(api)
     except LabError as error:
-        return (Probe(name="Toxiproxy", passed=False, description=f"{place}: {error}"),)
+        return (SelfTestResult(name="Toxiproxy", passed=False, description=f"{place}: {error}"),)
     known = "" if its_version == VERSION else f" (the lab was measured with {VERSION})"
     description = f"{its_version}{known}: {place}"
-    return (Probe(name="Toxiproxy", passed=True, description=description), *probes)
+    return (SelfTestResult(name="Toxiproxy", passed=True, description=description), *probes)

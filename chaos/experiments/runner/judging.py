@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from chaos.checkers.findings import (
     Anomalies,
     Findings,
-    Judgement,
+    RunJudgement,
     collect_findings,
     make_observation,
 )
@@ -17,10 +17,10 @@ from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import LATE, Outcome, Recording, Trial
 from chaos.checkers.rules import coverage, health, lost_writes, reads, redis_clients, web_sessions
 from chaos.checkers.rules.last_write_wins import find_lost_updates
-from chaos.checkers.rules.staleness import check_reads
+from chaos.checkers.rules.staleness import check_reads_for_staleness
 from chaos.checkers.support.arrivals import describe_load_deviation
 from chaos.checkers.support.messages import join_words
-from chaos.checkers.support.objects import select_conflicts
+from chaos.checkers.support.objects import select_by_conflict_mode
 from chaos.experiments.experiment import Experiment
 from chaos.faults.links import PAST, CutKind
 from chaos.report.sentences import describe_comparison
@@ -31,7 +31,7 @@ TO_THE_END: Final = Rule("the trial ran to its end")
 TRIED: Final = Rule("the trial had the planned faults and acknowledged writes")
 
 
-def judge_run(experiment: Experiment, recording: Recording) -> Judgement:
+def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
     """Check all rules, and collect what the report says."""
     short = next((trial for trial in recording.trials if trial.head.cut_short), None)
     if short is not None:
@@ -62,7 +62,7 @@ def judge_run(experiment: Experiment, recording: Recording) -> Judgement:
         *_predictions(findings),
     )
     run, tables = recording.run, filter(None, [reads.tabulate_stale_reads(recording.trials)])
-    return Judgement(
+    return RunJudgement(
         experiment=experiment.name,
         title=f"{experiment.id}: {experiment.title}{' (simulated)' * run.simulated}",
         hypothesis=experiment.hypothesis,
@@ -106,7 +106,7 @@ def _tried_in(trial: Trial, experiment: Experiment) -> RuleOutcome:
     return TRIED.judge(trial, numbers=numbers, unknown=missing)
 
 
-def why_invalid(experiment: Experiment, trial: Trial) -> str:
+def reason_to_repeat_trial(experiment: Experiment, trial: Trial) -> str:
     """Why a trial should be repeated: the machine was too busy, and no safety rule broke. Or ""."""
     reason = describe_load_deviation(trial)
     if reason:
@@ -138,8 +138,10 @@ def find_anomalies(recording: Recording) -> dict[str, Anomalies]:
 
 def _notes(trial: Trial) -> Anomalies:
     overwritten = (one for ones in find_lost_updates(trial).lost_by_key.values() for one in ones)
-    values = select_conflicts(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
-    stale = {one.operation for one in check_reads(values, trial.head.modes) if one.missed}
+    values = select_by_conflict_mode(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
+    stale = {
+        one.operation for one in check_reads_for_staleness(values, trial.head.modes) if one.missed
+    }
     of_redis = replace(redis_clients.select_redis_keys(trial), last_reads=())
     stale |= {one.read.index for one in redis_clients.check(of_redis).breaches if one.read}
     lost = lost_writes.find_lost_writes(trial).union(

@@ -17,18 +17,18 @@ from typing import Final, Protocol, cast
 from msgspec.structs import replace
 
 from chaos.checkers.recordings.recording import (
-    Probe,
     Recording,
-    Run,
+    RunMetadata,
+    SelfTestResult,
     StoreKind,
     Trial,
-    TrialHead,
+    TrialMetadata,
     save_run,
     save_trial,
 )
 from chaos.clusters.local.waiting import wait_until
 from chaos.clusters.proxies.probes import run_probes
-from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, task_group
+from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, first_error_task_group
 from chaos.clusters.real import logs
 from chaos.errors import ClusterError, LabError, NodeLost
 from chaos.experiments.experiment import Experiment
@@ -50,7 +50,7 @@ REQUEST_TIMEOUT_S: Final = 1.0
 _LAST_LOOK_S_MAX: Final = 15.0
 _PROBLEMS_MAX: Final = 20
 
-OpenedStore = tuple[Deployment, tuple[Probe, ...]]
+OpenedStore = tuple[Deployment, tuple[SelfTestResult, ...]]
 """A running store, and the results of the probes that check that fault injection works."""
 
 StoreOpener = Callable[
@@ -123,9 +123,11 @@ async def run(
     return Recording(run=head, trials=tuple(trials))
 
 
-def begin_run(order: RunRequest, versions: Mapping[str, str], *, simulated: bool = False) -> Run:
+def begin_run(
+    order: RunRequest, versions: Mapping[str, str], *, simulated: bool = False
+) -> RunMetadata:
     """Save the run's metadata before any trial, so that an interrupted run can be identified."""
-    head = Run(
+    head = RunMetadata(
         experiment=order.experiment.name,
         seed=order.seed,
         command=order.command,
@@ -148,7 +150,7 @@ async def _opened(
 ) -> AsyncIterator[OpenedStore]:
     deployment = DEPLOYMENTS[plan.store](plan, directory, clock_s, api, wiring)
     async with AsyncExitStack() as stack:
-        async with task_group() as group:
+        async with first_error_task_group() as group:
             probing = group.create_task(run_probes(api))
             await stack.enter_async_context(run_deployment(deployment))
         yield deployment, probing.result()
@@ -216,7 +218,7 @@ async def perform_trial(
         progress.print_line("reading every key")
         last_reads = await stage.read_all_objects(REQUEST_TIMEOUT_S)
     return Trial(
-        head=TrialHead(
+        head=TrialMetadata(
             name=plan.name,
             title=plan.title,
             duration_s=clock_s(),
@@ -253,7 +255,9 @@ def _settings(plan: TrialPlan) -> dict[str, object]:
     return {name: value for name, value in told.items() if name != "bucket_types"}
 
 
-async def _performed(experiment: Experiment, stage: TrialContext, probes: Sequence[Probe]) -> str:
+async def _performed(
+    experiment: Experiment, stage: TrialContext, probes: Sequence[SelfTestResult]
+) -> str:
     """Perform a trial, and return why it was cut short; "" if it was not.
 
     A dead node is the store's failure, and a failed probe is the lab's; both are recorded.

@@ -187,12 +187,12 @@ class TrialContext(Nemesis):
             async with load.run_in_background():
                 yield load
         finally:  # a trial that is cut short must still show whether the machine was too busy
-            self.add_to_figure("arrivals", load.sent)
-            self.add_to_figure("arrivals never sent", load.never_sent)
-            self.add_to_figure("arrivals whose turn never came", load.overdue)
+            self.add_to_measurement("arrivals", load.sent)
+            self.add_to_measurement("arrivals never sent", load.never_sent)
+            self.add_to_measurement("arrivals whose turn never came", load.overdue)
             self.figures[LATE] = max(self.figures.get(LATE, 0.0), load.late_s_max)
 
-    async def count_differing(self) -> int:
+    async def count_divergent_keys(self) -> int:
         """How many objects differ between their primaries.
 
         Raises:

@@ -11,7 +11,7 @@ from typing import Final
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation
 from chaos.clusters.observer import ObjectKey
-from chaos.workloads.clients.lab_client import LabClient, RequestLog, Target
+from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, RequestLog
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 
 READS_MAX: Final = 6000
@@ -45,7 +45,9 @@ async def read_every_key(
             _, bucket, key = place
             async with room:
                 for rest_s in _RESTS_S:
-                    reply = await client.get(Target(places[place], _WORKLOAD, bucket, key, node))
+                    reply = await client.get(
+                        LabRequestTarget(places[place], _WORKLOAD, bucket, key, node)
+                    )
                     if reply.is_ok:
                         return
                     await asyncio.sleep(rest_s)

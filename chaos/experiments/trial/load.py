@@ -20,7 +20,7 @@ from typing import Final, Self
 
 from chaos.checkers.recordings.recording import Action, Outcome
 from chaos.checkers.support.arrivals import OVERFULL, even_arrivals, poisson_arrivals
-from chaos.clusters.proxies.toxiproxy.api import task_group
+from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.errors import SettingError
 from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from chaos.workloads.workload import Workload
@@ -126,7 +126,7 @@ class LoadGenerator:
     @asynccontextmanager
     async def run_in_background(self) -> AsyncIterator[Self]:
         """Run the load during the block. An exception in a step ends the block and is raised."""
-        async with task_group() as group:
+        async with first_error_task_group() as group:
             group.create_task(self.run())
             yield self
             self.stop()

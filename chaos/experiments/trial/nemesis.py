@@ -45,7 +45,8 @@ class Nemesis:
     """Breaks the cluster of a running trial.
 
     Attributes:
-        figures: further measured numbers, by name. Their last values become `TrialHead.figures`.
+        figures: further measured numbers, by name. Their last values become
+            `TrialMetadata.figures`.
         members: the nodes of dynamo that were not removed.
         history: what clients did.
         pauses: how many reasons the load has to pause now.
@@ -86,7 +87,7 @@ class Nemesis:
         """Record a named event at the current time."""
         self._log.record_event(name, self.clock_s())
 
-    def add_to_figure(self, figure: str, more: float) -> None:
+    def add_to_measurement(self, figure: str, more: float) -> None:
         """Add `more` to one of the trial's measured numbers."""
         self.figures[figure] = self.figures.get(figure, 0) + more
 
@@ -127,7 +128,7 @@ class Nemesis:
                 for failure in filter(None, await asyncio.gather(*ends, return_exceptions=True)):
                     raise failure
 
-    async def inject_for_good(self, *faults: Fault) -> None:
+    async def inject_permanently(self, *faults: Fault) -> None:
         """Stop nodes that are not started again. Their faults end when they are removed."""
         for injection in await self._begin(faults, KillTrigger.ANY):
             self._lost[injection.faults[0].nodes[0]] = injection.number
@@ -135,9 +136,11 @@ class Nemesis:
     async def _begin(self, faults: Sequence[Fault], trigger: KillTrigger) -> list[_Injection]:
         """Faults of links are recorded once for each kind, and the others once for each node."""
         of_links: dict[str, list[Fault]] = {}
-        for fault in (one for one in faults if one.is_of_links):
+        for fault in (one for one in faults if one.is_link_fault):
             of_links.setdefault(KINDS[fault.kind].recorded_as, []).append(fault)
-        of_nodes = [[each] for one in faults if not one.is_of_links for each in one.for_each_node()]
+        of_nodes = [
+            [each] for one in faults if not one.is_link_fault for each in one.split_by_node()
+        ]
         if any(map(_restarts_nodes, faults)):
             await self._sampler.take_sample()  # the counters of a process die with it
         for [fault] in of_nodes:

@@ -62,7 +62,7 @@ class LoadSpec:
         """A new instance of the workload."""
         workload = self.workload(self.mode, **self.options)
         if self.seed:
-            workload.place_keys(Random(self.seed), PARTITIONS)
+            workload.rename_keys_into_partitions(Random(self.seed), PARTITIONS)
         return workload
 
 

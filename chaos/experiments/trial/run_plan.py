@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 from itertools import groupby
 from typing import Final
 
-from chaos.clusters.proxies.toxiproxy.api import task_group
+from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.faults.fault import Fault
@@ -25,7 +25,7 @@ async def _nothing(_: Fault) -> None:
     """Nothing is done."""
 
 
-def make_traffics(plan: TrialPlan) -> list[Traffic]:
+def make_planned_traffic(plan: TrialPlan) -> list[Traffic]:
     """A plan's load, with new workloads."""
     return [
         Traffic(
@@ -41,9 +41,9 @@ def make_traffics(plan: TrialPlan) -> list[Traffic]:
 async def run_plan(stage: TrialContext, *, then: Then = _nothing) -> None:
     """Carry out a trial that has no script. `then` is awaited after each fault has begun."""
     plan = stage.plan
-    traffics = make_traffics(plan)
+    traffics = make_planned_traffic(plan)
     once = [each.workload for each in traffics if isinstance(each.workload, WriteOnce)]
-    async with stage.run_load(*traffics), task_group() as beside:
+    async with stage.run_load(*traffics), first_error_task_group() as beside:
         counting = beside.create_task(_keep_counting(stage, once))
         await stage.run_for(plan.calm_s, "all is well")
         if plan.change is not None:
@@ -92,12 +92,12 @@ async def _run_schedule(stage: TrialContext, then: Then) -> None:
         return each.at_s, each.lasts_s
 
     of_nodes: dict[asyncio.Task[None], float] = {}
-    async with task_group() as group:
+    async with first_error_task_group() as group:
         for at_s, lasts_s in stage.plan.load_pauses_s:
             group.create_task(_pause_load(stage, at_s, lasts_s))
         for (at_s, lasts_s), together in groupby(sorted(stage.plan.faults, key=times), times):
             step = list(together)
-            is_of_links = all(each.fault.is_of_links for each in step)
+            is_of_links = all(each.fault.is_link_fault for each in step)
             earlier = [] if is_of_links else [one for one in of_nodes if of_nodes[one] <= at_s]
             task = group.create_task(_run_step(stage, step, earlier, then))
             if not is_of_links:
@@ -123,7 +123,7 @@ async def _run_step(
         await asyncio.wait(earlier)
     async with AsyncExitStack() as stack:
         if first.is_permanent:
-            await stage.inject_for_good(*faults)
+            await stage.inject_permanently(*faults)
             description = first.fault.sentence
         else:
             description = await stack.enter_async_context(

@@ -6,9 +6,9 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequen
 from contextlib import asynccontextmanager
 from typing import Final
 
-from chaos.checkers.recordings.recording import Sample
+from chaos.checkers.recordings.recording import ClusterSample
 from chaos.clusters.observer import ObjectKey
-from chaos.clusters.proxies.toxiproxy.api import task_group
+from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.experiments.trial.deployments.deployment import Deployment
 
 INTERVAL_S: Final = 0.5
@@ -33,7 +33,7 @@ class Sampler:
     """
 
     def __init__(self, deployment: Deployment, clock_s: Callable[[], float]) -> None:
-        self.samples: list[Sample] = []
+        self.samples: list[ClusterSample] = []
         self.watched: Mapping[ObjectKey, Sequence[str]] = {}
         self._deployment = deployment
         self._clock_s = clock_s
@@ -43,7 +43,7 @@ class Sampler:
     @asynccontextmanager
     async def run_in_background(self) -> AsyncIterator[None]:
         """Take samples during the block. An error in sampling ends the block."""
-        async with task_group() as group:
+        async with first_error_task_group() as group:
             looking = group.create_task(self._run())
             yield
             looking.cancel()
@@ -65,7 +65,7 @@ class Sampler:
         )
         for node, seen in figures.items():
             self._ledgers[node, self._disks[node]] = seen
-        sample = Sample(
+        sample = ClusterSample(
             at_s=self._clock_s(),
             nodes={node: _telling(seen) for node, seen in figures.items()},
             states={node: str(cluster.state_of(node)) for node in cluster.nodes},

@@ -7,7 +7,7 @@ node may then hear from another.
 import asyncio
 from typing import Final
 
-from chaos.checkers.recordings.recording import Probe
+from chaos.checkers.recordings.recording import SelfTestResult
 from chaos.experiments.trial.deployments.deployment import Deployment
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind, Link, all_links
@@ -21,7 +21,7 @@ _CONNECT_S_MAX: Final = 2.0
 _HEARD: Final = "requests_from_peers_total"
 
 
-async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -> Probe:
+async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -> SelfTestResult:
     """With all links cut, no node hears another for some heartbeats, and no client reaches a node.
 
     The links are healed afterwards. On a busy machine a node may read old bytes late, so a failed
@@ -51,7 +51,7 @@ async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -
         f"with all links cut, no node heard another for {_HEARTBEATS} heartbeats, and no client"
         " reached a node"
     )
-    return Probe(name="leak test", passed=not leak, description=description)
+    return SelfTestResult(name="leak test", passed=not leak, description=description)
 
 
 async def _leak(deployment: Deployment, during_s: float) -> str:

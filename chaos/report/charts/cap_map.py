@@ -10,7 +10,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 
-from chaos.checkers.findings import CapDot
+from chaos.checkers.findings import CapMapPoint
 from chaos.checkers.recordings.modes import LINEARIZABLE_NAME
 from chaos.checkers.support.uncertainty import CONFIDENCE_PERCENT
 from chaos.report import style
@@ -21,11 +21,11 @@ from chaos.report.cap_table import (
     CostColumn,
     describe_cap_map,
     describe_sample,
-    dots_under_faults,
     format_cells,
     format_cost,
     quorum_of,
     rank_quorums,
+    results_under_faults,
 )
 from chaos.report.style import Chart, Tooltips
 from chaos.report.tables import format_table
@@ -60,12 +60,12 @@ _LAST_WRITE: Final = _Mark("keeps the last one (lww)", "D", style.LOST, 0.21)
 _ORDERED: Final = _Mark("lets one win (consistent)", "s", style.INK, 0)
 
 
-def draw_cap_map(dots: Sequence[CapDot]) -> Chart | None:
+def draw_cap_map(dots: Sequence[CapMapPoint]) -> Chart | None:
     """Draw the CAP map; None if there are no results."""
     if not dots:
         return None
     quiet = {dot.mode: dot for dot in dots if dot.fault == QUIET}
-    shown = dots_under_faults(dots)
+    shown = results_under_faults(dots)
     faults, rows = tuple(dict.fromkeys(dot.fault for dot in shown)), rank_quorums(shown)
     lww = [dot for dot in shown if _mark(dot) is _LAST_WRITE]
     panel_in = _HEAD_IN + _ROW_IN * len(rows) + _AXIS_IN
@@ -94,13 +94,13 @@ def draw_cap_map(dots: Sequence[CapDot]) -> Chart | None:
     )
 
 
-def _mark(dot: CapDot) -> _Mark:
+def _mark(dot: CapMapPoint) -> _Mark:
     if dot.mode == LINEARIZABLE_NAME:
         return _ORDERED
     return _LAST_WRITE if dot.mode.endswith(LWW) else _SIBLINGS
 
 
-def _note(dots: Sequence[CapDot], *, has_calm: bool) -> str:
+def _note(dots: Sequence[CapMapPoint], *, has_calm: bool) -> str:
     calm = " Without the fault, a cost is 0 unless a hollow mark shows it." if has_calm else ""
     return (
         "Less is better. Each key is on three of five nodes, its primaries. A strict quorum counts"
@@ -164,7 +164,12 @@ def _explain_marks(axes: Axes, rows: int, used: set[_Mark], *, has_calm: bool) -
 
 
 def _draw(
-    axes: Axes, y: float, column: CostColumn, dot: CapDot, calm: CapDot | None, tips: Tooltips
+    axes: Axes,
+    y: float,
+    column: CostColumn,
+    dot: CapMapPoint,
+    calm: CapMapPoint | None,
+    tips: Tooltips,
 ) -> None:
     """Draw one measured percentage as a filled mark on a bar for its confidence interval.
 
@@ -190,7 +195,7 @@ def _draw(
     )
 
 
-def _row(dot: CapDot) -> dict[str, str]:
+def _row(dot: CapMapPoint) -> dict[str, str]:
     return {
         "fault": dot.fault,
         "mode": dot.mode,

@@ -52,7 +52,7 @@ class _Bar:
     level: int
 
 
-def draw_lanes(trial: Trial, shown: RequestDiagram, number: int) -> Chart | None:
+def draw_request_diagram(trial: Trial, shown: RequestDiagram, number: int) -> Chart | None:
     """Draw the operations that `shown` selects; None if they are not in the trial."""
     wanted = set(shown.operations) | set(shown.highlight)
     operations = sorted(

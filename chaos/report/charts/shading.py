@@ -30,7 +30,7 @@ def shade_faults(axes: Axes, trial: Trial) -> None:
     """Tint the times with a fault, darker at their edges, and draw a line at each shown event."""
     tint_faults(axes, trial)
     for name in _SHOWN_MARKS:
-        at_s = trial.head.mark_s(name)
+        at_s = trial.head.event_time_s(name)
         if at_s is not None:
             axes.axvline(at_s, color=style.MUTED, linewidth=0.8, linestyle=(0, (3, 2)), zorder=-8)
 
@@ -121,7 +121,7 @@ def _instant(span: TimeBounds) -> str:
 def _name_moments(axes: Axes, trial: Trial) -> None:
     last_s, raised = -1.0, False
     for name, words in _SHOWN_MARKS.items():
-        at_s = trial.head.mark_s(name)
+        at_s = trial.head.event_time_s(name)
         if at_s is not None:
             near = last_s >= 0 and at_s - last_s < _NEAR_SHARE * trial_end_s(trial)
             raised = near and not raised

@@ -10,7 +10,7 @@ from matplotlib.colors import to_hex
 from matplotlib.ticker import FuncFormatter, LogLocator, NullLocator
 
 from chaos.checkers.findings import Anomalies
-from chaos.checkers.recordings.recording import Operation, Outcome, Sample, Trial
+from chaos.checkers.recordings.recording import ClusterSample, Operation, Outcome, Trial
 from chaos.checkers.support.counters import hints_held
 from chaos.report import style, times
 from chaos.report.charts.shading import make_fault_row, shade_faults
@@ -72,7 +72,7 @@ def _how_to_read(trial: Trial) -> str:
 
 
 def _in_words(trial: Trial) -> str:
-    operations, counted_in = times.requests_under_load(trial), times.choose_windows(trial)
+    operations, counted_in = times.requests_under_load(trial), times.choose_counted_windows(trial)
     if not operations:
         return "Clients sent no request; the curves are what the nodes reported."
     shares = [
@@ -90,7 +90,7 @@ def _in_words(trial: Trial) -> str:
 
 
 def _repair_in_words(trial: Trial) -> str:
-    over_s, equal_s = trial.head.mark_s("healed"), trial.head.mark_s("converged")
+    over_s, equal_s = trial.head.event_time_s("healed"), trial.head.event_time_s("converged")
     if over_s is None:
         return ""
     when = "never" if equal_s is None else f"{format_number(equal_s - over_s, 's')} after the fault"
@@ -169,7 +169,10 @@ def _answered_row(trial: Trial, side: str) -> PanelRow:
         times.requests_of_side(times.requests_under_load(trial), side),
         times.modes_of(trial),
     )
-    bins, counted_in = times.make_bins(times.trial_end_s(trial)), times.choose_windows(trial)
+    bins, counted_in = (
+        times.make_bins(times.trial_end_s(trial)),
+        times.choose_counted_windows(trial),
+    )
 
     def draw(axes: Axes) -> None:
         by_mode = {mode: [one for one in operations if one.mode == mode] for mode in modes}
@@ -250,12 +253,12 @@ def _divergent_title(trial: Trial) -> str:
     return f"Keys whose replicas differ, of {watched:,} watched"
 
 
-def _hints(sample: Sample) -> float | None:
+def _hints(sample: ClusterSample) -> float | None:
     return hints_held(sample) if any("hints_held" in one for one in sample.nodes.values()) else None
 
 
 def _sampled_row(
-    trial: Trial, title: str, value_of: Callable[[Sample], float | None], colour: str
+    trial: Trial, title: str, value_of: Callable[[ClusterSample], float | None], colour: str
 ) -> PanelRow | None:
     points = [(sample.at_s, value_of(sample)) for sample in trial.samples]
     known = [(at_s, value) for at_s, value in points if value is not None]

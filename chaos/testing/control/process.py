@@ -21,7 +21,7 @@ from typing import Final
 from chaos.clusters.control import ON_CHANGE_APPLIED, ClusterControl
 from chaos.testing.control.client import REPLY_LENGTH, REQUEST_BYTES_MAX, ReplyKind
 from chaos.testing.control.verbs import run_verb
-from dynamo.process.signals import on_stop_signals
+from dynamo.process.signals import make_stop_signal_event
 
 _PARENT_POLL_S: Final = 0.2
 
@@ -33,7 +33,7 @@ class _ControlServer:
         self._nodes, self._data_dir = nodes, data_dir
         self._stack = AsyncExitStack()
         self._tasks = set[asyncio.Task[None]]()
-        self._stopping = on_stop_signals()
+        self._stopping = make_stop_signal_event()
 
     async def serve(self, requests: socket.socket, parent_pid: int) -> None:
         loop = asyncio.get_running_loop()

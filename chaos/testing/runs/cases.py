@@ -184,7 +184,7 @@ class Run:
         return self.outcome.error
 
     @property
-    def is_exact(self) -> bool:
+    def is_deterministic(self) -> bool:
         """Whether the application ran on virtual time, so that its case decides everything."""
         return bool(self.digest)
 

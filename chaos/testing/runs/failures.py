@@ -33,7 +33,7 @@ class Crash(Exception):
     """The process of the test ended before the test did."""
 
 
-def is_of_application(file: str) -> bool:
+def is_application_file(file: str) -> bool:
     """Whether a file belongs to the application or its test, and not to a library."""
     is_installed = not {"site-packages", "dist-packages"}.isdisjoint(Path(file).parts)
     return not is_installed and not file.startswith(_LIBRARIES)
@@ -41,7 +41,7 @@ def is_of_application(file: str) -> bool:
 
 def find_innermost_line(frames: Iterable[FrameType]) -> str:
     """The first of these frames that is the application's, as `shop.py:12`; "" if none is."""
-    own = (frame for frame in frames if is_of_application(frame.f_code.co_filename))
+    own = (frame for frame in frames if is_application_file(frame.f_code.co_filename))
     return next((f"{Path(one.f_code.co_filename).name}:{one.f_lineno}" for one in own), "")
 
 
@@ -65,16 +65,16 @@ def failure_signature(error: BaseException) -> tuple[str, ...]:
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     places = ((one.f_code.co_filename, at) for one, at in traceback.walk_tb(error.__traceback__))
-    lines = (f"{Path(file).name}:{at}" for file, at in places if is_of_application(file))
+    lines = (f"{Path(file).name}:{at}" for file, at in places if is_application_file(file))
     return type(error).__name__, *lines
 
 
 def describe_failure(error: BaseException) -> Outcome:
     """The outcome of a test that has raised this."""
-    return Outcome(make_portable(error), failure_signature(error))
+    return Outcome(make_picklable_error(error), failure_signature(error))
 
 
-def make_portable(error: BaseException) -> BaseException:
+def make_picklable_error(error: BaseException) -> BaseException:
     """An error that pickle can carry: this one, or one of its nearest built-in type."""
     with suppress(Exception):
         if str(pickle.loads(pickle.dumps(error))) == str(error):

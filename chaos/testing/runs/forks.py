@@ -16,7 +16,7 @@ from multiprocessing.connection import Connection, Pipe
 from typing import Any, Final, Generic, NoReturn, Self, TypeVar
 
 from chaos.errors import ClusterError
-from chaos.testing.runs.failures import Crash, Hang, make_portable
+from chaos.testing.runs.failures import Crash, Hang, make_picklable_error
 from chaos.testing.runs.processes import kill_processes
 
 T = TypeVar("T")
@@ -157,7 +157,7 @@ class Fork(Generic[T]):
                 raised.add_note(
                     "".join(["In its own process:\n", *traceback.format_exception(raised)])
                 )
-                error = make_portable(raised)
+                error = make_picklable_error(raised)
             if me == os.getpid():  # and not a fork of the application's
                 _flush_output()
                 sender.send((result, error))

@@ -26,10 +26,10 @@ from chaos.testing.runs.cases import Case, Run
 from chaos.testing.runs.forks import is_readable, read_real_clock_s
 from chaos.testing.runs.injector import FaultInjector
 from chaos.testing.runs.ports import Listener, NodePorts
-from chaos.testing.runs.processes import is_asleep
-from chaos.testing.runs.relay import Relay
+from chaos.testing.runs.processes import are_all_threads_waiting
+from chaos.testing.runs.relay import RealConnectionBridge
 from chaos.testing.runs.started_cluster import StartedCluster
-from chaos.testing.runs.wall_clock import ClockLead
+from chaos.testing.runs.wall_clock import WallClockOffset
 from dynamo.core.ids import NodeId
 
 FIND_LINE: Final = "find the line"
@@ -60,7 +60,7 @@ _SILENCE_TRIES: Final = 4
 """A paused caller resumes once the others send nothing for `_SILENCE_S`, or after so many waits."""
 
 
-class Gateway:
+class RealPortServer:
     """Serves one run's simulated nodes on real ports. It is also that run's `injector.Callers`."""
 
     def __init__(
@@ -71,7 +71,7 @@ class Gateway:
         application_pid: int,
         orders: Connection,
         questions: Connection,
-        lead: ClockLead,
+        lead: WallClockOffset,
     ) -> None:
         """`orders` carries the test's calls; `questions` goes to a thread in the test's process."""
         self._cluster, self._world, self._listeners = cluster, cluster.world, listeners
@@ -80,7 +80,7 @@ class Gateway:
         self._injector = FaultInjector(self._world, case, self)
         self._app = Application(self._world)
         self._app.watch = self._injector.log.watch
-        self._relays: list[Relay] = []
+        self._relays: list[RealConnectionBridge] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._has_output = asyncio.Event()
         self._is_finished = False
@@ -142,7 +142,7 @@ class Gateway:
         """Wait until the application is idle, at most `_BUSY_S_MAX`. Returns the time taken."""
         began_s = now_s = read_real_clock_s()
         wait_s = _BUSY_POLL_S[0]
-        while not is_asleep(self._pid):
+        while not are_all_threads_waiting(self._pid):
             self._busy_since_s = min(self._busy_since_s, now_s)
             if now_s - self._busy_since_s > _BUSY_S_MAX:
                 return now_s - began_s
@@ -207,7 +207,7 @@ class Gateway:
         with suppress(OSError):
             while True:
                 client = listener.socket.accept()[0]
-                self._relays.append(Relay(client, listener, self._on_output))
+                self._relays.append(RealConnectionBridge(client, listener, self._on_output))
                 accepted.add(client.fileno())
         return accepted
 
@@ -237,7 +237,7 @@ class Gateway:
     async def _obey(self, order: Callable[..., Any], arguments: tuple[object, ...]) -> None:
         result = error = None
         try:
-            is_own = getattr(Gateway, order.__name__, None) is order
+            is_own = getattr(RealPortServer, order.__name__, None) is order
             result = order(self if is_own else self._injector, *arguments)
             result = await result if isinstance(result, Awaitable) else result
         except LabError as raised:

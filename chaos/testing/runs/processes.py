@@ -30,7 +30,7 @@ def kill_processes(roots: Iterable[int]) -> None:
             os.kill(pid, signal.SIGKILL)
 
 
-def is_asleep(root: int) -> bool:
+def are_all_threads_waiting(root: int) -> bool:
     """Whether all threads of a process and its descendants wait, this process left aside.
 
     The threads are read one after another, and one may wake another meanwhile. So they are read

@@ -12,10 +12,10 @@ from typing import Any
 from chaos.errors import ClusterError
 from chaos.testing.runs.failures import Hang
 from chaos.testing.runs.fixture import Order, SimulationFixture
-from chaos.testing.runs.gateway import FIND_LINE, KILL_CALLERS, Gateway
+from chaos.testing.runs.gateway import FIND_LINE, KILL_CALLERS, RealPortServer
 from chaos.testing.runs.ports import NodePorts
 from chaos.testing.runs.real_callers import KillableLoop, RealCallers
-from chaos.testing.runs.stage import AsyncTest, Stage, TaskWatcher, cancel_tasks
+from chaos.testing.runs.stage import AsyncTest, RunEnvironment, TaskErrorCollector, cancel_tasks
 
 
 class _Done:
@@ -26,7 +26,10 @@ class _Done:
 
 
 class RealPortsFixture(SimulationFixture):
-    """The fixture of a test on real time. Its methods block until the `Gateway` has run them."""
+    """The fixture of a test on real time.
+
+    Its methods block until the `RealPortServer` has run them.
+    """
 
     def __init__(self, ports: NodePorts, orders: Connection, callers: RealCallers) -> None:
         super().__init__([*ports.http])
@@ -45,7 +48,7 @@ class RealPortsFixture(SimulationFixture):
     @contextmanager
     def beside(self, node: str) -> Iterator[None]:
         if (node := self._parse_node(node)) not in self._ports_beside:
-            self._ports_beside[node] = self._call_gateway(Gateway.listen_beside, node)
+            self._ports_beside[node] = self._call_gateway(RealPortServer.listen_beside, node)
         token = self._ports.set(self._ports_beside[node])
         try:
             yield
@@ -62,7 +65,7 @@ class RealPortsFixture(SimulationFixture):
 
     def wait_for_turn(self) -> None:
         """Wait until all other threads wait, and the nodes have what those have sent."""
-        self._call_gateway(Gateway.take_turn)
+        self._call_gateway(RealPortServer.take_turn)
 
     def _call_functions(self, work: Sequence[Callable[[], Any]]) -> list[Any]:
         __tracebackhide__ = True
@@ -89,7 +92,7 @@ class RealPortsFixture(SimulationFixture):
         return result
 
 
-class RealStage(Stage):
+class RealPortsEnvironment(RunEnvironment):
     """One run behind real ports. The gateway records what happens."""
 
     fixture: RealPortsFixture
@@ -98,7 +101,7 @@ class RealStage(Stage):
         self, ports: NodePorts, orders: Connection, questions: Connection, *, is_mortal: bool
     ) -> None:
         self._callers = RealCallers(are_mortal=is_mortal)
-        self._watcher = TaskWatcher()
+        self._watcher = TaskErrorCollector()
         self.fixture = RealPortsFixture(ports, orders, self._callers)
         threading.Thread(target=self._answer, args=(questions,), daemon=True).start()
 

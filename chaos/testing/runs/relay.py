@@ -17,7 +17,7 @@ _READ_BYTES_MAX: Final = 1 << 20
 _RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)
 
 
-class Relay(asyncio.Protocol):
+class RealConnectionBridge(asyncio.Protocol):
     """An application's connection. It dials its node when the first bytes come.
 
     Attributes:

@@ -13,13 +13,13 @@ from chaos.simulation.patched_stdlib import find_imports_by_name
 from chaos.testing.runs.cases import CallerFault, Case, Outcome, Run
 from chaos.testing.runs.failures import Crash, Hang, describe_failure
 from chaos.testing.runs.forks import Fork, read_real_clock_s
-from chaos.testing.runs.gateway import Gateway
+from chaos.testing.runs.gateway import RealPortServer
 from chaos.testing.runs.ports import Listener, NodePorts, exempt_from_proxies, listen_on
-from chaos.testing.runs.real_ports import RealStage
+from chaos.testing.runs.real_ports import RealPortsEnvironment
 from chaos.testing.runs.stage import Test
 from chaos.testing.runs.started_cluster import StartedCluster
-from chaos.testing.runs.virtual_time import NO_TRACE, VirtualStage
-from chaos.testing.runs.wall_clock import ClockLead
+from chaos.testing.runs.virtual_time import NO_TRACE, VirtualTimeEnvironment
+from chaos.testing.runs.wall_clock import WallClockOffset
 
 _GATEWAY_END_S_MAX: Final = 60.0
 
@@ -85,7 +85,7 @@ class Runner:
 
         def run_test() -> Run:
             __tracebackhide__ = True
-            stage = VirtualStage(cluster, case, timeout_s)
+            stage = VirtualTimeEnvironment(cluster, case, timeout_s)
             exempt_from_proxies(self._nodes)
             outcome = test(stage)
             return replace(stage.run, outcome=outcome)
@@ -109,7 +109,7 @@ class Runner:
             listener.set_open(False)  # which drops the connections that the last run has left
             listener.set_open(True)
         (orders, orders_there), (questions, questions_there) = Pipe(), Pipe()
-        lead = ClockLead()
+        lead = WallClockOffset()
         is_mortal = self._is_mortal or any(one.fault is CallerFault.KILL for one in case.faults)
 
         def run_test() -> Outcome:
@@ -119,11 +119,13 @@ class Runner:
             exempt_from_proxies(self._nodes)
             random.seed(case.cluster_seed)
             with lead.add_to_date():
-                return test(RealStage(cluster.ports, orders, questions, is_mortal=is_mortal))
+                return test(
+                    RealPortsEnvironment(cluster.ports, orders, questions, is_mortal=is_mortal)
+                )
 
         def serve(pid: int) -> Run:
             _close(orders, questions)
-            return Gateway(
+            return RealPortServer(
                 cluster, case, self._listeners, pid, orders_there, questions_there, lead
             ).serve()
 

@@ -1,4 +1,4 @@
-"""The `Stage` on which a test runs, and helpers for both kinds: virtual time and real ports."""
+"""The environment in which a test runs, and helpers for both kinds: virtual time and real ports."""
 
 import asyncio
 import threading
@@ -21,7 +21,7 @@ class NeedsRealPorts(BaseException):
     """The test cannot run on virtual time. The message says why."""
 
 
-class Stage(ABC):
+class RunEnvironment(ABC):
     """The nodes and the faults of one run.
 
     Attributes:
@@ -43,11 +43,11 @@ class Stage(ABC):
         """
 
 
-Test = Callable[[Stage], Outcome]
+Test = Callable[[RunEnvironment], Outcome]
 """Sets up, runs and tears down a test. It raises only what should end the whole search."""
 
 
-class TaskWatcher:
+class TaskErrorCollector:
     """Collects an application's tasks, and the errors of its callbacks and threads.
 
     Python would only log those errors, and the log of a passing run is not shown.

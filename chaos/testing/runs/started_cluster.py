@@ -9,7 +9,7 @@ from chaos.clusters.local.ports import HOST
 from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.io_guard import IoGuard, forbid_real_io
 from chaos.simulation.loop import VirtualLoop, disable_garbage_collector, shut_down
-from chaos.simulation.world import Options, World, with_slow_heartbeats
+from chaos.simulation.world import World, WorldOptions, with_slow_heartbeats
 from chaos.testing.runs.ports import NodePorts
 
 T = TypeVar("T")
@@ -28,7 +28,9 @@ class StartedCluster:
     """
 
     def __init__(self, seed: int, nodes: int, ports: NodePorts | None = None) -> None:
-        options = with_slow_heartbeats(Options(nodes=nodes, seeds=nodes, partitions=_PARTITIONS))
+        options = with_slow_heartbeats(
+            WorldOptions(nodes=nodes, seeds=nodes, partitions=_PARTITIONS)
+        )
         self.seed, self.ports = seed, ports
         self.world = World(VirtualLoop(IoGuard(), limit_s=0), seed, options)
         serve_clients(self.world)

@@ -18,7 +18,7 @@ from chaos.testing.runs.cases import CallerFault, Case, Run
 from chaos.testing.runs.failures import (
     Hang,
     find_innermost_line,
-    is_of_application,
+    is_application_file,
     walk_coroutine,
     walk_stack,
 )
@@ -28,8 +28,8 @@ from chaos.testing.runs.ports import NodePorts
 from chaos.testing.runs.stage import (
     AsyncTest,
     NeedsRealPorts,
-    Stage,
-    TaskWatcher,
+    RunEnvironment,
+    TaskErrorCollector,
     cancel_tasks,
     gather_callers,
 )
@@ -66,7 +66,7 @@ class VirtualCallers:
         self._loop.application_processes.update(callers)
         self._work |= zip(callers, work, strict=True)
         if len(work) == 1 and not self._are_mortal:
-            with callers[0].adopt_task():  # so that a traceback shows where it hangs
+            with callers[0].adopt_current_task():  # so that a traceback shows where it hangs
                 return [await work[0]]
         self._deaths |= {caller: self._loop.create_future() for caller in callers}
         return await gather_callers(
@@ -158,7 +158,7 @@ class VirtualTimeFixture(SimulationFixture):
         return await self._callers.run(work)
 
 
-class VirtualStage(Stage):
+class VirtualTimeEnvironment(RunEnvironment):
     """One run on virtual time. It uses up the cluster.
 
     Attributes:
@@ -204,7 +204,7 @@ class VirtualStage(Stage):
     async def _run_test(self, test: AsyncTest) -> BaseException | None:
         __tracebackhide__ = True
         world, ports, error = self._world, self._cluster.ports, None
-        watcher = TaskWatcher(
+        watcher = TaskErrorCollector(
             lambda task: getattr(process_of(task), "name", "") not in world.machines
         )
         with application(world) as app, watcher.watch(world.loop):
@@ -236,6 +236,6 @@ class VirtualStage(Stage):
 
 
 def _explain_escape(escape: RealIoError) -> str:
-    own = [frame for frame in escape.stack if is_of_application(frame.filename)]
+    own = [frame for frame in escape.stack if is_application_file(frame.filename)]
     who = f"{Path(own[-1].filename).name}:{own[-1].lineno}" if own else "it"
     return f"{who} needs {_UNSIMULATED_CALLS.get(escape.what, escape.what)}"

@@ -17,7 +17,7 @@ from chaos.simulation.patched_stdlib import replace_attribute
 _NANOSECONDS: Final = struct.Struct("q")
 
 
-class ClockLead:
+class WallClockOffset:
     """How far the nodes' date is ahead of the real one, in memory that forks share."""
 
     def __init__(self) -> None:

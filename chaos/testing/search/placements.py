@@ -87,12 +87,12 @@ class _Target:
         return [by_count[count] for count in (1, 0) if count in by_count]
 
 
-def describe_shape(request: SeenRequest) -> tuple[str, ...]:
+def request_signature(request: SeenRequest) -> tuple[str, ...]:
     """What requests from one line of code share: node, command, and key without numbers or ids."""
     return request.node, request.text.partition(" ")[0], _VARIABLE_PARTS.sub("*", request.key)
 
 
-class Planner:
+class FaultPlanner:
     """Lists which faults of these kinds to try at which requests, in a cluster of these nodes."""
 
     def __init__(self, nodes: Sequence[str], kinds: Collection[str]) -> None:
@@ -101,13 +101,14 @@ class Planner:
     def list_single_faults(self, run: Run) -> list[Placement]:
         """Each fault at each request of a run, and before its work.
 
-        Of similar requests (`describe_shape`), the first comes before the others, and the likeliest
-        faults come first. So a search that its budget cuts short has tried the widest variety.
+        Of similar requests (`request_signature`), the first comes before the others, and the
+        likeliest faults come first. So a search that its budget cuts short has tried the widest
+        variety.
         """
         ranked: list[tuple[tuple[int, int, int], Placement]] = []
         seen = set[object]()
         for at, (request, target) in enumerate(zip(run.work, self._aim(run), strict=True), 1):
-            is_repeated = (shape := describe_shape(request)) in seen
+            is_repeated = (shape := request_signature(request)) in seen
             seen.add(shape)
             for rank, choices in enumerate(_choose_faults(target, self._kinds)):
                 # Requests that a pipeline sends together get their faults together.
@@ -123,7 +124,7 @@ class Planner:
             *dict.fromkeys(placement for _, placement in sorted(ranked, key=lambda one: one[0]))
         ]
 
-    def list_by_request(self, run: Run) -> Iterator[tuple[int, list[Placement]]]:
+    def list_second_faults(self, run: Run) -> Iterator[tuple[int, list[Placement]]]:
         """For each request after the run's last fault has begun: its number, and its faults."""
         last = max(each.at_request for each in run.case.faults)
         for at, target in enumerate(self._aim(run), 1):
@@ -146,7 +147,9 @@ class Planner:
                 next_node=next(iter(others), ""),
                 is_write=request.is_write,
                 pause_s=max(_PAUSE_S, round(lease_s + 1)),
-                stall_s=_STALL_S if run.is_exact or request.is_write else _REAL_READ_STALL_S,
+                stall_s=_STALL_S
+                if run.is_deterministic or request.is_write
+                else _REAL_READ_STALL_S,
             )
             targets.append(target)
         return targets[::-1]

@@ -9,7 +9,7 @@ from chaos.faults.fault import Fault
 from chaos.simulation.requests import SeenRequest
 from chaos.testing.runs.cases import CallerFault, FaultInterval, Run
 from chaos.testing.runs.failures import Hang
-from chaos.testing.search.search import Coverage, Finding, Progress
+from chaos.testing.search.search import Coverage, PhaseProgress, ShrunkFailure
 from dynamo.core.reports.wording import list_nodes, pluralize
 
 _WIDTH: Final = 96
@@ -60,14 +60,14 @@ def format_progress(coverage: Coverage) -> str:
     return f"{next(begun, 'the run without faults')} passed"
 
 
-def _count(progress: Progress, noun: str) -> str:
+def _count(progress: PhaseProgress, noun: str) -> str:
     return f"{progress.done} of " * (progress.done < progress.planned) + pluralize(
         progress.planned, noun
     )
 
 
 def format_failure(
-    finding: Finding, coverage: Coverage, replay_command: str, *, is_known: bool = False
+    finding: ShrunkFailure, coverage: Coverage, replay_command: str, *, is_known: bool = False
 ) -> str:
     """The faults, the timeline, and how to replay. `is_known`: an earlier session found it."""
     parts = [
@@ -101,7 +101,7 @@ def wrap_text(text: str) -> str:
     return textwrap.fill(text, _WIDTH)
 
 
-def _headline(finding: Finding, coverage: Coverage, is_known: bool) -> str:
+def _headline(finding: ShrunkFailure, coverage: Coverage, is_known: bool) -> str:
     count, original = len(finding.run.case.faults), len(finding.original.faults)
     if not count:
         passed = coverage.runs - coverage.failed
@@ -114,10 +114,10 @@ def _headline(finding: Finding, coverage: Coverage, is_known: bool) -> str:
     return f"{text} ({shrunk}{coverage.failed} of {pluralize(coverage.runs, 'run')} failed):"
 
 
-def _describe_repeatability(finding: Finding) -> str:
+def _describe_repeatability(finding: ShrunkFailure) -> str:
     if not finding.replays:
         return "This run took too long to be repeated. To replay it:"
-    if not finding.run.is_exact:
+    if not finding.run.is_deterministic:
         return (
             "The application ran on real time, so a replay has the same faults, but may differ in"
             f" timing. {finding.equal_replays} of {pluralize(finding.replays, 'replay')} failed in"
@@ -248,7 +248,7 @@ def _advice(run: Run) -> str:
         return (
             "Each run is a fork, so it cannot wait for a thread that was started before the test."
         )
-    if not run.requests and not run.is_exact:
+    if not run.requests and not run.is_deterministic:
         return (
             "No request reached a simulated node. If the application has addresses of its own, fix"
             " the ports: a base port of 8098 gives those of `dynamo up`."
@@ -274,7 +274,7 @@ def _advice(run: Run) -> str:
     return ""
 
 
-def format_real_cluster_recipe(finding: Finding, *, is_async: bool) -> str:
+def format_real_cluster_recipe(finding: ShrunkFailure, *, is_async: bool) -> str:
     """The code that injects the faults into `dynamo_cluster`; "" if that lacks one of them."""
     run = finding.run
     faults = [each.fault for each in run.case.faults if isinstance(each.fault, Fault)]

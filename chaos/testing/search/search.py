@@ -17,7 +17,7 @@ from chaos.faults.fault import Fault
 from chaos.faults.generator import select_fault_shapes
 from chaos.testing.runs.cases import DURATIONS_S, Case, Run
 from chaos.testing.search.drawing import draw_case
-from chaos.testing.search.placements import Placement, Planner, describe_shape
+from chaos.testing.search.placements import FaultPlanner, Placement, request_signature
 from chaos.testing.search.settings import SEEDS_DEFAULT, SearchSettings
 from chaos.testing.search.shrinking import shrink
 
@@ -36,7 +36,7 @@ _SAMPLE_REQUESTS_MAX: Final = 20_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Finding:
+class ShrunkFailure:
     """A failure that the search found, after shrinking.
 
     Attributes:
@@ -55,7 +55,7 @@ class Finding:
 
 
 @dataclass(slots=True)
-class Progress:
+class PhaseProgress:
     """How many of the `planned` runs in one phase of the search are `done`.
 
     A run is `missed`, and not done, if its fault never began, or for a seed, affected no request.
@@ -79,10 +79,10 @@ class Coverage:
 
     requests: int = 0
     reached: set[int] = field(default_factory=set)
-    singles: Progress = field(default_factory=Progress)
-    follow_ups: Progress = field(default_factory=Progress)
-    pairs: Progress = field(default_factory=Progress)
-    seeds: Progress = field(default_factory=Progress)
+    singles: PhaseProgress = field(default_factory=PhaseProgress)
+    follow_ups: PhaseProgress = field(default_factory=PhaseProgress)
+    pairs: PhaseProgress = field(default_factory=PhaseProgress)
+    seeds: PhaseProgress = field(default_factory=PhaseProgress)
     runs: int = 0
     failed: int = 0
     is_cut_short: bool = False
@@ -105,7 +105,7 @@ class Search:
         self.coverage, self.settings = Coverage(), settings
         self.on_run: Callable[[], None] = lambda: None
         self._run_with_timeout, self._clock_s = run, clock_s
-        self._planner = Planner(settings.node_names, settings.kinds)
+        self._planner = FaultPlanner(settings.node_names, settings.kinds)
         self._deadline_s = clock_s() + settings.budget_s
         self._baseline: Run | None = None
 
@@ -118,7 +118,7 @@ class Search:
     def run(self, case: Case) -> Run:
         """Run a case, with a timeout that follows from its baseline."""
         baseline, timeout_s = self.run_baseline(case.seed), self.settings.timeout_s
-        if case.faults and baseline.is_exact:
+        if case.faults and baseline.is_deterministic:
             timeout_s = min(timeout_s, 3 * (baseline.ended_s - baseline.began_s) + _VIRTUAL_EXTRA_S)
         elif case.faults:
             timeout_s = min(timeout_s, 3 * baseline.real_s + _REAL_EXTRA_S)
@@ -156,7 +156,7 @@ class Search:
             coverage.pairs.planned = len(pairs)
         yield from self._try_seeds()
 
-    def _try(self, placements: Sequence[Placement], progress: Progress) -> Iterator[Run]:
+    def _try(self, placements: Sequence[Placement], progress: PhaseProgress) -> Iterator[Run]:
         progress.planned = len(placements)
         for faults in placements:
             if self._is_out_of_time():
@@ -178,15 +178,15 @@ class Search:
         Faults at a new request are tried after the first fault that brings it about, and again
         after the first that leaves a write in doubt, since then the stored data differs.
         """
-        known = {*map(describe_shape, baseline.work)}
+        known = {*map(request_signature, baseline.work)}
         followed: set[object] = set()
         follow_ups: list[Placement] = []
         pairs: list[Placement] = []
         for run in passed:
             first = run.case.faults
             is_in_doubt = first[0].fault.kind == "lose-replies"
-            for at, placements in self._planner.list_by_request(run):
-                shape = describe_shape(run.work[at - 1])
+            for at, placements in self._planner.list_second_faults(run):
+                shape = request_signature(run.work[at - 1])
                 is_new = shape not in known and (shape, is_in_doubt) not in followed
                 followed.add((shape, is_in_doubt))
                 (follow_ups if is_new else pairs).extend(first + each for each in placements)
@@ -220,7 +220,7 @@ class Search:
                 " allow more kinds of faults"
             )
 
-    def shrink_failure(self, failed: Run, *, shrinks: bool = True) -> Finding:
+    def shrink_failure(self, failed: Run, *, shrinks: bool = True) -> ShrunkFailure:
         """Shrink a failing case, and see how well it replays."""
         runs, seed = {failed.case: failed}, failed.case.seed
         deadline_s = self._clock_s() + _SHRINKING_S_MAX
@@ -232,13 +232,19 @@ class Search:
 
         if failed.case.faults and fails_alike(calm := Case(seed)):
             # The test passed without faults before, so an earlier run must have left state behind.
-            return Finding(run=runs[calm], original=calm, replays=1, equal_replays=0)
+            return ShrunkFailure(run=runs[calm], original=calm, replays=1, equal_replays=0)
         faults = failed.case.faults
         if shrinks:
             # On real time, the shortest fault that fails would fail only sometimes.
-            faults = shrink(faults, lambda one: fails_alike(Case(seed, one)), times=failed.is_exact)
+            faults = shrink(
+                faults, lambda one: fails_alike(Case(seed, one)), times=failed.is_deterministic
+            )
         run, throughout = runs[Case(seed, faults)], False
-        if faults and all(isinstance(each.fault, Fault) for each in faults) and failed.is_exact:
+        if (
+            faults
+            and all(isinstance(each.fault, Fault) for each in faults)
+            and failed.is_deterministic
+        ):
             baseline = self.run_baseline(seed)
             lasts_s = 2 * (baseline.ended_s - baseline.began_s + DURATIONS_S[-1])
             whole = Case(seed, tuple(replace(one, at_request=0, lasts_s=lasts_s) for one in faults))
@@ -246,11 +252,11 @@ class Search:
                 ended_s = runs[whole].work_intervals_s[-1][1]
                 throughout = all(span.until_s >= ended_s for span in runs[whole].spans)
         replays: list[Run] = []
-        for _ in range(1 if run.is_exact else _INEXACT_REPLAYS):
+        for _ in range(1 if run.is_deterministic else _INEXACT_REPLAYS):
             if self._clock_s() + run.real_s > deadline_s + _SHRINKING_S_MAX:
                 break
             replays.append(self.run(run.case))
-        return Finding(
+        return ShrunkFailure(
             run=run,
             original=failed.case,
             replays=len(replays),

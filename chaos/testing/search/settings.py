@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
-from chaos.clusters.simulated import why_not_simulated
+from chaos.clusters.simulated import why_impossible_in_simulation
 from chaos.errors import SettingError
 from chaos.faults.fault import Fault
 from chaos.faults.kinds import KINDS
@@ -20,7 +20,7 @@ POSSIBLE_KINDS: Final = (
     *(
         name
         for name in KINDS
-        if not (KINDS[name].toxic and why_not_simulated(Fault.of(name, "n1")))
+        if not (KINDS[name].toxic and why_impossible_in_simulation(Fault.of(name, "n1")))
     ),
     *(fault.kind for fault in CallerFault if fault is not CallerFault.KILL),
 )

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from chaos.checkers.recordings.expiry import TOUCH
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, KeyList, Operation, Outcome
-from chaos.checkers.recordings.values import TaggedValue, text_of
+from chaos.checkers.recordings.values import TaggedValue, verified_value_name
 from chaos.workloads.clients.bulk import BulkBucket
 from chaos.workloads.clients.redis import RedisClient, RedisServers
 from dynamo.client.buckets import BucketClient, OnReceipt
@@ -48,7 +48,7 @@ _ERROR_CHARACTERS_MAX: Final = 200
 _Result = TypeVar("_Result")
 
 
-class Target(NamedTuple):
+class LabRequestTarget(NamedTuple):
     """A key that a workload requests in a mode, and the node that is asked."""
 
     mode: ConsistencyMode
@@ -131,7 +131,7 @@ class RequestLog:
         self,
         client: "LabClient",
         action: Action,
-        target: Target,
+        target: LabRequestTarget,
         intended_s: float | None = None,
         *,
         written: str | None = None,
@@ -245,7 +245,7 @@ class LabClient:
         lane.name = f"{self.base}.{number}"
         return lane
 
-    def open_bulk_bucket(self, target: Target, owner: asyncio.TaskGroup) -> "LabClient":
+    def open_bulk_bucket(self, target: LabRequestTarget, owner: asyncio.TaskGroup) -> "LabClient":
         """The same client for one bucket and node. Its concurrent requests go as bulk requests."""
         joined = cast("BucketClient", BulkBucket(self._bucket(target), owner))
         client, which = copy.copy(self), (target.node, target.mode.bucket_type, target.bucket)
@@ -258,7 +258,7 @@ class LabClient:
 
     async def get(
         self,
-        target: Target,
+        target: LabRequestTarget,
         *,
         intended_s: float | None = None,
         note: str = "",
@@ -280,7 +280,7 @@ class LabClient:
 
     async def add(
         self,
-        target: Target,
+        target: LabRequestTarget,
         *,
         intended_s: float | None = None,
         by: int = 1,
@@ -305,7 +305,7 @@ class LabClient:
 
     async def put(
         self,
-        target: Target,
+        target: LabRequestTarget,
         *,
         based_on: Reply | None = None,
         payload: str = "",
@@ -349,7 +349,7 @@ class LabClient:
         stores = door.put(key, value, context=context, if_none_match=if_none_match, **options)
         return await self._record(asked, stores)
 
-    async def delete(self, target: Target, *, based_on: Reply) -> Reply:
+    async def delete(self, target: LabRequestTarget, *, based_on: Reply) -> Reply:
         """Delete what `based_on` showed.
 
         A context is required. Without one, the history could not tell which values were deleted.
@@ -369,14 +369,14 @@ class LabClient:
         work = self._bucket(target).delete(key, context=based_on.context, **options)
         return await self._record(asked, work)
 
-    async def touch(self, target: Target, *, ttl_s: float) -> Reply:
+    async def touch(self, target: LabRequestTarget, *, ttl_s: float) -> Reply:
         """Let a value expire `ttl_s` from now. It is recorded with status 404 if there is none."""
         asked, mode = self.history.invoke(self, Action.GET, target, note=TOUCH), target.mode
         how = cast("UpdateOptions", {**_read_options(mode), **_write_options(mode), "ttl_s": ttl_s})
         work = self._bucket(target).touch(target.key, **how)
         return await self._record(asked, work, lambda is_there: _Answer(204 if is_there else 404))
 
-    async def list_keys(self, target: Target, *, query: bool = False) -> None:
+    async def list_keys(self, target: LabRequestTarget, *, query: bool = False) -> None:
         """List the target's bucket, or `query` its indexed keys. A failure is not recorded."""
         door, clock_s = self._bucket(target), self.history.clock_s
         invoked_s = clock_s()
@@ -394,11 +394,13 @@ class LabClient:
                 )
             )
 
-    def _session(self, target: Target) -> Session | None:
+    def _session(self, target: LabRequestTarget) -> Session | None:
         """The session of this client name and bucket; None if the mode has no session tokens."""
         return self._sessions[self.name, target.bucket] if target.mode.token else None
 
-    def _bucket(self, target: Target, on_receipt: OnReceipt | None = None) -> BucketClient:
+    def _bucket(
+        self, target: LabRequestTarget, on_receipt: OnReceipt | None = None
+    ) -> BucketClient:
         which = node, bucket_type, bucket = target.node, target.mode.bucket_type, target.bucket
         if on_receipt is not None:
             return self._clients[node].bucket(
@@ -448,7 +450,7 @@ def _write_options(mode: ConsistencyMode) -> PutOptions:
 
 
 def _answer_of_values(found: Found) -> _Answer:
-    shown = tuple(text_of(one.body, one.content_type, one.meta) for one in found.values)
+    shown = tuple(verified_value_name(one.body, one.content_type, one.meta) for one in found.values)
     # A context without a value, or beside a tombstone, covers a delete.
     is_deleted = found.context is not None and (not shown or len(found.siblings) > len(shown))
     return _Answer({0: 404, 1: 200}.get(len(found.siblings), 300), shown, found.context, is_deleted)

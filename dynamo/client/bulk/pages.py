@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, Literal, TypeVar
 from msgspec import Struct
 from msgspec.json import Decoder
 
-from dynamo.client.answers import Answer, expect_status, require_route, server_error
+from dynamo.client.answers import HttpAnswer, expect_status, require_route, server_error
 from dynamo.client.bucket_requests import BucketRequests
 from dynamo.client.errors import (
     BadAnswer,
@@ -23,17 +23,17 @@ from dynamo.client.errors import (
     Refused,
     Unreachable,
 )
-from dynamo.client.options import KeyOptions, parameters_of
+from dynamo.client.options import KeyOptions, query_parameters_of
 from dynamo.client.paths import Name, bucket_path, name_bytes
 from dynamo.client.requests import ClientRequest, checked_timeout_s
 from dynamo.client.usage_warnings import warn
-from dynamo.core.bulk.bulk import BYTES_MAX, KEYS_MAX, BulkResult, Results, from_json
+from dynamo.core.bulk.bulk import BYTES_MAX, KEYS_MAX, BulkResponseBody, BulkResult, from_json
 from dynamo.core.ids import check_key
 from dynamo.errors import BadRequest, DynamoError
 
 _PAGE_BYTES_MAX: Final = BYTES_MAX - len(b'{"keys":[]}')
 _JSON: Final = {"content-type": "application/json"}
-_RESULTS: Final = Decoder(Results)
+_RESULTS: Final = Decoder(BulkResponseBody)
 
 _Given = TypeVar("_Given")
 _Done = TypeVar("_Done")
@@ -76,7 +76,7 @@ class BulkCall(Generic[_Given, _Done]):
         given: Iterable[_Given],
         options: KeyOptions,
     ) -> None:
-        self._parameters = parameters_of(options, operation.kind)
+        self._parameters = query_parameters_of(options, operation.kind)
         if options.get("session") is not None or options.get("request_id") is not None:
             raise BadRequest("session and request_id are for requests for a single key")
         if isinstance(given, str | bytes) or not isinstance(given, Iterable):
@@ -176,7 +176,7 @@ class BulkCall(Generic[_Given, _Done]):
         if result.warning is not None:
             warn(result.warning)
         if result.error is not None:
-            return error_of(result, is_read=self._is_read)
+            return error_of_bulk_result(result, is_read=self._is_read)
         try:
             return self._operation.decode(result)
         except DynamoError as error:
@@ -226,7 +226,7 @@ def key_bytes(key: Name) -> bytes:
     return check_key(name_bytes(key))
 
 
-def error_of(result: BulkResult, *, is_read: bool) -> DynamoError:
+def error_of_bulk_result(result: BulkResult, *, is_read: bool) -> DynamoError:
     """The error that a single request with this result would raise."""
     message = result.error or ""
     if result.status == 412:
@@ -234,5 +234,7 @@ def error_of(result: BulkResult, *, is_read: bool) -> DynamoError:
     if result.status == 429:
         return RateLimited(message, result.retry_after_s or 1.0)
     headers = {"x-dynamo-definite": str(result.definite), "x-dynamo-acks": str(result.acks)}
-    answer = Answer(status=result.status, headers=headers, body=message.encode(errors="replace"))
+    answer = HttpAnswer(
+        status=result.status, headers=headers, body=message.encode(errors="replace")
+    )
     return server_error(answer, read=is_read) or Refused(result.status, message)

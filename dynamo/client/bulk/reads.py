@@ -12,7 +12,7 @@ from dynamo.client.values import Context, Found, Resolver
 from dynamo.core.bulk.bulk import (
     BulkResult,
     BulkSibling,
-    Item,
+    KeyItem,
     encode_text_or_binary,
     to_json,
     value_of,
@@ -51,7 +51,7 @@ def make_read_call(
 
 def _encode(key: Name) -> tuple[bytes, bytes]:
     name = key_bytes(key)
-    return name, to_json(Item(*encode_text_or_binary(name)))
+    return name, to_json(KeyItem(*encode_text_or_binary(name)))
 
 
 def _value_of(sibling: BulkSibling) -> Value:

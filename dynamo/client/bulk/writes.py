@@ -17,7 +17,7 @@ from dynamo.core.bulk.bulk import (
     DeleteItem,
     PutItem,
     encode_text_or_binary,
-    fields_of,
+    json_fields_of,
     to_json,
 )
 from dynamo.core.expiry.ttl import lifetime_errors
@@ -58,7 +58,9 @@ async def put_many(
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
         name = key_bytes(key)
         text, binary = encode_text_or_binary(name)
-        item = PutItem(text, binary, *fields_of(with_indexes(encode_with(value, codec), indexes)))
+        item = PutItem(
+            text, binary, *json_fields_of(with_indexes(encode_with(value, codec), indexes))
+        )
         item.ttl_s, item.context = ttl_s, _context_token(context)
         return name, to_json(item)
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Generic, TypeVar, Unpack, cast
 
 from dynamo.client.answers import (
-    Answer,
+    HttpAnswer,
     Json,
     JsonObject,
     expect_status,
@@ -27,15 +27,15 @@ from dynamo.client.datatypes.operations import (
     Changes,
     Members,
     counter_operation,
+    decode_count_value,
+    decode_map_value,
+    decode_set_value,
     has_removals,
     map_operation,
-    read_fields,
-    read_members,
-    read_number,
     set_operation,
 )
 from dynamo.client.errors import BadAnswer, Refused
-from dynamo.client.headers import read_ttl_s
+from dynamo.client.headers import parse_ttl_s
 from dynamo.client.options import (
     KeyOptions,
     ReadOptions,
@@ -107,7 +107,7 @@ class DataTypeKey(Generic[_V]):
         request = ClientRequest(method="GET", path=self._path, options=query)
         return self._parse_fetched(await self._ask(request, options, ReadOptions), read=True)
 
-    async def _update(self, operation: Json, options: KeyOptions, *, returns: bool) -> Answer:
+    async def _update(self, operation: Json, options: KeyOptions, *, returns: bool) -> HttpAnswer:
         request = ClientRequest(
             method="POST",
             path=self._path,
@@ -143,7 +143,7 @@ class DataTypeKey(Generic[_V]):
 
     async def _ask(
         self, request: ClientRequest, options: KeyOptions, kind: type[KeyOptions]
-    ) -> Answer:
+    ) -> HttpAnswer:
         answer = await self._requests.send_request(self._key, request, options, kind)
         if answer.status in (403, 404) and answer.body.startswith(b"Bucket datatype"):
             raise self._wrong_type_error("the bucket's type has no datatype")
@@ -159,7 +159,7 @@ class DataTypeKey(Generic[_V]):
                 raise Refused(400, str(self._wrong_type_error(reason)))
         return require_route(answer, "data types")
 
-    def _parse_fetched(self, answer: Answer, *, read: bool) -> Fetched[_V]:
+    def _parse_fetched(self, answer: HttpAnswer, *, read: bool) -> Fetched[_V]:
         exists = not is_not_found(answer)
         if exists:
             expect_status(answer, 200, read=read)
@@ -173,7 +173,7 @@ class DataTypeKey(Generic[_V]):
                     value=self._read(document["value"] if exists else self._empty),
                     exists=exists,
                     context=Context.parse(document["context"]) if document.get("context") else None,
-                    ttl_s=read_ttl_s(answer.headers),
+                    ttl_s=parse_ttl_s(answer.headers),
                     reached_primary=has_reached_primary(answer),
                     count=document.get("count"),
                     continuation=document.get("continuation"),
@@ -196,7 +196,7 @@ class CounterKey(DataTypeKey[int]):
 
     _kinds = ("counter",)
     _empty = 0
-    _read = staticmethod(read_number)
+    _read = staticmethod(decode_count_value)
 
     async def increment(self, by: int = 1, **options: Unpack[UpdateOptions]) -> int:
         """Add `by`, which may be negative, and return the sum.
@@ -241,7 +241,7 @@ class SetKey(CollectionKey[frozenset[str]]):
 
     _kinds = ("set", "gset")
     _empty: ClassVar[Json] = []
-    _read = staticmethod(read_members)
+    _read = staticmethod(decode_set_value)
 
     async def contains(self, member: str, **options: Unpack[ReadOptions]) -> bool:
         """Whether the set has a member. Only that one is read."""
@@ -277,7 +277,7 @@ class HllKey(DataTypeKey[int]):
 
     _kinds = ("hll",)
     _empty = 0
-    _read = staticmethod(read_number)
+    _read = staticmethod(decode_count_value)
 
     async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
         """Count members. Safe to repeat."""
@@ -294,7 +294,7 @@ class MapKey(CollectionKey[dict[str, Any]]):
 
     _kinds = ("map",)
     _empty: ClassVar[Json] = {}
-    _read = staticmethod(read_fields)
+    _read = staticmethod(decode_map_value)
 
     async def fields(
         self, name: str, *more: str, **options: Unpack[ReadOptions]

@@ -99,7 +99,7 @@ def has_removals(changes: Changes) -> bool:
     )
 
 
-def read_members(value: Json) -> frozenset[str]:
+def decode_set_value(value: Json) -> frozenset[str]:
     """The value of a set.
 
     Raises:
@@ -110,7 +110,7 @@ def read_members(value: Json) -> frozenset[str]:
     return frozenset(map(str, value))
 
 
-def read_number(value: Json) -> int:
+def decode_count_value(value: Json) -> int:
     """The value of a counter or HyperLogLog.
 
     Raises:
@@ -121,7 +121,7 @@ def read_number(value: Json) -> int:
     return value
 
 
-def read_fields(value: Json) -> dict[str, Any]:
+def decode_map_value(value: Json) -> dict[str, Any]:
     """The value of a map. Fields of different types that share a name keep their suffix.
 
     Raises:
@@ -133,7 +133,7 @@ def read_fields(value: Json) -> dict[str, Any]:
     fields: dict[str, Any] = {}
     for field, held in value.items():
         name, _, kind = field.rpartition("_")
-        read = {"set": read_members, "map": read_fields}.get(kind)
+        read = {"set": decode_set_value, "map": decode_map_value}.get(kind)
         is_distinct = uses[name] == 1 and name not in value
         fields[name if is_distinct else field] = held if read is None else read(held)
     return fields

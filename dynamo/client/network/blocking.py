@@ -16,11 +16,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from typing import TypeVar
 
-from dynamo.client.answers import Answer
+from dynamo.client.answers import HttpAnswer
 from dynamo.client.errors import Unreachable
 from dynamo.client.network.threads import unpatched_attribute
 from dynamo.client.network.transport import Transport
-from dynamo.client.network.worker import Call, Work, Worker, new_loop
+from dynamo.client.network.worker import BackgroundCall, EventLoopThread, Work, new_fork_safe_loop
 from dynamo.client.requests import ClientRequest, checked_timeout_s
 from dynamo.errors import BadRequest
 
@@ -77,8 +77,8 @@ class BlockingConnections:
     async def close(self) -> None:
         self._process_state().close()
 
-    async def exchange(self, request: ClientRequest, timeout_s: float) -> Answer:
-        def work(transport: Transport) -> Awaitable[Answer]:
+    async def exchange(self, request: ClientRequest, timeout_s: float) -> HttpAnswer:
+        def work(transport: Transport) -> Awaitable[HttpAnswer]:
             return transport.exchange(request, timeout_s)
 
         try:
@@ -88,7 +88,7 @@ class BlockingConnections:
                 raise
         else:
             return call.result()
-        with asyncio.Runner(loop_factory=new_loop) as runner:
+        with asyncio.Runner(loop_factory=new_fork_safe_loop) as runner:
             return runner.run(self._run_without_worker(work))
 
     async def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
@@ -137,27 +137,31 @@ class _ProcessState:
         self.lock = unpatched_attribute(_thread, "RLock")()
         self.users = 0
         self._connect = connect
-        self._worker: Worker | None = None
+        self._worker: EventLoopThread | None = None
 
-    def start(self, work: Work[_R], timeout_s: float, *, is_read: bool) -> tuple[Worker, Call[_R]]:
+    def start(
+        self, work: Work[_R], timeout_s: float, *, is_read: bool
+    ) -> tuple[EventLoopThread, BackgroundCall[_R]]:
         _require_threads()
         checked_timeout_s(timeout_s)
         with self.lock:
             if self._worker is None or not self._worker.is_running:
                 try:
-                    self._worker = Worker(self._connect)
+                    self._worker = EventLoopThread(self._connect)
                 except RuntimeError as error:
                     raise _NoThread(f"the client cannot start its thread: {error}") from error
             return self._worker, self._worker.submit(work, timeout_s, is_read=is_read)
 
-    def resume(self, worker: Worker, work: Work[_R], timeout_s: float) -> Call[_R]:
+    def resume(
+        self, worker: EventLoopThread, work: Work[_R], timeout_s: float
+    ) -> BackgroundCall[_R]:
         _require_threads()
         with self.lock:
             if worker is not self._worker:
                 raise Unreachable("the client was closed, or forked, during a listing")
             return worker.submit(work, timeout_s, is_read=True)
 
-    def take_worker(self) -> Worker | None:
+    def take_worker(self) -> EventLoopThread | None:
         with self.lock:
             worker, self._worker = self._worker, None
         return worker

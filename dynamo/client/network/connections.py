@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
-from dynamo.client.answers import Answer
+from dynamo.client.answers import HttpAnswer
 from dynamo.client.network.transport import Transport
 from dynamo.client.requests import ClientRequest
 from dynamo.errors import BadRequest
@@ -36,7 +36,7 @@ class Connections(Protocol):
     async def close(self) -> None:
         """Close the connections, even inside a `with` block."""
 
-    async def exchange(self, request: ClientRequest, timeout_s: float) -> Answer:
+    async def exchange(self, request: ClientRequest, timeout_s: float) -> HttpAnswer:
         """See `Transport.exchange`."""
 
     def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
@@ -82,7 +82,7 @@ class LoopConnections:
             del self._by_loop[asyncio.get_running_loop()]
             await opened.transport.close()
 
-    async def exchange(self, request: ClientRequest, timeout_s: float) -> Answer:
+    async def exchange(self, request: ClientRequest, timeout_s: float) -> HttpAnswer:
         return await self._loop_transport().transport.exchange(request, timeout_s)
 
     def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:

@@ -16,7 +16,7 @@ from typing import TypeVar
 
 from dynamo.client.errors import Lost, NoAnswer, Unreachable
 from dynamo.client.network.endpoints import EndpointSelector
-from dynamo.client.requests import Attempt, ClientRequest
+from dynamo.client.requests import ClientRequest, EndpointAttempt
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutOfSpace, QuorumError
 
 PATIENCE_S = 0.4
@@ -51,7 +51,7 @@ class Failover:
         self,
         request: ClientRequest,
         deadline_s: float,
-        ask: Callable[[Attempt], Coroutine[None, None, _T]],
+        ask: Callable[[EndpointAttempt], Coroutine[None, None, _T]],
         preferred: Sequence[str] = (),
     ) -> _T:
         """The first answer of any endpoint; the `preferred` ones are tried first.
@@ -69,7 +69,7 @@ class Failover:
             try:
                 if not untried and not any(map(_is_from_node, failures)):
                     left_s = deadline_s - self._now_s()
-                    answer = await ask(Attempt(url=url, dial_s=left_s, answer_s=left_s))
+                    answer = await ask(EndpointAttempt(url=url, dial_s=left_s, answer_s=left_s))
                 else:
                     answer = await self._ask_with_pings(request, deadline_s, ask, [url, *untried])
             except BadRequest:
@@ -90,7 +90,7 @@ class Failover:
         self,
         request: ClientRequest,
         deadline_s: float,
-        ask: Callable[[Attempt], Coroutine[None, None, _T]],
+        ask: Callable[[EndpointAttempt], Coroutine[None, None, _T]],
         urls: Sequence[str],
     ) -> _T:
         """The answer of the first of `urls`. Gives up early if it does not answer pings.
@@ -105,12 +105,12 @@ class Failover:
             if not await self._is_alive(urls, patience_s):
                 raise Unreachable(f"{url} failed a ping, so nothing was sent to it")
             left_s = deadline_s - self._now_s()
-            return await ask(Attempt(url=url, dial_s=patience_s, answer_s=left_s))
+            return await ask(EndpointAttempt(url=url, dial_s=patience_s, answer_s=left_s))
         if self._endpoints.has_failed(url) and not await self._is_alive(urls, patience_s):
             raise NoAnswer(f"no answer from {url}", definite=request.is_read)
         # Leave half of the time for other endpoints, since this one may answer pings but hang on
         # requests.
-        attempt = Attempt(url=url, dial_s=left_s / 2, answer_s=left_s / 2)
+        attempt = EndpointAttempt(url=url, dial_s=left_s / 2, answer_s=left_s / 2)
         asking = asyncio.create_task(ask(attempt))
         try:
             while not (await asyncio.wait({asking}, timeout=patience_s))[0]:

@@ -13,7 +13,7 @@ _Outcome = list[ResolveResult] | Exception
 _NUMERIC = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
 
 
-class NameResolver(AbstractResolver):
+class ThreadedDnsResolver(AbstractResolver):
     """Uses a thread for each lookup. aiohttp makes one lookup at a time for a host."""
 
     async def resolve(

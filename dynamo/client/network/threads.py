@@ -49,7 +49,7 @@ def start_thread(run: Callable[[], None], name: str) -> Callable[[float], object
     return partial(running.acquire, True)
 
 
-class Wakeup:
+class CrossThreadEvent:
     """An event that its creator waits for and any thread sets. Other greenlets run meanwhile."""
 
     def __init__(self) -> None:

@@ -11,15 +11,15 @@ from functools import partial
 import aiohttp
 from yarl import URL
 
-from dynamo.client.answers import Answer, expect_status, json_object, server_error
+from dynamo.client.answers import HttpAnswer, expect_status, parse_json_object, server_error
 from dynamo.client.errors import BadAnswer, Lost, NoAnswer, Unreachable
 from dynamo.client.headers import EPOCH, RECEIPT
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
-from dynamo.client.network.names import NameResolver
+from dynamo.client.network.names import ThreadedDnsResolver
 from dynamo.client.network.routing import ClientRouter
 from dynamo.client.paths import Option, query_text
-from dynamo.client.requests import Attempt, ClientRequest, checked_timeout_s
+from dynamo.client.requests import ClientRequest, EndpointAttempt, checked_timeout_s
 from dynamo.core.cluster.routing_table import RoutingTable, decode_table
 from dynamo.core.expiry.ttl import TTL_S_MIN
 from dynamo.credentials import Credentials
@@ -61,7 +61,7 @@ class Transport:
         """Connect to nothing yet. For the options see `Client`."""
         self._now_s = asyncio.get_running_loop().time
         tls = credentials.tls or True
-        connector = partial(aiohttp.TCPConnector, ssl=tls, resolver=NameResolver())
+        connector = partial(aiohttp.TCPConnector, ssl=tls, resolver=ThreadedDnsResolver())
         self._session = aiohttp.ClientSession(
             connector=connector(limit=_CONNECTIONS_MAX),
             headers=credentials.headers,
@@ -86,7 +86,7 @@ class Transport:
             for part in (self._session, self._pings, self._failover, self._router):
                 stack.push_async_callback(part.close)
 
-    async def exchange(self, request: ClientRequest, timeout_s: float) -> Answer:
+    async def exchange(self, request: ClientRequest, timeout_s: float) -> HttpAnswer:
         """The first answer with a status below 500 from any endpoint.
 
         Raises:
@@ -104,12 +104,12 @@ class Transport:
         ask = partial(self._send_routed, request)
         return await self._failover.first_answer(request, deadline_s, ask, primaries)
 
-    async def _send_and_read(self, request: ClientRequest, attempt: Attempt) -> Answer:
+    async def _send_and_read(self, request: ClientRequest, attempt: EndpointAttempt) -> HttpAnswer:
         with _translate_errors(request, attempt.url):
             async with asyncio.timeout(attempt.answer_s):
                 return await _read(await self._open(request, attempt), read=request.is_read)
 
-    async def _send_routed(self, request: ClientRequest, attempt: Attempt) -> Answer:
+    async def _send_routed(self, request: ClientRequest, attempt: EndpointAttempt) -> HttpAnswer:
         try:
             answer = await self._send_and_read(request, attempt)
         except DynamoError:
@@ -119,11 +119,11 @@ class Transport:
         return answer
 
     async def _fetch_placement(self, url: str) -> RoutingTable:
-        attempt = Attempt(url=url, dial_s=_PLACEMENT_S_MAX, answer_s=_PLACEMENT_S_MAX)
+        attempt = EndpointAttempt(url=url, dial_s=_PLACEMENT_S_MAX, answer_s=_PLACEMENT_S_MAX)
         answer = await self._send_and_read(
             ClientRequest(method="GET", path="/admin/placement"), attempt
         )
-        return decode_table(json_object(answer))
+        return decode_table(parse_json_object(answer))
 
     async def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
         """The chunks of the first body with status 200 from any endpoint.
@@ -135,7 +135,7 @@ class Transport:
         """
         deadline_s = self._now_s() + checked_timeout_s(timeout_s)
 
-        async def opened(attempt: Attempt) -> aiohttp.ClientResponse:
+        async def opened(attempt: EndpointAttempt) -> aiohttp.ClientResponse:
             with _translate_errors(request, attempt.url):
                 async with asyncio.timeout(attempt.answer_s):
                     response = await self._open(request, attempt)
@@ -163,7 +163,9 @@ class Transport:
         except (aiohttp.ClientError, OSError, RuntimeError):  # RuntimeError: the client was closed
             return False
 
-    async def _open(self, request: ClientRequest, attempt: Attempt) -> aiohttp.ClientResponse:
+    async def _open(
+        self, request: ClientRequest, attempt: EndpointAttempt
+    ) -> aiohttp.ClientResponse:
         """Send the request and wait for the headers of the answer."""
         if self._session.closed:
             raise Unreachable("the client was closed before the request was sent")
@@ -244,7 +246,7 @@ def _translate_errors(request: ClientRequest, url: str) -> Iterator[None]:
         raise Lost(f"the connection to {url} ended: {error}", definite=read) from error
 
 
-async def _read(response: aiohttp.ClientResponse, *, read: bool) -> Answer:
+async def _read(response: aiohttp.ClientResponse, *, read: bool) -> HttpAnswer:
     """Read the whole answer.
 
     Raises:
@@ -260,7 +262,7 @@ async def _read(response: aiohttp.ClientResponse, *, read: bool) -> Answer:
     for name, text in response.headers.items():
         name = name.lower()
         headers[name] = f"{headers[name]}, {text}" if name in headers else text
-    answer = Answer(status=response.status, headers=headers, body=bytes(body))
+    answer = HttpAnswer(status=response.status, headers=headers, body=bytes(body))
     error = server_error(answer, read=read)
     if error is not None:
         error.receipt = headers.get(RECEIPT, "")

@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import Any, Generic, TypeVar
 
 from dynamo.client.errors import NoAnswer, Unreachable
-from dynamo.client.network.threads import Wakeup, start_thread, unpatched_attribute
+from dynamo.client.network.threads import CrossThreadEvent, start_thread, unpatched_attribute
 from dynamo.client.network.transport import Transport
 
 _R = TypeVar("_R")
@@ -29,14 +29,14 @@ The request's own, more specific error arrives less than a second after the dead
 _START_S_MAX = 10.0
 
 
-def new_loop() -> asyncio.AbstractEventLoop:
+def new_fork_safe_loop() -> asyncio.AbstractEventLoop:
     """An event loop that a fork does not disturb."""
     # Uses poll, not epoll: a forked child shares the epoll instance with its parent, and would
     # unregister the parent's sockets when it frees its own copies.
     return asyncio.SelectorEventLoop(selectors.PollSelector())
 
 
-class Call(Generic[_R]):
+class BackgroundCall(Generic[_R]):
     """One request that a caller hands to the background thread, and waits for.
 
     Attributes:
@@ -47,7 +47,7 @@ class Call(Generic[_R]):
         self.deadline_s = time.monotonic() + timeout_s + GRACE_S
         self._loop = loop
         self._is_read = is_read
-        self._done = Wakeup()
+        self._done = CrossThreadEvent()
         self._task: asyncio.Future[_R] | None = None
         self._is_abandoned = False
 
@@ -81,7 +81,7 @@ class Call(Generic[_R]):
         return task.result()
 
 
-class Worker:
+class EventLoopThread:
     """A thread with an event loop and a transport.
 
     Attributes:
@@ -109,13 +109,13 @@ class Worker:
             self._stopping.set()  # in case the thread starts late
             raise Unreachable(f"the client's background thread did not start: {self._failure}")
 
-    def submit(self, work: Work[_R], timeout_s: float, *, is_read: bool) -> Call[_R]:
+    def submit(self, work: Work[_R], timeout_s: float, *, is_read: bool) -> BackgroundCall[_R]:
         """Hand over work that ends by itself within `timeout_s`.
 
         Raises:
             Unreachable: the thread has ended.
         """
-        call: Call[_R] = Call(self._loop, timeout_s, is_read=is_read)
+        call: BackgroundCall[_R] = BackgroundCall(self._loop, timeout_s, is_read=is_read)
         self._busy_until_s = max(self._busy_until_s, call.deadline_s)
         try:
             self._loop.call_soon_threadsafe(self._begin, call, work)
@@ -145,7 +145,7 @@ class Worker:
         self._thread_id = unpatched_attribute(_thread, "get_ident")()
         try:
             # Made here, because gevent ties sockets and selectors to the thread that makes them.
-            with asyncio.Runner(loop_factory=new_loop) as runner:
+            with asyncio.Runner(loop_factory=new_fork_safe_loop) as runner:
                 self._loop = runner.get_loop()
                 runner.run(self._serve(connect))
         except Exception as error:
@@ -164,7 +164,7 @@ class Worker:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._transport.close()  # not in a `finally`, which a forked child could also run
 
-    def _begin(self, call: Call[_R], work: Work[_R]) -> None:
+    def _begin(self, call: BackgroundCall[_R], work: Work[_R]) -> None:
         if (task := call.begin(work, self._transport)) is not None:
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)

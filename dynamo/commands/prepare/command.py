@@ -9,7 +9,12 @@ from typing import Final, TypeVar
 
 import click
 
-from dynamo.commands.prepare.directory import WrittenFiles, create, open_deployment, update
+from dynamo.commands.prepare.directory import (
+    WrittenFiles,
+    create_cluster_directory,
+    open_deployment,
+    update_cluster_directory,
+)
 from dynamo.commands.prepare.site import (
     PORTS,
     Deployment,
@@ -113,10 +118,10 @@ def prepare(
         with open_deployment(directory) as before:
             if before is None:
                 site = _new_site(directory, wish)
-                written = create(directory, site)
+                written = create_cluster_directory(directory, site)
             else:
                 site = update_deployment(before, wish)
-                written = update(directory, before, site)
+                written = update_cluster_directory(directory, before, site)
     except OSError as error:
         named = error.filename if error.filename and ".draft" not in str(error) else directory
         raise ConfigError(f"{named}: {error.strerror}") from error

@@ -27,10 +27,10 @@ from dynamo.commands.prepare.texts import INSTALL, SETTINGS_FILE, USERS, node_fi
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import ConfigError
 from dynamo.files.private_files import DIRECTORY_MODE, FILE_MODE, write_atomically
-from dynamo.files.text_files import NotText, read_text
+from dynamo.files.text_files import NotTextError, read_text
 from dynamo.settings.schema import ClusterConfig
 from dynamo.settings.toml_files import load
-from dynamo.tls.authority import CA_KEY_FILE, LOOPBACK, Authority, hosts_in
+from dynamo.tls.authority import CA_KEY_FILE, LOOPBACK, Authority, hosts_in_certificate
 from dynamo.tls.names import CA_FILE
 
 SITE_FILE: Final = "prepared.json"
@@ -78,11 +78,11 @@ def _read_site(directory: Path) -> Deployment:
     try:
         with path.open("rb") as file:
             return validate_deployment(msgspec.json.decode(read_text(file), type=Deployment))
-    except (msgspec.DecodeError, NotText, ConfigError) as error:
+    except (msgspec.DecodeError, NotTextError, ConfigError) as error:
         raise ConfigError(f"{path} is damaged ({error}): restore it") from error
 
 
-def create(directory: Path, site: Deployment) -> WrittenFiles:
+def create_cluster_directory(directory: Path, site: Deployment) -> WrittenFiles:
     """Make the directory of a new cluster. Raises `ConfigError` and `OSError`."""
     cluster = ClusterConfig(name=site.name, partitions=site.fixed["partitions"])
     # An existing directory is filled, not replaced: it may be a mount point, a symlink or the
@@ -104,8 +104,11 @@ def create(directory: Path, site: Deployment) -> WrittenFiles:
     return written
 
 
-def update(directory: Path, before: Deployment, site: Deployment) -> WrittenFiles:
-    """Add the folders of new nodes, and regenerate the shared files. Raises like `create`."""
+def update_cluster_directory(directory: Path, before: Deployment, site: Deployment) -> WrittenFiles:
+    """Add the folders of new nodes, and regenerate the shared files.
+
+    Raises like `create_cluster_directory`.
+    """
     old = [node for node in site.nodes if node in before.nodes]
     new = [node for node in site.nodes if node not in before.nodes]
     if taken := [node for node in new if os.path.lexists(directory / node)]:
@@ -152,7 +155,7 @@ def _require_balancers(directory: Path, site: Deployment, nodes: list[str]) -> N
     """Raise unless each node's certificate names all load balancers, as clients verify that."""
     lacking = []
     for node in nodes:
-        named = hosts_in(directory / node) or [site.nodes[node].host]
+        named = hosts_in_certificate(directory / node) or [site.nodes[node].host]
         if more := [host for host in site.balancers if host not in named]:
             lacking.append(f"{node}={','.join(it for it in named + more if it not in LOOPBACK)}")
     if lacking:

@@ -29,13 +29,13 @@ from dynamo.commands.transfer.files import (
 )
 from dynamo.commands.transfer.importer import Done, Importer
 from dynamo.commands.transfer.json_lines import encode_json_line
-from dynamo.commands.transfer.large_keys import LargeKeyTransfer, is_large
+from dynamo.commands.transfer.large_keys import LargeKeyTransfer, is_large_collection
 from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.records import (
     ColumnLayout,
     ImportEntry,
     Record,
-    records_of,
+    records_of_siblings,
     split_into_part_records,
 )
 from dynamo.commands.transfer.requests import TransferClient
@@ -49,7 +49,7 @@ from dynamo.terminal.options import (
     STANDARD_OUTPUT,
     OutputPath,
     RepeatableCommand,
-    credentials,
+    credential_options,
     with_node_options,
 )
 
@@ -173,10 +173,10 @@ def import_(
             raise click.ClickException(
                 f"--from needs redis-py: {install_command_for_extra('redis')}"
             )
-        from dynamo.commands.transfer.from_redis.migration import import_from
+        from dynamo.commands.transfer.from_redis.migration import import_from_redis
 
         with _client(urls) as client:
-            import_from(
+            import_from_redis(
                 source,
                 name,
                 client,
@@ -319,11 +319,13 @@ def export(
         bucket = client.bucket(name, bucket_type=bucket_type)
         progress = ProgressLine("exporting", spool_keys(spool, bucket, prefix))
         database = _database(urls, named := Bucket(name_bytes(bucket_type), name_bytes(name)))
-        records = partial(records_of, says_never=may_have_ttl(bucket), is_redis=bool(database))
+        records = partial(
+            records_of_siblings, says_never=may_have_ttl(bucket), is_redis=bool(database)
+        )
         file.write(preamble)
         for key, found in read_spooled_values(spool, bucket, database, retry_s):
             its = records(key, found, time.time())
-            if is_large(found):
+            if is_large_collection(found):
                 large = LargeKeyTransfer(database or TransferClient(urls, named), retry_s)
                 its = split_into_part_records(its, large.read_pages(key, is_redis=bool(database)))
             file.writelines(map(render, its))
@@ -347,4 +349,4 @@ def _database(urls: list[str], bucket: Bucket) -> TransferClient | None:
 
 
 def _client(urls: list[str]) -> SyncClient:
-    return SyncClient(urls, timeout_s=_REQUEST_S, direct=False, **credentials())
+    return SyncClient(urls, timeout_s=_REQUEST_S, direct=False, **credential_options())

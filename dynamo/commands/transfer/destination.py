@@ -110,7 +110,7 @@ class Destination:
                 raise BadRequest("a list needs level 4: run `dynamo cluster upgrade` first")
             sibling, size_bytes = replace(sibling, redis=held), redis_values.stored_bytes_max(held)
             is_too_large = limits and size_bytes > limits.object_bytes_max
-            has_chunks = limits and limits.has_chunks
+            has_chunks = limits and limits.allows_large_collections
             if is_collection and is_too_large and has_chunks and sibling.large is None:
                 sibling = replace(sibling, large=SpooledCollection(held))
             if limits and sibling.large is not None:

@@ -15,8 +15,8 @@ from dynamo.client.sync_client import SyncBucketClient
 from dynamo.client.values import Found
 from dynamo.commands.dump_requests import ProgressLine
 from dynamo.commands.printing import as_one_line
-from dynamo.commands.transfer.large_keys import is_large
-from dynamo.commands.transfer.redis_values import as_record_value, may_be_inexact
+from dynamo.commands.transfer.large_keys import is_large_collection
+from dynamo.commands.transfer.redis_values import as_record_value, has_ambiguous_escape
 from dynamo.commands.transfer.requests import TransferClient
 from dynamo.commands.transfer.retries import with_retries
 from dynamo.core.bulk.bulk import KEYS_MAX
@@ -71,9 +71,9 @@ def read_spooled_values(
     for keys in read_spooled_keys(spool):
         inexact, large = [], []
         for key, found in read_all_or_raise(read, keys, retry_s):
-            if is_large(found):
+            if is_large_collection(found):
                 large.append(key)
-            elif database and len(found.siblings) == 1 and may_be_inexact(found.siblings[0]):
+            elif database and len(found.siblings) == 1 and has_ambiguous_escape(found.siblings[0]):
                 inexact.append(key)
             else:
                 yield key, found

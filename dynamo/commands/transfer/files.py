@@ -13,8 +13,8 @@ import click
 
 from dynamo.commands.output_files import is_stream, open_atomic_file, open_stream, partial_path_of
 from dynamo.commands.transfer.json_lines import read_json_lines
-from dynamo.commands.transfer.lines import lines_of
-from dynamo.commands.transfer.records import ColumnLayout, ImportEntry, entries_of
+from dynamo.commands.transfer.lines import read_numbered_lines
+from dynamo.commands.transfer.records import ColumnLayout, ImportEntry, group_records_by_key
 from dynamo.commands.transfer.tables import read_table
 
 
@@ -35,13 +35,15 @@ def read_entries(
     Raises:
         BadLine: a line cannot be imported.
     """
-    lines = itertools.dropwhile(lambda line: not line[1].strip(), lines_of(file, encoding))
+    lines = itertools.dropwhile(
+        lambda line: not line[1].strip(), read_numbered_lines(file, encoding)
+    )
     if (first := next(lines, None)) is None:
         return iter(())
     again = itertools.chain([first], lines)
     if form == "jsonl" or (form is None and first[1].lstrip().startswith(("{", "["))):
-        return entries_of(read_json_lines(again, layout, note if is_redis else None))
-    return entries_of(read_table(again, layout, columns, note))
+        return group_records_by_key(read_json_lines(again, layout, note if is_redis else None))
+    return group_records_by_key(read_table(again, layout, columns, note))
 
 
 @contextlib.contextmanager

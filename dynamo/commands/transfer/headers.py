@@ -81,7 +81,9 @@ def find_header(
     )
 
 
-def given_header(lines: Iterator[Line], names: Sequence[str]) -> tuple[HeaderRow, Iterator[Line]]:
+def header_from_column_names(
+    lines: Iterator[Line], names: Sequence[str]
+) -> tuple[HeaderRow, Iterator[Line]]:
     """A header for a file without one, and all its lines. The first row shows the separator.
 
     Raises:

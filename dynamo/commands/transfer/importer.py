@@ -90,7 +90,7 @@ class Importer:
         at_work: deque[tuple[Sequence[bytes], Future[list[Done]]]] = deque()
         with ThreadPoolExecutor(PAGES_AT_ONCE) as threads:
             try:
-                for page in pages_of(entries):
+                for page in group_into_pages(entries):
                     while len(at_work) == PAGES_AT_ONCE or not all(
                         page.keys().isdisjoint(keys) for keys, _ in at_work
                     ):
@@ -209,7 +209,7 @@ class Importer:
         return ImportOutcome.EQUAL if _has_same_values(siblings, found) else ImportOutcome.KEPT
 
 
-def pages_of(entries: Iterable[ImportEntry]) -> Iterator[dict[bytes, ImportEntry]]:
+def group_into_pages(entries: Iterable[ImportEntry]) -> Iterator[dict[bytes, ImportEntry]]:
     """Group entries into pages of distinct keys.
 
     If `entries` raises, the partial page is yielded before the error.

@@ -24,8 +24,13 @@ from dynamo.core.chunks.heads import roots_of_siblings
 from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
 from dynamo.core.datatypes.content import Content, ContentNode, ExpiryDot
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
-from dynamo.core.datatypes.versions import Version, to_value
-from dynamo.core.dumps.contents import PAGE_KEYS_MAX, DumpOrigin, RestorePageRequest, TriePiece
+from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
+from dynamo.core.dumps.contents import (
+    PAGE_KEYS_MAX,
+    CollectionChunkBatch,
+    DumpOrigin,
+    RestorePageRequest,
+)
 from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.encoding.codec import decode_context, encode_siblings, encode_value
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -47,7 +52,7 @@ class _DatatypePage(msgspec.Struct):
 _P = TypeVar("_P", RedisKey, _DatatypePage)
 
 
-def is_large(found: Found) -> bool:
+def is_large_collection(found: Found) -> bool:
     """Whether a read returned only a size summary, because the collection is too large."""
     return any(value.content_type == SUMMARY_TYPE for value in found.siblings)
 
@@ -104,14 +109,19 @@ class LargeKeyTransfer:
         Returns whether the collection was stored. Without `replaces`, it is not stored if it
         conflicts with an earlier write.
         """
-        dot, now_ms = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1), self._requests.cluster_ms()
+        dot, now_ms = (
+            Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1),
+            self._requests.fetch_cluster_time_ms(),
+        )
         members = ChunkedMembers(collection.kind, collection.build_tries(dot, now_ms))
         incarnation = Content(collection.kind, ContentNode((), members), now_ms)
         if ttl_s:
             incarnation.expires_at_ms = min(now_ms + round(1000 * ttl_s), NEVER_MS)
             incarnation.named_by = ExpiryDot(*dot, now_ms)
         replaced = dict(decode_context(found.context.token)) if found.context else {}
-        head = to_value(Version({**replaced, dot.actor: dot.counter}, [incarnation], 3), now_ms)
+        head = encode_version(
+            DatatypeVersion({**replaced, dot.actor: dot.counter}, [incarnation], 3), now_ms
+        )
         state = EMPTY.write(dot.actor, encode_value(head), replaced, 0)
         encoded, roots = encode_key(Key(*self._requests.bucket, key)), roots_of_siblings(state)
 
@@ -128,7 +138,7 @@ class LargeKeyTransfer:
             return outcomes
 
         pieces = (
-            TriePiece(encoded, roots, chunks, is_first=not at)
+            CollectionChunkBatch(encoded, roots, chunks, is_first=not at)
             for at, chunks in enumerate(_pieces(collection.chunks(roots)))
         )
         last = RestorePageRequest(

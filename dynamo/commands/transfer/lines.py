@@ -41,7 +41,7 @@ class BadLine(BadRequest):
         super().__init__(f"line {number}: {cause}")
 
 
-def lines_of(file: io.BufferedReader, encoding: str | None) -> Iterator[Line]:
+def read_numbered_lines(file: io.BufferedReader, encoding: str | None) -> Iterator[Line]:
     """The numbered lines of a file, which is left open. A byte order mark overrides `encoding`.
 
     Raises:

@@ -17,7 +17,7 @@ from dynamo.core.bulk.bulk import (
     ValueItem,
     check_metadata,
     encode_text_or_binary,
-    fields_of,
+    json_fields_of,
     value_of,
 )
 from dynamo.core.bulk.transfers import RedisValue
@@ -92,7 +92,7 @@ class ImportEntry(msgspec.Struct, frozen=True):
     siblings: list[ImportedValue]
 
 
-def entries_of(records: Iterable[tuple[int, Record]]) -> Iterator[ImportEntry]:
+def group_records_by_key(records: Iterable[tuple[int, Record]]) -> Iterator[ImportEntry]:
     """Check records, and join those that are siblings.
 
     Raises:
@@ -165,7 +165,7 @@ def _sibling_of(record: Record) -> ImportedValue:
     return ImportedValue(value, at_s, record.ttl_s, record.object)
 
 
-def records_of(
+def records_of_siblings(
     key: bytes, found: Found, now_s: float, *, says_never: bool = False, is_redis: bool = False
 ) -> Iterator[Record]:
     """A record for each sibling that a read has just shown.
@@ -184,7 +184,7 @@ def records_of(
         if value.deleted:
             yield Record(text, binary, siblings=count, deleted=True)
             continue
-        record = Record(text, binary, *fields_of(value))
+        record = Record(text, binary, *json_fields_of(value))
         record.siblings, record.object = count, is_redis and not is_redis_value(value)
         if ttl_s is not None:
             record.expires_at = format_timestamp(now_s + ttl_s)
@@ -202,5 +202,5 @@ def split_into_part_records(
             yield record
             continue
         for count, value in parts:
-            part = Record(record.key, record.key_base64, *fields_of(value))
+            part = Record(record.key, record.key_base64, *json_fields_of(value))
             yield replace(part, expires_at=record.expires_at, siblings=record.siblings, parts=count)

@@ -42,7 +42,7 @@ def is_redis_value(value: Value) -> bool:
     return value.content_type in (BINARY_TYPE, *COLLECTIONS) and not _has_metadata(value)
 
 
-def may_be_inexact(value: Value) -> bool:
+def has_ambiguous_escape(value: Value) -> bool:
     """Whether a collection's JSON has an escape that could mean a raw byte or literal text."""
     return value.content_type in COLLECTIONS and bool(_BYTE_OR_TEXT.search(value.body))
 
@@ -75,7 +75,7 @@ def as_redis_value(value: Value) -> RedisValue:
         raise BadRequest("a Redis key has no metadata: remove it, or give --objects")
     if value.content_type not in COLLECTIONS:
         return value.body
-    if may_be_inexact(value):
+    if has_ambiguous_escape(value):
         raise BadRequest(
             r"a member has a text such as \xff, which an export of release 0.2.0 also wrote for"
             r" that byte. Export again, or write the byte as \udcff and the text as \u005cxff"

@@ -11,17 +11,23 @@ import msgspec
 from msgspec import Raw
 
 from dynamo.client.answers import expect_status, is_not_found
-from dynamo.client.bulk.pages import error_of
+from dynamo.client.bulk.pages import error_of_bulk_result
 from dynamo.client.errors import BadAnswer, Lost, Unreachable, Unsupported
 from dynamo.client.paths import Quorum, bucket_path, key_path
 from dynamo.client.requests import ClientRequest
-from dynamo.commands.dump_requests import DumpClient, explain_older_nodes
-from dynamo.core.bulk.bulk import Results
-from dynamo.core.bulk.transfers import PAGE_BYTES_MAX, BucketLimits, RedisKey, RedisPage, RedisWrite
+from dynamo.commands.dump_requests import DumpClient, urls_supporting_route
+from dynamo.core.bulk.bulk import BulkResponseBody
+from dynamo.core.bulk.transfers import (
+    PAGE_BYTES_MAX,
+    BucketLimits,
+    RedisKey,
+    RedisWrite,
+    RedisWriteBatch,
+)
 from dynamo.core.dumps.contents import decode, encode
 from dynamo.core.ids import Bucket, Key
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
-from dynamo.terminal.options import credentials
+from dynamo.terminal.options import credential_options
 
 KEYS_AT_ONCE: Final = 8
 
@@ -38,14 +44,16 @@ class TransferClient:
     def __init__(self, urls: list[str], bucket: Bucket) -> None:
         self.bucket = bucket
         self._limits_path = f"{bucket_path(bucket)}/limits"
-        self._login = credentials()  # read now, since worker threads cannot see click's context
-        self._urls = asyncio.run(explain_older_nodes(urls, self._limits_path))
+        self._login = (
+            credential_options()
+        )  # read now, since worker threads cannot see click's context
+        self._urls = asyncio.run(urls_supporting_route(urls, self._limits_path))
 
     def new_client(self) -> DumpClient:
         """A new client, for use in the calling thread's event loop."""
         return DumpClient(self._urls, self._login)
 
-    def cluster_ms(self) -> int:
+    def fetch_cluster_time_ms(self) -> int:
         """The cluster's current time in milliseconds, as a node reports it."""
         if (limits := self.read_limits()) is None or not limits.time_ms:
             raise Unsupported("these nodes take no large collections", definite=True)
@@ -114,14 +122,14 @@ class TransferClient:
     ) -> list[tuple[bytes, bool | DynamoError]]:
         path, options = f"{bucket_path(self.bucket)}/redis", [("w", w), ("dw", w)]
         request = ClientRequest(
-            method="POST", path=path, options=options, body=encode(RedisPage(page))
+            method="POST", path=path, options=options, body=encode(RedisWriteBatch(page))
         )
         answer = await client.send_request(request, _FEATURE)
         expect_status(answer, 200, read=False)
         try:
-            results = msgspec.json.decode(answer.body, type=Results).results
+            results = msgspec.json.decode(answer.body, type=BulkResponseBody).results
             return [
-                (key, error_of(one, is_read=False) if one.error else one.status == 204)
+                (key, error_of_bulk_result(one, is_read=False) if one.error else one.status == 204)
                 for (key, _), one in zip(page, results, strict=True)
             ]
         except (msgspec.DecodeError, ValueError) as error:

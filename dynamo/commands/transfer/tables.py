@@ -16,7 +16,7 @@ from dynamo.commands.transfer.headers import (
     HeaderRow,
     column_labels,
     find_header,
-    given_header,
+    header_from_column_names,
     normalize_column_name,
 )
 from dynamo.commands.transfer.json_lines import SHORT_CHARS_MAX, record_fields
@@ -93,7 +93,7 @@ def read_table(
     """
     wanted = [name for name in layout or ("key", "value") if name is not None]
     if columns:
-        header, lines = given_header(lines, columns)
+        header, lines = header_from_column_names(lines, columns)
     else:
         header, lines = find_header(lines, wanted, note, "" if layout else f". {OTHER_LAYOUT}")
     names = _column_names(header, layout, wanted)

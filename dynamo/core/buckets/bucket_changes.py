@@ -115,9 +115,11 @@ class BucketChanges:
         settings = dict(self.settings)
         for name, setting in other.settings.items():
             settings[name] = max(setting, settings.get(name, setting))
-        return BucketChanges(reset=self.reset, settings=settings).since_reset(other.reset)
+        return BucketChanges(reset=self.reset, settings=settings).without_changes_before(
+            other.reset
+        )
 
-    def since_reset(self, reset: Revision) -> "BucketChanges":
+    def without_changes_before(self, reset: Revision) -> "BucketChanges":
         """These changes without those older than a reset at revision `reset`."""
         latest = max(self.reset, reset)
         kept = {name: made for name, made in self.settings.items() if made.revision >= latest}
@@ -204,7 +206,7 @@ def join_changes(one: Fact, other: Fact) -> Fact:
     while len(fact.body) > JOINED_BYTES_MAX:
         after_all = Revision(changes.latest_revision.number + 1, changes.latest_revision.by)
         revisions = [*changes.revisions, after_all]
-        changes = changes.since_reset(revisions[len(revisions) // 2])
+        changes = changes.without_changes_before(revisions[len(revisions) // 2])
         fact = _fact(one.name, changes)
     return fact
 
@@ -213,7 +215,7 @@ def _name_of(bucket: Bucket) -> bytes:
     return PROPERTIES + bytes([len(bucket.bucket_type)]) + bucket.bucket_type + bucket.bucket
 
 
-def bucket_of(name: bytes) -> Bucket:
+def bucket_of_fact_name(name: bytes) -> Bucket:
     """The bucket whose changes have this fact name.
 
     Raises:

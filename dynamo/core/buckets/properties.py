@@ -13,7 +13,13 @@ import msgspec
 
 from dynamo.core.buckets.eviction import EvictionPolicy, eviction_of
 from dynamo.core.expiry.ttl import Lifetime, lifetime_of
-from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, majority, resolve_count
+from dynamo.core.quorums.quorum import (
+    Conflicts,
+    ReadQuorum,
+    WriteQuorum,
+    majority,
+    resolve_replica_count,
+)
 from dynamo.errors import BadRequest, QuorumTooLarge
 
 Count = int | str
@@ -58,7 +64,7 @@ class Properties:
     The class has no `__slots__`, because it caches derived values.
 
     Attributes:
-        rw: None if it was never set; `everything` then shows Riak's default for it.
+        rw: None if it was never set; `all_properties` then shows Riak's default for it.
         everything: all properties by name, with their JSON values, without the bucket's name.
     """
 
@@ -186,9 +192,9 @@ class Properties:
         n = self._effective_n(asked)
         quorum = ReadQuorum(
             n=n,
-            r=max(resolve_count(_count_or_default(asked.r, r), n), 1),
-            pr=resolve_count(_count_or_default(asked.pr, self.pr), n),
-            node_confirms=resolve_count(
+            r=max(resolve_replica_count(_count_or_default(asked.r, r), n), 1),
+            pr=resolve_replica_count(_count_or_default(asked.pr, self.pr), n),
+            node_confirms=resolve_replica_count(
                 _count_or_default(asked.node_confirms, self.node_confirms), n
             ),
             basic_quorum=_flag_or_default(asked.basic_quorum, self.basic_quorum),
@@ -205,10 +211,10 @@ class Properties:
         n = self._effective_n(asked)
         quorum = WriteQuorum(
             n=n,
-            w=resolve_count(_count_or_default(asked.w, w), n),
-            pw=resolve_count(_count_or_default(asked.pw, self.pw), n),
-            dw=resolve_count(_count_or_default(asked.dw, self.dw), n),
-            node_confirms=resolve_count(
+            w=resolve_replica_count(_count_or_default(asked.w, w), n),
+            pw=resolve_replica_count(_count_or_default(asked.pw, self.pw), n),
+            dw=resolve_replica_count(_count_or_default(asked.dw, self.dw), n),
+            node_confirms=resolve_replica_count(
                 _count_or_default(asked.node_confirms, self.node_confirms), n
             ),
             sloppy=_flag_or_default(asked.sloppy_quorum, self.sloppy_quorum),
@@ -229,7 +235,7 @@ class Properties:
         weak = [
             name
             for name, count in counts.items()
-            if count is not None and resolve_count(count, n) < majority(n)
+            if count is not None and resolve_replica_count(count, n) < majority(n)
         ]
         weak += ["n_val"] * (self._effective_n(asked) < n) + ["sloppy_quorum"] * bool(
             asked.sloppy_quorum

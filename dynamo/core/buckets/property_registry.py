@@ -11,7 +11,7 @@ from typing import NamedTuple, cast
 
 from dynamo.core.buckets.bucket_changes import (
     BucketChanges,
-    bucket_of,
+    bucket_of_fact_name,
     decode_changes,
     encode_changes,
     no_changes,
@@ -141,7 +141,7 @@ class PropertyRegistry:
 
     # -- types -----------------------------------------------------------------------------------
 
-    def add_built_in(self) -> None:
+    def add_built_in_redis_type(self) -> None:
         """Add the type `redis`, which nodes of feature level 1 do not know.
 
         A type of the same name in the settings, or created at run time, overrides it.
@@ -222,7 +222,7 @@ class PropertyRegistry:
         """The fact to gossip that activates a created bucket type. Does not apply it."""
         return self._type_fact(self._created_types[name].bucket_type.as_active(), by)
 
-    def is_created(self, name: bytes) -> bool:
+    def is_created_at_run_time(self, name: bytes) -> bool:
         """Whether a type was created while the cluster ran, and is not in the settings."""
         return name in self._created_types and name not in self._settings
 
@@ -232,7 +232,7 @@ class PropertyRegistry:
         Raises:
             BadRequest: there is no such type, or the settings have it as inactive.
         """
-        if self.is_created(name):
+        if self.is_created_at_run_time(name):
             return self._created_types[name].fact
         shown = name.decode("utf-8", "backslashreplace")
         if name in self._settings:
@@ -271,7 +271,7 @@ class PropertyRegistry:
             {name: value for name, value in changes.items() if name != "name"}
         )
         current = self.properties_of(bucket)
-        assert current is not None, "refused() has checked it"
+        assert current is not None, "validate_changes() has checked it"
         new = actual_changes(good, current.everything)
         return self._fact(bucket, self._changes_of(bucket, by).with_properties(new, by))
 
@@ -334,7 +334,7 @@ class PropertyRegistry:
         """
         if fact.name[:1] == TYPE:
             return _CreatedType(fact, decode_type(fact))
-        bucket = bucket_of(fact.name)
+        bucket = bucket_of_fact_name(fact.name)
         changes = decode_changes(fact)
         good, reasons = coerce_properties(changes.properties())
         if reasons:

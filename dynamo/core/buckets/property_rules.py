@@ -18,7 +18,7 @@ from dynamo.core.buckets.eviction import (
 )
 from dynamo.core.cluster.fact_json import to_json_text
 from dynamo.core.expiry.ttl import ALLOWED, lifetime_errors
-from dynamo.core.quorums.quorum import N_MAX, majority, resolve_count
+from dynamo.core.quorums.quorum import N_MAX, majority, resolve_replica_count
 
 COUNT_MAX = 2**31
 """The highest whole number accepted; some clients read them into 32 bits."""
@@ -148,7 +148,7 @@ def _inconsistencies(properties: Mapping[str, object]) -> dict[str, str]:
         reasons["eviction"] = "a consistent bucket loses keys only to deletes and expiry"
     n_val = cast(int, properties["n_val"])
     for name in QUORUMS:
-        if resolve_count(cast(int | str, properties[name]), n_val) < majority(n_val):
+        if resolve_replica_count(cast(int | str, properties[name]), n_val) < majority(n_val):
             reasons[name] = (
                 f'must be a majority of n_val {n_val} in a consistent bucket: use "quorum"'
             )
@@ -242,14 +242,14 @@ def _forbidden_for_all(
     }
 
 
-def known_names() -> frozenset[str]:
+def known_property_names() -> frozenset[str]:
     """All properties with a meaning here or for Riak's clients. Others are stored unchecked."""
     return frozenset(TYPE_DEFAULTS) | frozenset(_CHECKS) | _NAMES_WITHOUT_CHECK
 
 
-def nearest_name(name: str) -> str:
+def nearest_property_name(name: str) -> str:
     """The known property most similar to a mistyped name."""
-    (nearest,) = difflib.get_close_matches(name, sorted(known_names()), n=1, cutoff=0.0)
+    (nearest,) = difflib.get_close_matches(name, sorted(known_property_names()), n=1, cutoff=0.0)
     return nearest
 
 

@@ -48,7 +48,7 @@ _Fields = tuple[
 """The fields from `value` to `links` of `ValueItem` and `BulkSibling`, in their order."""
 
 
-class Item(Struct, omit_defaults=True, forbid_unknown_fields=True, gc=False):
+class KeyItem(Struct, omit_defaults=True, forbid_unknown_fields=True, gc=False):
     """A key to read."""
 
     key: str | None = None
@@ -59,13 +59,13 @@ class Item(Struct, omit_defaults=True, forbid_unknown_fields=True, gc=False):
         return _text_or_base64("key", self.key, self.key_base64)
 
 
-class DeleteItem(Item):
+class DeleteItem(KeyItem):
     """A key to delete, with the causal context from the client's last read."""
 
     context: bytes | None = None
 
 
-class ValueItem(Item):
+class ValueItem(KeyItem):
     """A key with a value and its metadata, in the same fields as `BulkSibling`."""
 
     value: str | None = None
@@ -84,7 +84,7 @@ class PutItem(ValueItem):
     context: bytes | None = None
 
 
-class Items(Struct, Generic[_T], forbid_unknown_fields=True):
+class BulkRequestBody(Struct, Generic[_T], forbid_unknown_fields=True):
     """The body of a request."""
 
     keys: list[_T]
@@ -128,7 +128,7 @@ class BulkResult(Struct, omit_defaults=True, gc=False):
     warning: str | None = None
 
 
-class Results(Struct):
+class BulkResponseBody(Struct):
     """The body of an answer: how many keys have an `error`, and a result for each, in order."""
 
     failed: int
@@ -148,10 +148,10 @@ def sibling_of(value: Value, left_ms: int | None = None) -> BulkSibling:
     if value.deleted:
         return BulkSibling(modified_at_ms=value.modified_at_ms, deleted=True)
     ttl_s = None if left_ms is None else left_ms / 1000
-    return BulkSibling(*fields_of(value), ttl_s, value.modified_at_ms)
+    return BulkSibling(*json_fields_of(value), ttl_s, value.modified_at_ms)
 
 
-def fields_of(value: Value) -> _Fields:
+def json_fields_of(value: Value) -> _Fields:
     """A live value's body and metadata, in the field order of `BulkSibling` and `ValueItem`."""
     return (
         *encode_text_or_binary(value.body),

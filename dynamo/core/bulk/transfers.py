@@ -25,7 +25,7 @@ from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.errors import BadRequest
 
 PAGE_BYTES_MAX: Final = 2**17
-"""The size limit of a `RedisPage` of several keys, which a node may process without a pause."""
+"""The size limit of a `RedisWriteBatch` of several keys, which may be processed without a pause."""
 
 _MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the members are decoded
 
@@ -67,7 +67,7 @@ class BucketLimits(Struct, frozen=True):
     time_ms: int = 0
 
     @property
-    def has_chunks(self) -> bool:
+    def allows_large_collections(self) -> bool:
         """Whether the bucket allows large collections, where the size limit applies per member."""
         return self.members_max > MEMBERS_MAX
 
@@ -188,7 +188,7 @@ class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
         )
 
 
-class RedisPage(Struct, frozen=True, forbid_unknown_fields=True):
+class RedisWriteBatch(Struct, frozen=True, forbid_unknown_fields=True):
     """Keys to store, each with its `RedisWrite`. The answer is that of a bulk request."""
 
     writes: Annotated[list[tuple[bytes, Raw]], Meta(max_length=KEYS_MAX)]

@@ -58,7 +58,7 @@ def encode_head_body(tries: Sequence[TrieRoots | None], rest: bytes) -> bytes:
     return msgspec.msgpack.encode((tries, msgspec.Raw(rest)))
 
 
-def split_head(body: bytes) -> tuple[list[TrieRoots | None], bytes]:
+def decode_head_body(body: bytes) -> tuple[list[TrieRoots | None], bytes]:
     """The inverse of `encode_head_body`. It raises only `CodecError`."""
     try:
         tries, rest = _decode_body(body)
@@ -67,7 +67,7 @@ def split_head(body: bytes) -> tuple[list[TrieRoots | None], bytes]:
     return tries, bytes(rest)
 
 
-def is_head(value: Value) -> bool:
+def is_chunked_value(value: Value) -> bool:
     """Whether a value is a large collection's head: it refers to chunks that hold the members.
 
     Clients cannot forge this, since they cannot write `datatype_state`.
@@ -130,7 +130,11 @@ def content_bytes(state: Siblings) -> int:
 
 def _refs_of(encoded: Encoded) -> list[ChunkRef]:
     try:
-        tries = split_head(value.body)[0] if is_head(value := decode_value(encoded)) else []
+        tries = (
+            decode_head_body(value.body)[0]
+            if is_chunked_value(value := decode_value(encoded))
+            else []
+        )
     except CodecError:
         return []
     return [ref for one in tries if one for ref in one.refs]

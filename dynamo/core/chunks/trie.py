@@ -41,7 +41,7 @@ class TrieCursor:
         return self._items.get(key)
 
 
-def count_below(workspace: ChunkWorkspace, trie: Trie, key: bytes) -> int:
+def count_keys_below(workspace: ChunkWorkspace, trie: Trie, key: bytes) -> int:
     """How many keys of the trie sort before `key`."""
     path, count = path_of(key), 0
     while trie is not None:

@@ -79,7 +79,7 @@ class WorkSliceExceeded(NotReady):
 
 @dataclass(slots=True)
 class RewriteProgress:
-    """The progress of a `Rewrite`, kept between the attempts of a request.
+    """The progress of a `CollectionRewrite`, kept between the attempts of a request.
 
     Attributes:
         inputs: the source collections.
@@ -220,7 +220,7 @@ class ChunkWorkspace:
         return sorted({ref.id for some in used for tries in some for ref in tries.refs})
 
     @property
-    def is_slice_over(self) -> bool:
+    def is_pause_due(self) -> bool:
         """Whether `SLICE_STEPS` of work are done since the last pause, so that another is due."""
         return self.steps > SLICE_STEPS
 
@@ -285,6 +285,6 @@ class ChunkWorkspace:
 
     def _slices(self, work: Iterator[None]) -> Iterator[None]:
         for _ in work:
-            if self.is_slice_over:
+            if self.is_pause_due:
                 yield
                 self.steps = 0

@@ -30,7 +30,7 @@ def backup_window_s(stragglers_s_max: float) -> float:
     return 3 * stragglers_s_max
 
 
-class Backup(msgspec.Struct, frozen=True, kw_only=True):
+class BackupInterval(msgspec.Struct, frozen=True, kw_only=True):
     """The wall-clock interval in which a node's data was equal to its backup.
 
     Attributes:

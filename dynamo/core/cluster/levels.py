@@ -70,7 +70,7 @@ def decode_level(fact: Fact) -> int:
     return fact.version[0]
 
 
-def describe_nodes(reasons: Mapping[_Name, str]) -> str:
+def describe_node_problems(reasons: Mapping[_Name, str]) -> str:
     """Nodes with what is wrong with each, such as "n2 is down, n3 runs version 0.1.0"."""
     named = [f"{node} {reason}" for node, reason in reasons.items()]
     more = f", and {len(named) - _NAMED_MAX} more" if len(named) > _NAMED_MAX else ""
@@ -80,6 +80,7 @@ def describe_nodes(reasons: Mapping[_Name, str]) -> str:
 def describe_upgrade_blockers(obstacles: Mapping[_Name, str]) -> str:
     """Why the level cannot be raised, and the remedy."""
     return (
-        f"{describe_nodes(obstacles)}. Start every node with version {VERSION}, or remove those"
+        f"{describe_node_problems(obstacles)}. Start every node with version {VERSION},"
+        " or remove those"
         " that are gone for good"
     )

@@ -119,7 +119,7 @@ def _are_strangers(mine: MembershipStatement, theirs: MembershipStatement) -> bo
     )
 
 
-def is_replaced(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
+def is_own_disk_replaced(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
     """Whether the peer knows that this node's disk has been replaced."""
     is_later = mine.born_ms == theirs.born_ms and theirs.epoch > mine.epoch
     return is_later and _disks_differ(mine.disk, theirs.your_disk)
@@ -139,7 +139,7 @@ def has_caught_up(mine: MembershipStatement, theirs: MembershipStatement) -> boo
     return mine.epoch >= theirs.epoch and (is_full or not _removals_only_in_first(theirs, mine))
 
 
-def encode_names(nodes: Iterable[NodeId]) -> bytes:
+def encode_node_id_set(nodes: Iterable[NodeId]) -> bytes:
     """Encode the first `NAMES_MAX` nodes as a set for a `MembershipStatement`."""
     hashes = (zlib.crc32(node.encode()) for node in islice(nodes, NAMES_MAX))
     return b"".join(number.to_bytes(_HASH_BYTES, "big") for number in hashes)

@@ -239,7 +239,7 @@ class Placement:
         """Whether the disk id `voter` is the one listed for the member, so it kept its votes."""
         return self.members[node].voter in (voter, b"")
 
-    def is_foreign(self, other: "Placement") -> bool:
+    def is_of_other_cluster(self, other: "Placement") -> bool:
         """Whether `other` is of a different cluster, which this cluster must not merge into."""
         is_apart = self.members.keys().isdisjoint(other.members)
         return self.has_grown and other.born_ms != self.born_ms and is_apart

@@ -8,7 +8,7 @@ its own replica counts, and an ordinary move of partitions brings them to a chan
 from collections.abc import Mapping
 from typing import NamedTuple, TypeVar
 
-from dynamo.core.ids import prefixes_of
+from dynamo.core.ids import bucket_and_type_prefixes
 
 _T = TypeVar("_T")
 
@@ -44,7 +44,7 @@ class NVals(NamedTuple):
 
 def bucket_entry_of(table: Mapping[bytes, _T], key: bytes) -> _T | None:
     """Look up an encoded key or prefix: its bucket's entry, or else its bucket type's entry."""
-    bucket, bucket_type = prefixes_of(key)
+    bucket, bucket_type = bucket_and_type_prefixes(key)
     return table.get(bucket) or table.get(bucket_type)
 
 
@@ -64,7 +64,7 @@ def counts_during_resize(counts: Counts, n_vals: NVals) -> Counts:
     return {
         prefix: count
         for prefix, count in after.items()
-        if (of_type := prefixes_of(prefix)[1]) == prefix or after.get(of_type) != count
+        if (of_type := bucket_and_type_prefixes(prefix)[1]) == prefix or after.get(of_type) != count
     }
 
 

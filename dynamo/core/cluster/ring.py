@@ -110,7 +110,7 @@ class Route(Struct, frozen=True, gc=False):  # a Struct is cheap to create for e
     preference: PreferenceList
     epoch: int
 
-    def is_coordinator(self, node: NodeId) -> bool:
+    def can_coordinate(self, node: NodeId) -> bool:
         """Whether a node can coordinate a write from its own copy."""
         return (node, None) in self.slots and node not in self.preference.newcomers
 

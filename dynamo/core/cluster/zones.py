@@ -117,7 +117,7 @@ class SpreadRule:
         )
         self.zones = DomainCopies.distribute([*self._in_last_round.values()], self.machines.last)
 
-    def last_round_of(self, zone: str) -> tuple[int, int]:
+    def fullest_machine_bounds(self, zone: str) -> tuple[int, int]:
         """The fewest and the most machines in a zone that may hold `machines.most` replicas."""
         return self.zones.copy_bounds(self._in_last_round[zone])
 

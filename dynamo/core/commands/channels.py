@@ -51,7 +51,7 @@ class ClusterSubscriptions(Protocol):
         """The channels or patterns that have a subscriber."""
 
 
-def require_short_name(name: bytes) -> None:
+def require_channel_name_length(name: bytes) -> None:
     """Raise a `Failure` if the name of a channel or pattern is too long."""
     if len(name) > CHANNEL_BYTES_MAX:
         raise unsupported_error(f"a channel or pattern has at most {CHANNEL_BYTES_MAX} bytes")
@@ -59,7 +59,7 @@ def require_short_name(name: bytes) -> None:
 
 def require_publishable(channel: bytes, message: bytes) -> None:
     """Raise a `Failure` if no user may publish this."""
-    require_short_name(channel)
+    require_channel_name_length(channel)
     if len(message) > MESSAGE_BYTES_MAX:
         raise unsupported_error(
             f"a message has at most {MESSAGE_BYTES_MAX} bytes; store it, and publish its key"

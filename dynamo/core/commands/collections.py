@@ -6,11 +6,11 @@ from operator import itemgetter
 
 from dynamo.core.commands.command import (
     SYNTAX,
-    Caller,
+    CommandCaller,
     CommandPlan,
     Planner,
     Words,
-    fail_if_key_exists,
+    failing_if_exists_command,
     integer_reply,
     member_query_plan,
     parse_integer,
@@ -47,7 +47,7 @@ def named_members_command(
 ) -> Planner:
     """A command that reads one named member, or several if `many` is set."""
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         def render(selected: MemberQueryResult) -> Reply:
             found = dict(selected.members)
             return [show(found.get(name)) for name in names] if many else show(found.get(names[0]))
@@ -67,7 +67,7 @@ def _read_all_members(
     return lambda caller, words: member_query_plan(caller, words[1], InRange(kind), render)
 
 
-def count_members(kind: Kind) -> Planner:
+def count_members_command(kind: Kind) -> Planner:
     """HLEN key, SCARD and ZCARD."""
     return whole_key_read_command(kind, lambda root, _: len(root.children))
 
@@ -83,31 +83,31 @@ hstrlen = named_members_command(Kind.HASH, lambda field: len(_text(field) or b""
 hgetall = _read_all_members(Kind.HASH, lambda fields: {name: field.text for name, field in fields})
 hkeys = _read_all_members(Kind.HASH, lambda fields: [name for name, _ in fields])
 hvals = _read_all_members(Kind.HASH, lambda fields: [field.text for _, field in fields])
-hlen = count_members(Kind.HASH)
+hlen = count_members_command(Kind.HASH)
 
 sismember = named_members_command(Kind.SET, bool)
 smismember = named_members_command(Kind.SET, bool, many=True)
 smembers = _read_all_members(Kind.SET, lambda members: SetReply([name for name, _ in members]))
-scard = count_members(Kind.SET)
+scard = count_members_command(Kind.SET)
 
 
-def hset(caller: Caller, words: Words) -> CommandPlan:
+def hset(caller: CommandCaller, words: Words) -> CommandPlan:
     """HSET key field value [field value ...]."""
     return plan_on_key(caller, words[1], Assign(Kind.HASH, parse_pairs(words, 2)), integer_reply)
 
 
-def hmset(caller: Caller, words: Words) -> CommandPlan:
+def hmset(caller: CommandCaller, words: Words) -> CommandPlan:
     """HMSET key field value [field value ...]."""
     return plan_on_key(caller, words[1], Assign(Kind.HASH, parse_pairs(words, 2)), lambda _: OK)
 
 
-def hsetnx(caller: Caller, words: Words) -> CommandPlan:
+def hsetnx(caller: CommandCaller, words: Words) -> CommandPlan:
     """HSETNX key field value."""
     assign = Assign(Kind.HASH, parse_pairs(words, 2), only_if_missing=True)
     return plan_on_key(caller, words[1], assign, integer_reply)
 
 
-def hincrby(caller: Caller, words: Words) -> CommandPlan:
+def hincrby(caller: CommandCaller, words: Words) -> CommandPlan:
     """HINCRBY key field amount."""
     plan = plan_on_key(
         caller, words[1], AddInteger(Kind.HASH, parse_integer(words[3]), (words[2],)), integer_reply
@@ -121,12 +121,12 @@ def hincrby(caller: Caller, words: Words) -> CommandPlan:
     return CommandPlan(plan.steps, render)
 
 
-def sadd(caller: Caller, words: Words) -> CommandPlan:
+def sadd(caller: CommandCaller, words: Words) -> CommandPlan:
     """SADD key member [member ...]."""
     return plan_on_key(caller, words[1], Add(Kind.SET, tuple(words[2:])), integer_reply)
 
 
-def spop(caller: Caller, words: Words) -> CommandPlan:
+def spop(caller: CommandCaller, words: Words) -> CommandPlan:
     """SPOP key [count]."""
 
     def render(outcome: Outcome) -> Reply:
@@ -136,7 +136,7 @@ def spop(caller: Caller, words: Words) -> CommandPlan:
     return plan_on_key(caller, words[1], Pop(Kind.SET, parse_pop_count(words)), render)
 
 
-def remove_members(kind: Kind) -> Planner:
+def remove_members_command(kind: Kind) -> Planner:
     """HDEL key field [field ...], SREM and ZREM."""
     return lambda caller, words: plan_on_key(
         caller, words[1], Remove(kind, tuple(words[2:])), integer_reply
@@ -146,12 +146,12 @@ def remove_members(kind: Kind) -> Planner:
 def scan(kind: Kind) -> Planner:
     """HSCAN key cursor [MATCH pattern] [COUNT n], SSCAN and ZSCAN."""
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         cursor = parse_cursor(words[2])
         try:
             options = parse_scan_options(caller, words[3:], takes_type=False)
         except Failure as failure:
-            return fail_if_key_exists(kind, failure, [b"0", []])(caller, words)
+            return failing_if_exists_command(kind, failure, [b"0", []])(caller, words)
 
         def render(selected: MemberQueryResult) -> Reply:
             found = dict(selected.members)
@@ -173,10 +173,10 @@ def scan(kind: Kind) -> Planner:
     return plan
 
 
-def random_members(kind: Kind, option: bytes | None = None) -> Planner:
+def random_members_command(kind: Kind, option: bytes | None = None) -> Planner:
     """SRANDMEMBER key [count]; HRANDFIELD and ZRANDMEMBER, whose `option` adds the values."""
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         if option is None and len(words) > 3:
             raise Failure(SYNTAX)
         count = parse_integer(words[2]) if len(words) > 2 else 1
@@ -197,11 +197,11 @@ def random_members(kind: Kind, option: bytes | None = None) -> Planner:
     return plan
 
 
-def combine_sets(combine: Callable[[set[bytes], set[bytes]], set[bytes]]) -> Planner:
+def combine_sets_command(combine: Callable[[set[bytes], set[bytes]], set[bytes]]) -> Planner:
     """SUNION key [key ...], SINTER and SDIFF. Each key is read by itself."""
     query = InRange(Kind.SET)
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         def render(outcomes: Sequence[Outcome]) -> Reply:
             sets = []
             for outcome in outcomes:

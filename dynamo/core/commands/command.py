@@ -27,7 +27,7 @@ _REFUSALS: Final = {
 }
 
 
-class Caller(Protocol):
+class CommandCaller(Protocol):
     """Who sends a command: a client or a script."""
 
     @property
@@ -62,9 +62,9 @@ class CommandPlan(Struct, frozen=True):
 Words: TypeAlias = Sequence[bytes]
 """A command's name and its arguments."""
 
-Planner: TypeAlias = Callable[[Caller, Words], CommandPlan]
+Planner: TypeAlias = Callable[[CommandCaller, Words], CommandPlan]
 
-_Caller = TypeVar("_Caller", bound=Caller)
+_Caller = TypeVar("_Caller", bound=CommandCaller)
 
 
 class CommandSpec(Struct, Generic[_Caller], frozen=True):
@@ -111,7 +111,7 @@ def constant_plan(reply: Reply) -> CommandPlan:
 
 
 def plan_on_key(
-    caller: Caller, name: bytes, operation: Operation, render: Callable[[Outcome], Reply]
+    caller: CommandCaller, name: bytes, operation: Operation, render: Callable[[Outcome], Reply]
 ) -> CommandPlan:
     """The plan of one operation. If that is refused, the reply is Redis's error."""
 
@@ -123,7 +123,7 @@ def plan_on_key(
     return CommandPlan([(caller.key(name), operation)], rendered)
 
 
-def _count_decoding(caller: Caller, outcome: Outcome) -> None:
+def _count_decoding(caller: CommandCaller, outcome: Outcome) -> None:
     if isinstance(outcome, Result):
         caller.work_counter.steps += len(outcome.packed) // DECODED_BYTES_PER_STEP
 
@@ -136,7 +136,7 @@ def integer_reply(outcome: Outcome) -> Reply:
 def whole_key_read_command(kind: Kind, render: Callable[[ContentNode, Words], Reply]) -> Planner:
     """A read command that renders a whole key of this kind. A missing key reads as empty."""
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         def rendered(outcomes: Sequence[Outcome]) -> Reply:
             _count_decoding(caller, outcomes[0])
             found = outcomes[0].found
@@ -150,7 +150,10 @@ def whole_key_read_command(kind: Kind, render: Callable[[ContentNode, Words], Re
 
 
 def member_query_plan(
-    caller: Caller, name: bytes, query: MemberQuery, render: Callable[[MemberQueryResult], Reply]
+    caller: CommandCaller,
+    name: bytes,
+    query: MemberQuery,
+    render: Callable[[MemberQueryResult], Reply],
 ) -> CommandPlan:
     """The plan of a command that reads the members matching `query`. A missing key is empty."""
 
@@ -162,7 +165,7 @@ def member_query_plan(
 
 
 def selected_members(
-    caller: Caller, outcome: Outcome, query: MemberQuery
+    caller: CommandCaller, outcome: Outcome, query: MemberQuery
 ) -> MemberQueryResult | Failure:
     """The members that `query` selects from a read's outcome, or the error to reply with."""
     _count_decoding(caller, outcome)
@@ -183,7 +186,7 @@ def too_many_members_error() -> Failure:
     return unsupported_error(f"{TOO_MANY}; ask for a range, or use HSCAN, SSCAN or ZSCAN")
 
 
-def fail_if_key_exists(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:
+def failing_if_exists_command(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:
     """A command that replies `failure` only if its key exists, as Redis does for some arguments."""
     return whole_key_read_command(kind, lambda node, _: failure if node.exists else otherwise)
 

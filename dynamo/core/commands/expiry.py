@@ -3,7 +3,7 @@
 from typing import Final, Literal, NamedTuple
 
 from dynamo.core.commands.command import (
-    Caller,
+    CommandCaller,
     CommandPlan,
     Planner,
     Words,
@@ -31,13 +31,15 @@ class Expiry(NamedTuple):
     ttl_ms: int | None = None
 
 
-class TimeScale(NamedTuple):
+class ExpiryTimeFormat(NamedTuple):
     """How a command gives a time: in which unit, and whether relative to now or as Unix time."""
 
     unit_ms: int
     is_from_now: bool
 
-    def parse_expiry(self, caller: Caller, words: Words, time: bytes, *, least: int = 1) -> Expiry:
+    def parse_expiry(
+        self, caller: CommandCaller, words: Words, time: bytes, *, least: int = 1
+    ) -> Expiry:
         """Parse a command's `time` argument."""
         count = parse_integer(time)
         time_ms = count * self.unit_ms
@@ -47,16 +49,16 @@ class TimeScale(NamedTuple):
         return Expiry(max(at_ms, 0), time_ms if self.is_from_now else None)
 
 
-EX: Final = TimeScale(1000, is_from_now=True)
-PX: Final = TimeScale(1, is_from_now=True)
-EXAT: Final = TimeScale(1000, is_from_now=False)
-PXAT: Final = TimeScale(1, is_from_now=False)
+EX: Final = ExpiryTimeFormat(1000, is_from_now=True)
+PX: Final = ExpiryTimeFormat(1, is_from_now=True)
+EXAT: Final = ExpiryTimeFormat(1000, is_from_now=False)
+PXAT: Final = ExpiryTimeFormat(1, is_from_now=False)
 
 
-def expire(scale: TimeScale) -> Planner:
+def expire(scale: ExpiryTimeFormat) -> Planner:
     """EXPIRE key time [NX | XX | GT | LT], and its relatives."""
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         for word in words[3:]:
             if word.upper() not in _CONDITIONS:
                 raise Failure(f"ERR Unsupported option {quote_argument(word)}")
@@ -72,15 +74,15 @@ def expire(scale: TimeScale) -> Planner:
     return plan
 
 
-def persist(caller: Caller, words: Words) -> CommandPlan:
+def persist(caller: CommandCaller, words: Words) -> CommandPlan:
     """PERSIST key."""
     return plan_on_key(caller, words[1], Touch(None, ("expiring",)), integer_reply)
 
 
-def ttl(scale: TimeScale) -> Planner:
+def ttl(scale: ExpiryTimeFormat) -> Planner:
     """TTL key, and its relatives: -2 if it is missing, -1 if it never expires."""
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         def render(outcome: Outcome) -> Reply:
             found = outcome.found
             if found is None or found.expires_at_ms is None:
@@ -95,7 +97,7 @@ def ttl(scale: TimeScale) -> Planner:
     return plan
 
 
-def time(caller: Caller, _: Words) -> CommandPlan:
+def time(caller: CommandCaller, _: Words) -> CommandPlan:
     """TIME: the cluster's time, by which keys expire."""
     seconds, microseconds = divmod(caller.now_us(), 10**6)
     return constant_plan([b"%d" % seconds, b"%d" % microseconds])

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from dynamo.core.commands.command import Caller, CommandPlan, Words, plan_on_key
+from dynamo.core.commands.command import CommandCaller, CommandPlan, Words, plan_on_key
 from dynamo.core.commands.replies import Failure, Reply
 from dynamo.core.datatypes import float_texts
 from dynamo.core.datatypes.content import Kind
@@ -45,12 +45,12 @@ def _float(found: re.Match[bytes]) -> float:
         return -math.inf if found[0].startswith(b"-") else math.inf
 
 
-def incrbyfloat(caller: Caller, words: Words) -> CommandPlan:
+def incrbyfloat(caller: CommandCaller, words: Words) -> CommandPlan:
     """INCRBYFLOAT key amount."""
     return _plan_float_increment(caller, words[1], AddFloat(Kind.STRING, words[2]), _INVALID)
 
 
-def hincrbyfloat(caller: Caller, words: Words) -> CommandPlan:
+def hincrbyfloat(caller: CommandCaller, words: Words) -> CommandPlan:
     """HINCRBYFLOAT key field amount."""
     if not float_texts.is_float(words[3]):
         raise Failure(_INVALID)
@@ -61,7 +61,7 @@ def hincrbyfloat(caller: Caller, words: Words) -> CommandPlan:
 
 
 def _plan_float_increment(
-    caller: Caller, name: bytes, adding: AddFloat, no_float: str
+    caller: CommandCaller, name: bytes, adding: AddFloat, no_float: str
 ) -> CommandPlan:
     plan = plan_on_key(caller, name, adding, attrgetter("packed"))
 

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from dynamo.core.commands.command import (
     SYNTAX,
-    Caller,
+    CommandCaller,
     CommandPlan,
     Words,
     parse_integer,
@@ -33,19 +33,19 @@ class ScanOptions(NamedTuple):
     kind: str | None
 
 
-def delete(caller: Caller, words: Words) -> CommandPlan:
+def delete(caller: CommandCaller, words: Words) -> CommandPlan:
     """DEL key [key ...], and UNLINK."""
     steps = [(caller.key(name), Delete()) for name in words[1:]]
     return CommandPlan(steps, lambda outcomes: sum(one.number for one in outcomes))
 
 
-def exists(caller: Caller, words: Words) -> CommandPlan:
+def exists(caller: CommandCaller, words: Words) -> CommandPlan:
     """EXISTS key [key ...]."""
     steps = [(caller.key(name), READ_KEY) for name in words[1:]]
     return CommandPlan(steps, lambda outcomes: sum(one.found is not None for one in outcomes))
 
 
-def type_(caller: Caller, words: Words) -> CommandPlan:
+def type_(caller: CommandCaller, words: Words) -> CommandPlan:
     """TYPE key."""
 
     def render(outcome: Outcome) -> Reply:
@@ -55,7 +55,7 @@ def type_(caller: Caller, words: Words) -> CommandPlan:
     return plan_on_key(caller, words[1], READ_KEY, render)
 
 
-def memory_usage(caller: Caller, words: Words) -> CommandPlan:
+def memory_usage(caller: CommandCaller, words: Words) -> CommandPlan:
     """MEMORY USAGE key [SAMPLES count]: the bytes of its name and content, at one replica."""
     has_samples = (
         len(words) == 5 and words[3].upper() == b"SAMPLES" and parse_integer(words[4]) >= 0
@@ -82,7 +82,7 @@ def parse_cursor(word: bytes) -> int:
     return int(word or 0) % 2**64
 
 
-def parse_scan_options(caller: Caller, words: Words, *, takes_type: bool) -> ScanOptions:
+def parse_scan_options(caller: CommandCaller, words: Words, *, takes_type: bool) -> ScanOptions:
     """Parse the options after a cursor."""
     count, pattern, kind = 10, b"*", None
     for at in range(0, len(words), 2):

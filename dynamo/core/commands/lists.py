@@ -5,11 +5,11 @@ from typing import Final
 from dynamo.core.commands.command import (
     NOT_AN_INTEGER,
     SYNTAX,
-    Caller,
+    CommandCaller,
     CommandPlan,
     Planner,
     Words,
-    fail_if_key_exists,
+    failing_if_exists_command,
     integer_reply,
     member_query_plan,
     parse_integer,
@@ -44,7 +44,7 @@ _pop_none = whole_key_read_command(Kind.LIST, lambda root, _: [] if root.exists 
 def push(*, at_end: bool, only_if_present: bool = False) -> Planner:
     """LPUSH key element [element ...], and RPUSH, LPUSHX and RPUSHX."""
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         pushing = PushElements(tuple(words[2:]), at_end, "present" if only_if_present else None)
         return plan_on_key(caller, words[1], pushing, integer_reply)
 
@@ -54,7 +54,7 @@ def push(*, at_end: bool, only_if_present: bool = False) -> Planner:
 def pop(*, from_end: bool) -> Planner:
     """LPOP key [count], and RPOP."""
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         if len(words) > 3:
             raise wrong_arity_error(words[0].lower().decode())
         if not (count := parse_pop_count(words)):
@@ -69,16 +69,16 @@ def pop(*, from_end: bool) -> Planner:
     return plan
 
 
-def lrange(caller: Caller, words: Words) -> CommandPlan:
+def lrange(caller: CommandCaller, words: Words) -> CommandPlan:
     """LRANGE key start stop."""
     query = InRange(Kind.LIST, Ranks(parse_integer(words[2]), parse_integer(words[3])))
     return member_query_plan(caller, words[1], query, _texts)
 
 
-def lindex(caller: Caller, words: Words) -> CommandPlan:
+def lindex(caller: CommandCaller, words: Words) -> CommandPlan:
     """LINDEX key index."""
     if (index := parse_number(words[2])) is None:
-        return fail_if_key_exists(Kind.LIST, Failure(NOT_AN_INTEGER), None)(caller, words)
+        return failing_if_exists_command(Kind.LIST, Failure(NOT_AN_INTEGER), None)(caller, words)
     query = InRange(Kind.LIST, Ranks(index, index))
     return member_query_plan(
         caller, words[1], query, lambda selected: next(iter(_texts(selected)), None)
@@ -89,7 +89,7 @@ def _texts(selected: MemberQueryResult) -> list[bytes]:
     return [element.text for _, element in selected.members]
 
 
-def lpos(caller: Caller, words: Words) -> CommandPlan:
+def lpos(caller: CommandCaller, words: Words) -> CommandPlan:
     """LPOS key element [RANK rank] [COUNT count] [MAXLEN length]."""
     options = _lpos_options(words[3:])
     rank, count = options.get(b"RANK", 1), options.get(b"COUNT", 1)
@@ -120,10 +120,10 @@ def _lpos_options(words: Words) -> dict[bytes, int]:
     return options
 
 
-def lset(caller: Caller, words: Words) -> CommandPlan:
+def lset(caller: CommandCaller, words: Words) -> CommandPlan:
     """LSET key index element."""
     if (index := parse_number(words[2])) is None:
-        return fail_if_key_exists(Kind.LIST, Failure(NOT_AN_INTEGER), Failure(_NO_KEY))(
+        return failing_if_exists_command(Kind.LIST, Failure(NOT_AN_INTEGER), Failure(_NO_KEY))(
             caller, words
         )
 
@@ -135,7 +135,7 @@ def lset(caller: Caller, words: Words) -> CommandPlan:
     return plan_on_key(caller, words[1], SetElement(index, words[3]), render)
 
 
-def linsert(caller: Caller, words: Words) -> CommandPlan:
+def linsert(caller: CommandCaller, words: Words) -> CommandPlan:
     """LINSERT key BEFORE | AFTER pivot element."""
     if (side := words[2].upper()) not in (b"BEFORE", b"AFTER"):
         raise Failure(SYNTAX)
@@ -144,14 +144,14 @@ def linsert(caller: Caller, words: Words) -> CommandPlan:
     )
 
 
-def lrem(caller: Caller, words: Words) -> CommandPlan:
+def lrem(caller: CommandCaller, words: Words) -> CommandPlan:
     """LREM key count element."""
     return plan_on_key(
         caller, words[1], RemoveElements(words[3], parse_integer(words[2])), integer_reply
     )
 
 
-def ltrim(caller: Caller, words: Words) -> CommandPlan:
+def ltrim(caller: CommandCaller, words: Words) -> CommandPlan:
     """LTRIM key start stop."""
     keeping = KeepElements(Ranks(parse_integer(words[2]), parse_integer(words[3])))
     return plan_on_key(caller, words[1], keeping, lambda _: OK)

@@ -64,7 +64,7 @@ class GlobPattern:
         Raises:
             Failure: that would take too long.
         """
-        steps = sum(map(self.match_steps_max, names))
+        steps = sum(map(self.match_cost_max, names))
         self._work_counter.steps += len(names)
         if steps > AT_ONCE_STEPS_MAX:
             raise unsupported_error(
@@ -76,7 +76,7 @@ class GlobPattern:
 
     def matches_key(self, name: bytes) -> bool:
         """Whether a key matches. Keys are short enough to need no work limit."""
-        self._work_counter.steps += self.match_steps_max(name)
+        self._work_counter.steps += self.match_cost_max(name)
         return self._matches(name)
 
     @cached_property
@@ -98,7 +98,7 @@ class GlobPattern:
     def _comparisons(self) -> int:
         return max((part.comparisons for part in self._parts[1:-1]), default=0)
 
-    def match_steps_max(self, name: bytes) -> int:
+    def match_cost_max(self, name: bytes) -> int:
         """An upper bound on the `WorkCounter` cost of matching this name."""
         if len(name) < self._length_min:
             return 1

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeAlias
 from dynamo.core.commands import floats
 from dynamo.core.commands.command import (
     SYNTAX,
-    Caller,
+    CommandCaller,
     CommandPlan,
     CommandSpec,
     Words,
@@ -43,7 +43,7 @@ class PopRequest(NamedTuple):
     wait_s: float = 0.0
     missing: Reply = NO_ARRAY
 
-    def plan(self, caller: Caller, key: Key) -> CommandPlan:
+    def plan(self, caller: CommandCaller, key: Key) -> CommandPlan:
         """The plan that tries to pop from one key, without waiting."""
 
         def render(outcome: Outcome) -> Reply:
@@ -52,7 +52,7 @@ class PopRequest(NamedTuple):
         return plan_on_key(caller, key.key, self.operation, render)
 
 
-PopParser: TypeAlias = Callable[[Caller, Words], PopRequest]
+PopParser: TypeAlias = Callable[[CommandCaller, Words], PopRequest]
 
 
 def popped_items(outcome: Outcome, *, from_end: bool = False) -> list[list[Reply]]:
@@ -71,7 +71,7 @@ def _one(kind: Kind, *, from_end: bool) -> PopParser:
     def render(name: bytes, outcome: Outcome) -> Reply:
         return [name, *popped_items(outcome)[0]]
 
-    def parse(caller: Caller, words: Words) -> PopRequest:
+    def parse(caller: CommandCaller, words: Words) -> PopRequest:
         wait_s = _wait_s(words[-1])
         return PopRequest(_keys(caller, words[1:-1]), kind, Pop(kind, 1, from_end), render, wait_s)
 
@@ -84,7 +84,7 @@ def _many(kind: Kind, *, blocks: bool) -> PopParser:
     BLMPOP and BZMPOP have a timeout first.
     """
 
-    def parse(caller: Caller, words: Words) -> PopRequest:
+    def parse(caller: CommandCaller, words: Words) -> PopRequest:
         number, *rest = words[2 if blocks else 1 :]
         if (keys := _positive(number, "numkeys")) >= len(rest):
             raise Failure(SYNTAX)
@@ -110,7 +110,7 @@ def _move(*, has_ends: bool, blocks: bool) -> PopParser:
     BLMOVE and BRPOPLPUSH have a timeout last.
     """
 
-    def parse(caller: Caller, words: Words) -> PopRequest:
+    def parse(caller: CommandCaller, words: Words) -> PopRequest:
         ends = words[3:5] if has_ends else (b"RIGHT", b"LEFT")
         rotate = Rotate(*[_is_end(Kind.LIST, end) for end in ends])
         wait_s = _wait_s(words[-1]) if blocks else 0.0
@@ -127,7 +127,7 @@ def _move(*, has_ends: bool, blocks: bool) -> PopParser:
     return parse
 
 
-def _keys(caller: Caller, names: Words) -> list[Key]:
+def _keys(caller: CommandCaller, names: Words) -> list[Key]:
     if len(names) > KEYS_MAX:
         raise unsupported_error(f"a pop names at most {KEYS_MAX} keys")
     return [*map(caller.key, dict.fromkeys(names))]
@@ -156,7 +156,7 @@ def _wait_s(word: bytes) -> float:
     return wait_s or math.inf
 
 
-def _at_once(parse: PopParser, caller: Caller, words: Words) -> CommandPlan:
+def _at_once(parse: PopParser, caller: CommandCaller, words: Words) -> CommandPlan:
     """Plan a pop that never blocks, as Redis runs it inside a MULTI or a script."""
     request = parse(caller, words)
     if len(request.keys) > 1:
@@ -185,7 +185,7 @@ _NEEDS: Final = (Permission.GET, Permission.PUT)
 
 PARSERS: Final = {name: parse for name, _, parse, _, _ in _TABLE}
 ROWS: Final = tuple(
-    CommandSpec[Caller](
+    CommandSpec[CommandCaller](
         name, arity, _NEEDS, partial(_at_once, parse), keys=keys, key_count_at=count_at
     )
     for name, arity, parse, keys, count_at in _TABLE

@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, Protocol, TypeAlias
 
 from dynamo.core.commands.channels import ClusterSubscriptions, ScriptChannels
-from dynamo.core.commands.command import Caller, CommandSpec, Words
+from dynamo.core.commands.command import CommandCaller, CommandSpec, Words
 from dynamo.core.commands.replies import Failure, Reply, encode, quote_argument, unsupported_error
 from dynamo.core.commands.table import ON_KEYS
 from dynamo.core.datatypes.draft import Draft
@@ -41,7 +41,7 @@ from dynamo.core.datatypes.operations import (
     Result,
     Script,
     Touch,
-    has_one_winner,
+    allows_only_one_winner,
     is_list_push,
 )
 from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS
@@ -90,7 +90,7 @@ def sha_of(source: bytes) -> bytes:
     return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
 
 
-def require_script_count_within_limit(operations: Iterable[Operation]) -> None:
+def require_scripts_within_size(operations: Iterable[Operation]) -> None:
     """Raise `BadRequest` if an update's scripts are too large, counting EVALSHA's full source."""
     if sum(len(one.source) for one in operations if type(one) is Script) > _SOURCES_BYTES_MAX:
         raise BadRequest(f"a MULTI's scripts for one key have at most {_SOURCES_BYTES_MAX} bytes")
@@ -189,7 +189,7 @@ class _Caller:
             return failure.with_traceback(None)
         return plan.render([self._apply(operation, row.name) for _, operation in plan.steps])
 
-    def _require_grants(self, row: CommandSpec[Caller], words: Words) -> None:
+    def _require_grants(self, row: CommandSpec[CommandCaller], words: Words) -> None:
         for permission in row.required_permissions(words):
             if self._script.is_read_only and permission is not Permission.GET:
                 raise Failure("ERR Write commands are not allowed from read-only scripts.")
@@ -215,7 +215,9 @@ class _Caller:
             was_changed, draft.is_changed = draft.is_changed, False
             outcome = draft.apply(operation)
             self.has_announced |= is_list_push(operation)
-            self.has_decided |= draft.is_changed and (may_decide or has_one_winner(operation))
+            self.has_decided |= draft.is_changed and (
+                may_decide or allows_only_one_winner(operation)
+            )
             draft.is_changed |= was_changed
         draft.claims_texts = True
         return outcome
@@ -230,7 +232,7 @@ class _Caller:
                 *children_with_possible_claims(incarnation.root).values(),
             ):
                 if len(node.entries) > 1:
-                    own = [one for one in node.entries if draft.is_own_claim(one)]
+                    own = [one for one in node.entries if draft.is_claim_of_this_region(one)]
                     is_open = len(own) > 1 and not any(one.is_confirmed for one in own)
                     if is_open and max(one.time_ms for one in own) > lost_ms:
                         raise Failure(_CONTESTED)

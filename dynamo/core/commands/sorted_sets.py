@@ -6,7 +6,7 @@ from typing import Final, Literal, TypeAlias
 from dynamo.core.commands import collections, floats
 from dynamo.core.commands.command import (
     SYNTAX,
-    Caller,
+    CommandCaller,
     CommandPlan,
     Planner,
     Words,
@@ -37,12 +37,12 @@ def _score(member: ContentNode | None) -> float | None:
     return None if member is None else member.score
 
 
-zcard = collections.count_members(Kind.ZSET)
+zcard = collections.count_members_command(Kind.ZSET)
 zscore = collections.named_members_command(Kind.ZSET, _score)
 zmscore = collections.named_members_command(Kind.ZSET, _score, many=True)
 
 
-def zadd(caller: Caller, words: Words) -> CommandPlan:
+def zadd(caller: CommandCaller, words: Words) -> CommandPlan:
     """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...], and ZINCRBY."""
     start = next(
         (at for at in range(2, len(words)) if words[at].upper() not in _ZADD_OPTIONS), None
@@ -71,7 +71,7 @@ def zadd(caller: Caller, words: Words) -> CommandPlan:
     return plan_on_key(caller, words[1], adding, new_score if increments else integer_reply)
 
 
-def zremrangebyrank(caller: Caller, words: Words) -> CommandPlan:
+def zremrangebyrank(caller: CommandCaller, words: Words) -> CommandPlan:
     """ZREMRANGEBYRANK key start stop."""
     return plan_on_key(
         caller,
@@ -81,7 +81,7 @@ def zremrangebyrank(caller: Caller, words: Words) -> CommandPlan:
     )
 
 
-def zremrangebyscore(caller: Caller, words: Words) -> CommandPlan:
+def zremrangebyscore(caller: CommandCaller, words: Words) -> CommandPlan:
     """ZREMRANGEBYSCORE key min max."""
     return plan_on_key(
         caller, words[1], Trim(floats.parse_score_range(words[2], words[3])), integer_reply
@@ -91,7 +91,7 @@ def zremrangebyscore(caller: Caller, words: Words) -> CommandPlan:
 def zpop(*, takes_highest: bool) -> Planner:
     """ZPOPMIN key [count], and ZPOPMAX."""
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         def render(outcome: Outcome) -> Reply:
             ranking = [] if (found := outcome.found) is None else found.root.members_by_score
             if len(words) == 2:  # without a count, the reply is flat even in RESP3
@@ -121,7 +121,7 @@ def zrank(*, is_reversed: bool) -> Planner:
 def zcount(by: _By) -> Planner:
     """ZCOUNT key min max, and ZLEXCOUNT."""
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         query = InRange(Kind.ZSET, _span(by, words[2], words[3]), count=0)
         return member_query_plan(caller, words[1], query, lambda selected: selected.number)
 
@@ -134,7 +134,7 @@ def zrange(by: _By | None = None, *, is_reversed: bool | None = None) -> Planner
     Its older forms, such as ZREVRANGEBYSCORE, have the first two options in their names.
     """
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         its_by, reverses, shows_scores, offset, count = by, is_reversed, False, 0, -1
         rest = list(reversed(words[4:]))
         while rest:

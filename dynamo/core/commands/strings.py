@@ -5,18 +5,18 @@ from typing import Final, Literal
 
 from dynamo.core.commands.command import (
     SYNTAX,
-    Caller,
+    CommandCaller,
     CommandPlan,
     Planner,
     Words,
-    fail_if_key_exists,
+    failing_if_exists_command,
     integer_reply,
     parse_integer,
     parse_pairs,
     plan_on_key,
     whole_key_read_command,
 )
-from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT, Expiry, TimeScale
+from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT, Expiry, ExpiryTimeFormat
 from dynamo.core.commands.replies import OK, Failure, Reply, unsupported_error
 from dynamo.core.datatypes.content import NUMBERS, ContentNode, Kind
 from dynamo.core.datatypes.operations import (
@@ -46,7 +46,7 @@ get = whole_key_read_command(Kind.STRING, lambda string, _: string.text if strin
 strlen = whole_key_read_command(Kind.STRING, lambda string, _: len(string.text))
 
 
-def set_(caller: Caller, words: Words) -> CommandPlan:
+def set_(caller: CommandCaller, words: Words) -> CommandPlan:
     """SET key value [NX | XX | IFEQ old] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]."""
     chosen, given = _options(words[3:], _SET_OPTIONS)
     at_ms, ttl_ms = _expiry(caller, words, chosen, given.get("expiry"))
@@ -62,10 +62,10 @@ def set_(caller: Caller, words: Words) -> CommandPlan:
     return plan_on_key(caller, words[1], operation, _text_of if setting.returns_old else _ok_if_set)
 
 
-def setex(scale: TimeScale) -> Planner:
+def setex(scale: ExpiryTimeFormat) -> Planner:
     """SETEX key time value, and PSETEX."""
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         at_ms, ttl_ms = scale.parse_expiry(caller, words, words[2])
         setting = SetText(words[3], expires_at_ms=at_ms, ttl_ms=ttl_ms)
         return plan_on_key(caller, words[1], setting, _ok_if_set)
@@ -73,22 +73,22 @@ def setex(scale: TimeScale) -> Planner:
     return plan
 
 
-def setnx(caller: Caller, words: Words) -> CommandPlan:
+def setnx(caller: CommandCaller, words: Words) -> CommandPlan:
     """SETNX key value."""
     return plan_on_key(caller, words[1], SetText(words[2], only_if="missing"), integer_reply)
 
 
-def getset(caller: Caller, words: Words) -> CommandPlan:
+def getset(caller: CommandCaller, words: Words) -> CommandPlan:
     """GETSET key value."""
     return plan_on_key(caller, words[1], SetText(words[2], returns_old=True), _text_of)
 
 
-def getdel(caller: Caller, words: Words) -> CommandPlan:
+def getdel(caller: CommandCaller, words: Words) -> CommandPlan:
     """GETDEL key."""
     return plan_on_key(caller, words[1], GetAndDelete(), _text_of)
 
 
-def getex(caller: Caller, words: Words) -> CommandPlan:
+def getex(caller: CommandCaller, words: Words) -> CommandPlan:
     """GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]."""
     chosen, given = _options(words[2:], _GETEX_OPTIONS)
     if not chosen:
@@ -96,29 +96,29 @@ def getex(caller: Caller, words: Words) -> CommandPlan:
     try:
         at_ms, ttl_ms = _expiry(caller, words, chosen, given.get("expiry"))
     except Failure as failure:
-        return fail_if_key_exists(Kind.STRING, failure, None)(caller, words)
+        return failing_if_exists_command(Kind.STRING, failure, None)(caller, words)
     touch = Touch(at_ms, ("expiring",) if at_ms is None else (), returns_old=True, ttl_ms=ttl_ms)
     return plan_on_key(caller, words[1], touch, _text_of)
 
 
-def append(caller: Caller, words: Words) -> CommandPlan:
+def append(caller: CommandCaller, words: Words) -> CommandPlan:
     """APPEND key value."""
     return plan_on_key(caller, words[1], Append(words[2]), integer_reply)
 
 
-def mget(caller: Caller, words: Words) -> CommandPlan:
+def mget(caller: CommandCaller, words: Words) -> CommandPlan:
     """MGET key [key ...]. A key of another kind counts as missing."""
     steps = [(caller.key(name), READ_KEY) for name in words[1:]]
     return CommandPlan(steps, lambda outcomes: list(map(_text_of, outcomes)))
 
 
-def mset(caller: Caller, words: Words) -> CommandPlan:
+def mset(caller: CommandCaller, words: Words) -> CommandPlan:
     """MSET key value [key value ...]."""
     steps = [(caller.key(name), SetText(text)) for name, text in parse_pairs(words, 1).items()]
     return CommandPlan(steps, lambda _: OK)
 
 
-def msetnx(caller: Caller, words: Words) -> CommandPlan:
+def msetnx(caller: CommandCaller, words: Words) -> CommandPlan:
     """MSETNX key value."""
     (name, text), *others = parse_pairs(words, 1).items()
     if others:
@@ -128,7 +128,7 @@ def msetnx(caller: Caller, words: Words) -> CommandPlan:
     return plan_on_key(caller, name, SetText(text, only_if="missing"), integer_reply)
 
 
-def getrange(caller: Caller, words: Words) -> CommandPlan:
+def getrange(caller: CommandCaller, words: Words) -> CommandPlan:
     """GETRANGE key start end."""
     start, end = parse_integer(words[2]), parse_integer(words[3])
 
@@ -143,7 +143,7 @@ def getrange(caller: Caller, words: Words) -> CommandPlan:
 def increment(sign: int) -> Planner:
     """INCR key, and INCRBY key amount; with the sign -1, DECR and DECRBY."""
 
-    def plan(caller: Caller, words: Words) -> CommandPlan:
+    def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         by = sign * (parse_integer(words[2]) if len(words) > 2 else 1)
         if by not in NUMBERS:
             raise Failure("ERR decrement would overflow")
@@ -171,7 +171,7 @@ def _options(
 
 
 def _expiry(
-    caller: Caller, words: Words, chosen: Mapping[str, bytes], time: bytes | None
+    caller: CommandCaller, words: Words, chosen: Mapping[str, bytes], time: bytes | None
 ) -> Expiry:
     return Expiry() if time is None else _SCALES[chosen["expiry"]].parse_expiry(caller, words, time)
 

@@ -13,7 +13,7 @@ from dynamo.core.commands import (
     sorted_sets,
     strings,
 )
-from dynamo.core.commands.command import Caller, CommandSpec
+from dynamo.core.commands.command import CommandCaller, CommandSpec
 from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.users.permissions import Permission
@@ -22,7 +22,7 @@ _GET: Final = (Permission.GET,)
 _PUT: Final = (Permission.PUT,)
 _DELETE: Final = (Permission.DELETE,)
 
-ON_KEYS: Final[tuple[CommandSpec[Caller], ...]] = (
+ON_KEYS: Final[tuple[CommandSpec[CommandCaller], ...]] = (
     CommandSpec("time", 1, (), expiry.time),
     # strings and counters
     CommandSpec("get", 2, _GET, strings.get),
@@ -64,7 +64,7 @@ ON_KEYS: Final[tuple[CommandSpec[Caller], ...]] = (
     CommandSpec("hsetnx", 4, _PUT, collections.hsetnx),
     CommandSpec("hincrby", 4, _GET + _PUT, collections.hincrby),
     CommandSpec("hincrbyfloat", 4, _GET + _PUT, floats.hincrbyfloat),
-    CommandSpec("hdel", -3, _PUT, collections.remove_members(Kind.HASH)),
+    CommandSpec("hdel", -3, _PUT, collections.remove_members_command(Kind.HASH)),
     CommandSpec("hget", 3, _GET, collections.hget),
     CommandSpec("hmget", -3, _GET, collections.hmget),
     CommandSpec("hgetall", 2, _GET, collections.hgetall),
@@ -74,24 +74,26 @@ ON_KEYS: Final[tuple[CommandSpec[Caller], ...]] = (
     CommandSpec("hkeys", 2, _GET, collections.hkeys),
     CommandSpec("hvals", 2, _GET, collections.hvals),
     CommandSpec("hscan", -3, _GET, collections.scan(Kind.HASH)),
-    CommandSpec("hrandfield", -2, _GET, collections.random_members(Kind.HASH, b"WITHVALUES")),
+    CommandSpec(
+        "hrandfield", -2, _GET, collections.random_members_command(Kind.HASH, b"WITHVALUES")
+    ),
     # sets
     CommandSpec("sadd", -3, _PUT, collections.sadd),
-    CommandSpec("srem", -3, _PUT, collections.remove_members(Kind.SET)),
+    CommandSpec("srem", -3, _PUT, collections.remove_members_command(Kind.SET)),
     CommandSpec("smembers", 2, _GET, collections.smembers),
     CommandSpec("sismember", 3, _GET, collections.sismember),
     CommandSpec("smismember", -3, _GET, collections.smismember),
     CommandSpec("scard", 2, _GET, collections.scard),
     CommandSpec("sscan", -3, _GET, collections.scan(Kind.SET)),
     CommandSpec("spop", -2, _GET + _PUT, collections.spop),
-    CommandSpec("srandmember", -2, _GET, collections.random_members(Kind.SET)),
-    CommandSpec("sunion", -2, _GET, collections.combine_sets(ior), keys=(1, -1, 1)),
-    CommandSpec("sinter", -2, _GET, collections.combine_sets(iand), keys=(1, -1, 1)),
-    CommandSpec("sdiff", -2, _GET, collections.combine_sets(isub), keys=(1, -1, 1)),
+    CommandSpec("srandmember", -2, _GET, collections.random_members_command(Kind.SET)),
+    CommandSpec("sunion", -2, _GET, collections.combine_sets_command(ior), keys=(1, -1, 1)),
+    CommandSpec("sinter", -2, _GET, collections.combine_sets_command(iand), keys=(1, -1, 1)),
+    CommandSpec("sdiff", -2, _GET, collections.combine_sets_command(isub), keys=(1, -1, 1)),
     # sorted sets
     CommandSpec("zadd", -4, _PUT, sorted_sets.zadd, reads_with=({b"INCR"}, 2)),
     CommandSpec("zincrby", 4, _GET + _PUT, sorted_sets.zadd),
-    CommandSpec("zrem", -3, _PUT, collections.remove_members(Kind.ZSET)),
+    CommandSpec("zrem", -3, _PUT, collections.remove_members_command(Kind.ZSET)),
     CommandSpec("zremrangebyrank", 4, _PUT, sorted_sets.zremrangebyrank),
     CommandSpec("zremrangebyscore", 4, _PUT, sorted_sets.zremrangebyscore),
     CommandSpec("zpopmin", -2, _GET + _PUT, sorted_sets.zpop(takes_highest=False)),
@@ -109,7 +111,9 @@ ON_KEYS: Final[tuple[CommandSpec[Caller], ...]] = (
     CommandSpec("zrevrangebyscore", -4, _GET, sorted_sets.zrange("score", is_reversed=True)),
     CommandSpec("zrangebylex", -4, _GET, sorted_sets.zrange("name", is_reversed=False)),
     CommandSpec("zrevrangebylex", -4, _GET, sorted_sets.zrange("name", is_reversed=True)),
-    CommandSpec("zrandmember", -2, _GET, collections.random_members(Kind.ZSET, b"WITHSCORES")),
+    CommandSpec(
+        "zrandmember", -2, _GET, collections.random_members_command(Kind.ZSET, b"WITHSCORES")
+    ),
     CommandSpec("zscan", -3, _GET, collections.scan(Kind.ZSET)),
     # lists
     CommandSpec("lpush", -3, _PUT, lists.push(at_end=False)),
@@ -122,7 +126,7 @@ ON_KEYS: Final[tuple[CommandSpec[Caller], ...]] = (
     CommandSpec("lset", 4, _PUT, lists.lset),
     CommandSpec("lrem", 4, _PUT, lists.lrem),
     CommandSpec("ltrim", 4, _PUT, lists.ltrim),
-    CommandSpec("llen", 2, _GET, collections.count_members(Kind.LIST)),
+    CommandSpec("llen", 2, _GET, collections.count_members_command(Kind.LIST)),
     CommandSpec("lindex", 3, _GET, lists.lindex),
     CommandSpec("lrange", 4, _GET, lists.lrange),
     CommandSpec("lpos", -3, _GET, lists.lpos),

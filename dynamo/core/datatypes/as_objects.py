@@ -10,7 +10,7 @@ from dynamo.core.datatypes.content import Content, Kind, Shown
 from dynamo.core.datatypes.join import join
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.operations import ReadResult
-from dynamo.core.datatypes.versions import to_version
+from dynamo.core.datatypes.versions import decode_version
 from dynamo.core.expiry import expiry_times
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.values import Value
@@ -38,7 +38,7 @@ def joined_values(
     if all(value.deleted for _, value in typed):
         return values, None
     if seen is None:
-        content = join([to_version(value) for _, value in typed], now_ms)
+        content = join([decode_version(value) for _, value in typed], now_ms)
     elif (content := seen.found) and (content.kind is Kind.OBJECT or content.expiry_ms <= now_ms):
         content = None
     if len(typed) == 1 and (content is None or content.expires_at_ms == typed[0][1].expires_at_ms):

@@ -1,8 +1,8 @@
 """Applies operations that name many members of a large collection, in work that can pause.
 
 What such an operation does to a member depends only on that member. So it is split into one
-operation per member, and a `Rewrite` applies those. Consecutive operations of a pipeline or MULTI
-share one rewrite.
+operation per member, and a `CollectionRewrite` applies those. Consecutive operations of a pipeline
+or MULTI share one rewrite.
 """
 
 from collections.abc import Iterator, Sequence
@@ -21,23 +21,23 @@ from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.members.chunked import (
     ChunkedMembers,
-    are_valid_member_names,
     as_chunked,
     is_chunked,
+    is_named_count_within_limit,
 )
 from dynamo.core.datatypes.members.forms import CHUNKED_KINDS
-from dynamo.core.datatypes.members.rewrite import Rewrite, run_rewrite
+from dynamo.core.datatypes.members.rewrite import CollectionRewrite, run_rewrite
 from dynamo.core.datatypes.operations import Operation, Result
 from dynamo.core.datatypes.versions import pack
 
 AT_ONCE_MAX: Final = 24
-"""The most members that an update changes directly; more take a `Rewrite`, which can pause.
+"""The most members that an update changes directly; more take a rewrite, which can pause.
 
 Each direct change makes new chunks from the leaf up to the root.
 """
 
 PLAIN_AT_ONCE_MAX: Final = 400
-"""The most members that one operation adds to an unchunked key without a `Rewrite`."""
+"""The most members that one operation adds to an unchunked key without a `CollectionRewrite`."""
 
 _BY_NAME: Final = op.Add, op.AddScores, op.Assign, op.Remove
 _USUAL_MEMBERS_MAX: Final = 1000
@@ -71,7 +71,7 @@ def may_be_bulk(draft: Draft, update: op.Update) -> bool:
     )
 
 
-def extra_time_s(operations: Sequence[Operation]) -> float:
+def extra_timeout_s(operations: Sequence[Operation]) -> float:
     """The extra timeout for an update that names many members, or pops many from a set.
 
     List pushes get no extra time: they are quick, and a client that gives up would repeat them.
@@ -150,7 +150,7 @@ def _is_bulk(draft: Draft, kind: Kind, operations: Sequence[Operation], *, remov
         return False
     if content is not None and content.kind is not kind:
         return False
-    if not are_valid_member_names(sum(counts), len(content.root.children) if content else 0):
+    if not is_named_count_within_limit(sum(counts), len(content.root.children) if content else 0):
         return False
     if kind is Kind.LIST:  # pushed elements are adjacent, so they touch few chunks
         return (
@@ -172,7 +172,7 @@ def _applied(
         return _rewrite(draft, kind, operations, update, workspace)
     pushes = cast(Sequence[op.PushElements], operations)
     texts = [text for push in pushes for text in push.texts]
-    length, named = draft.map_positions(texts, at_end=pushes[0].at_end)
+    length, named = draft.positions_for_push(texts, at_end=pushes[0].at_end)
     _rewrite(draft, kind, [op.Assign(kind, named)], update, workspace)
     return [Result(length + count) for count in accumulate(map(_count, pushes))]
 
@@ -207,7 +207,7 @@ def _rewrite(
     if earlier and earlier.is_done and isinstance(done := earlier.notes, _MemberParts):
         parts = replace(done, results=done.results.copy(), changed=done.changed.copy())
     keys, rule = parts.split(operations, base), partial(parts.apply, copy(draft), base)
-    rewrite = Rewrite(key, rule, [base], base, keys, None)
+    rewrite = CollectionRewrite(key, rule, [base], base, keys, None)
     members = run_rewrite(rewrite, key, notes=parts, may_pause=workspace.pauses_commands)
     if parts.changed:
         members.grown = max(parts.grown, getattr(children, "grown", b""), key=len)

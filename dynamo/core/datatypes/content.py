@@ -244,7 +244,9 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
                 )
             case Kind.HASH | Kind.MAP:
                 return {
-                    name: self.children[name].visible_value(field_kind(name, kind) or Kind.STRING)
+                    name: self.children[name].visible_value(
+                        map_field_kind(name, kind) or Kind.STRING
+                    )
                     for name in sorted(self.children)
                 }
         return self.text
@@ -290,7 +292,7 @@ class Content(Struct, array_like=True, gc=False):
         return self.root.visible_value(self.kind)
 
 
-def field_kind(name: bytes, parent: Kind = Kind.MAP) -> Kind | None:
+def map_field_kind(name: bytes, parent: Kind = Kind.MAP) -> Kind | None:
     """The kind given by the suffix of a map field's name; None if there is no such suffix."""
     stem, _, suffix = name.rpartition(b"_")
     return FIELD_KINDS.get(suffix) if stem and parent is Kind.MAP else None

@@ -54,7 +54,7 @@ from dynamo.core.datatypes.operations import (
     SetText,
     Touch,
     Trim,
-    feature_needing_order,
+    feature_needing_ordered_db,
     pack_selected_members,
 )
 from dynamo.core.datatypes.versions import deep_copy_of, pack, pack_content, unpack_content
@@ -97,7 +97,9 @@ class Draft(ListEditor):
 
     def apply(self, operation: Operation) -> Result:
         """Apply one operation. Raises `BadRequest` if it is valid only in an ordered update."""
-        if not self.update_context.is_ordered and (feature := feature_needing_order(operation)):
+        if not self.update_context.is_ordered and (
+            feature := feature_needing_ordered_db(operation)
+        ):
             raise BadRequest(
                 f"{feature} {NEEDS_ORDER}, since replicas cannot merge it; use another database"
             )
@@ -340,7 +342,9 @@ class Draft(ListEditor):
             incarnation.root if name is None else incarnation.root.children.get(name, ContentNode())
         )
         rivals = [
-            one for one in node.entries if is_unconfirmed_claim(one) and self.is_own_claim(one)
+            one
+            for one in node.entries
+            if is_unconfirmed_claim(one) and self.is_claim_of_this_region(one)
         ]
         node.entries = tuple(one for one in node.entries if one not in rivals)
         if incarnation.expiry_ms <= winner.created_ms:
@@ -351,6 +355,6 @@ class Draft(ListEditor):
         if name is not None and not node.exists:
             incarnation.root.children.pop(name, None)
 
-    def is_own_claim(self, entry: Entry) -> TypeGuard[Claim]:
+    def is_claim_of_this_region(self, entry: Entry) -> TypeGuard[Claim]:
         """Whether an entry is a conditional write that was made in this region."""
         return type(entry) is Claim and not self.update_context.is_remote(entry.actor)

@@ -77,7 +77,7 @@ class ContentEditor:
         """Start editing `content` and the `expired` incarnations, which are changed in place.
 
         `context` is the client's causal context. `ending` gives the entries that expire before the
-        key does (`ContentOverlay.dots_expiring_before`).
+        key does (`ContentOverlay.dots_expiring_before_key`).
         """
         self.content = content
         self.expired = expired
@@ -278,7 +278,7 @@ class ContentEditor:
         for incarnation in self.expired:
             if incarnation.kind is kind:
                 removed = subtract_entries(before, root)
-                incarnation.root.children = large.reduce_children(
+                incarnation.root.children = large.subtract_children(
                     incarnation.root, removed, _nothing_left
                 )
         self._remove(Remove(kind, ()))  # drops the incarnations that are empty now

@@ -38,7 +38,7 @@ from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.merging.deletes import without_cancelled_versions
 from dynamo.core.datatypes.merging.incarnations import IncarnationJoiner
 from dynamo.core.datatypes.merging.overlay import combine_incarnations, visible_incarnations
-from dynamo.core.datatypes.versions import Version, first_expiry_ms, to_version
+from dynamo.core.datatypes.versions import DatatypeVersion, decode_version, first_expiry_ms
 from dynamo.core.encoding.codec import decode_value
 from dynamo.core.expiry import expiry_times
 from dynamo.core.values import Value
@@ -67,13 +67,15 @@ def holds_datatype(state: Siblings) -> bool:
     return any(value.datatype_state and not value.deleted for value in values_of(state))
 
 
-def versions_of(values: Sequence[Value], workspace: ChunkWorkspace | None = None) -> list[Version]:
+def datatype_versions_of(
+    values: Sequence[Value], workspace: ChunkWorkspace | None = None
+) -> list[DatatypeVersion]:
     """Decode the siblings that belong to a data type, and skip plain objects.
 
     Raises:
         CodecError: a sibling is malformed.
     """
-    return [to_version(value, workspace) for value in values if value.datatype_state]
+    return [decode_version(value, workspace) for value in values if value.datatype_state]
 
 
 def content_of(
@@ -86,7 +88,9 @@ def content_of(
     Raises:
         CodecError: a value is malformed.
     """
-    return join(versions_of(values, workspace), now_ms) or plain_object_placeholder(values, now_ms)
+    return join(datatype_versions_of(values, workspace), now_ms) or plain_object_placeholder(
+        values, now_ms
+    )
 
 
 def content_now(
@@ -94,7 +98,10 @@ def content_now(
 ) -> Content | None:
     """`content_of` at the current time, with a fast path for a key that needs no join."""
     if len(values) == 1 and values[0].datatype_state:
-        incarnations, at_ms = to_version(values[0], workspace).incarnations, values[0].expires_at_ms
+        incarnations, at_ms = (
+            decode_version(values[0], workspace).incarnations,
+            values[0].expires_at_ms,
+        )
         if len(incarnations) == 1 and (at_ms is None or cluster_ms() < at_ms):
             return incarnations[0]
     return content_of(values, expiry_check_time_ms(values, cluster_ms), workspace)
@@ -113,14 +120,14 @@ def plain_object_placeholder(values: Sequence[Value], now_ms: int) -> Content | 
     return Content(Kind.OBJECT, ContentNode(), 0, None if None in ends else max(filter(None, ends)))
 
 
-def join(versions: Sequence[Version], now_ms: int) -> Content | None:
+def join(versions: Sequence[DatatypeVersion], now_ms: int) -> Content | None:
     """Merge concurrent versions into the content visible at `now_ms`; None if nothing is left."""
     return combine_incarnations(
         visible_incarnations(incarnations_of(versions, now_ms), now_ms, now_ms)
     )
 
 
-def incarnations_of(versions: Sequence[Version], now_ms: int) -> list[Content]:
+def incarnations_of(versions: Sequence[DatatypeVersion], now_ms: int) -> list[Content]:
     """Join the versions into the key's incarnations (lifetimes), expired or not, sorted by expiry.
 
     `now_ms` matters only if all versions were written at feature level 2.
@@ -130,7 +137,7 @@ def incarnations_of(versions: Sequence[Version], now_ms: int) -> list[Content]:
     if all(version.level < 3 for version in versions):
         return (
             [incarnation]
-            if (incarnation := IncarnationJoiner(versions).as_at_level_2(now_ms))
+            if (incarnation := IncarnationJoiner(versions).join_by_level_2_rules(now_ms))
             else []
         )
     return IncarnationJoiner(without_cancelled_versions(versions)).joined_incarnations()

@@ -76,10 +76,10 @@ class ListEditor(ContentEditor):
         return Result()
 
     def _push(self, texts: Sequence[bytes], *, at_end: bool) -> int:
-        length, named = self.map_positions(texts, at_end=at_end)
+        length, named = self.positions_for_push(texts, at_end=at_end)
         return length + self._store(named)
 
-    def map_positions(
+    def positions_for_push(
         self, texts: Sequence[bytes], *, at_end: bool
     ) -> tuple[int, dict[bytes, bytes]]:
         """The list's current length, and a map from new position to text for a push of `texts`."""
@@ -93,7 +93,7 @@ class ListEditor(ContentEditor):
 
     def _end_name(self, root: ContentNode, *, at_end: bool) -> bytes:
         if type(children := root.children) is ChunkedMembers:
-            return children.end_element_name(at_end=at_end)
+            return children.first_or_last_element_name(at_end=at_end)
         self.ranked += len(children)
         return max(children) if at_end else min(children)
 

@@ -541,12 +541,12 @@ def pack_selected_members(outline: Content, selected: MemberQueryResult) -> byte
     return pack([(pack_content(outline), selected)])
 
 
-def is_consistent(operation: ObjectOperation) -> bool:
+def is_on_consistent_bucket(operation: ObjectOperation) -> bool:
     """Whether the operation is on an object of a consistent bucket."""
     return type(operation) is not ReplaceObject or operation.is_ordered
 
 
-def touch_from_now(expires_at_ms: int | None, now_ms: int) -> Touch:
+def touch_with_remaining_ttl(expires_at_ms: int | None, now_ms: int) -> Touch:
     """A `Touch` with the TTL that remains from `now_ms` until `expires_at_ms`."""
     ttl_ms = None if expires_at_ms is None else max(expires_at_ms - now_ms, 1)
     return Touch(expires_at_ms, ttl_ms=ttl_ms)
@@ -595,7 +595,7 @@ NEVER_DELETING: Final = frozenset({AddInteger, Assign, Add, AddScores, PushEleme
 """The common operation types that can never delete their key."""
 
 
-def has_one_winner(operation: Operation) -> bool:
+def allows_only_one_winner(operation: Operation) -> bool:
     """Whether at most one of several concurrent clients may be told that this succeeded."""
     match operation:
         case SetText(only_if="missing") | GetAndDelete() | Assign(only_if_missing=True) | Script():
@@ -636,10 +636,10 @@ def is_claim(operation: Operation, level: int) -> bool:
     """
     if type(operation) is Script:
         return level < 4 and not operation.is_read_only
-    return has_one_winner(operation)
+    return allows_only_one_winner(operation)
 
 
-def feature_needing_order(operation: Operation) -> str | None:
+def feature_needing_ordered_db(operation: Operation) -> str | None:
     """The feature's name for error messages, if the operation needs an ordered update; else None.
 
     Ordered (linearizable) updates need feature level 4.
@@ -656,7 +656,7 @@ def feature_needing_order(operation: Operation) -> str | None:
     return None
 
 
-def feature_of_level_3(operation: Operation) -> str | None:
+def feature_needing_level_3(operation: Operation) -> str | None:
     """The feature's name for error messages, if the operation needs feature level 3; else None."""
     match operation:
         case Pop(kind=Kind.SET):

@@ -27,10 +27,10 @@ from dynamo.core.datatypes.content import Content, Ending, Kind
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.join import (
     content_of,
+    datatype_versions_of,
     incarnations_of,
     plain_object_placeholder,
     values_of,
-    versions_of,
 )
 from dynamo.core.datatypes.members import forms
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, is_chunked
@@ -46,17 +46,17 @@ from dynamo.core.datatypes.operations import (
     Result,
     Script,
     Update,
-    feature_of_level_3,
-    has_one_winner,
+    allows_only_one_winner,
+    feature_needing_level_3,
 )
 from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.versions import (
     INCARNATIONS_MAX,
-    Version,
+    DatatypeVersion,
+    encode_version,
     first_expiry_ms,
     pack,
     resets_of,
-    to_value,
 )
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -221,7 +221,7 @@ def state_after_update(
     has_won = False
     if update.confirms and not update_context.is_ordered:
         for operation, result in zip(update.operations, results, strict=True):
-            has_won = has_won or (result.number > 0 and has_one_winner(operation))
+            has_won = has_won or (result.number > 0 and allows_only_one_winner(operation))
     return UpdateOutcome(after, results, has_won, confirm, due_ms, is_changed, is_stamped)
 
 
@@ -233,7 +233,7 @@ class _StateBefore:
             operation needs a higher feature level.
         content: the visible content; the update changes it in place.
         ending: finds the entries that expire before the key
-            (`ContentOverlay.dots_expiring_before`).
+            (`ContentOverlay.dots_expiring_before_key`).
         expired: the stored incarnations (lifetimes of the key) that are not visible.
         named: the client's context, if the update is a delete under delete-wins.
     """
@@ -248,10 +248,10 @@ class _StateBefore:
         self, values: Sequence[Value], update: Update, update_context: UpdateContext
     ) -> None:
         self._values = values
-        self._versions = versions = versions_of(values, update_context.workspace)
+        self._versions = versions = datatype_versions_of(values, update_context.workspace)
         # Another writer may have learned of a higher feature level before this node.
         level = max([update_context.encoding, *[one.level for one in versions]])
-        if level < 3 and any(map(feature_of_level_3, update.operations)):
+        if level < 3 and any(map(feature_needing_level_3, update.operations)):
             level = 3  # the node that accepted the request has seen level 3
         self.update_context = (
             update_context
@@ -283,7 +283,7 @@ class _StateBefore:
         self.content = shown[0] if shown else None
         if len(shown) > 1:
             self._overlay = overlay = ContentOverlay(shown)
-            self.content, self.ending = overlay.content, overlay.dots_expiring_before
+            self.content, self.ending = overlay.content, overlay.dots_expiring_before_key
 
     @property
     def seen(self) -> Context:
@@ -314,7 +314,7 @@ class _StateBefore:
         deletes = draft.has_deleted or GetAndDelete() in update.operations
         if not self._values:
             return deletes
-        return self._has_expired or not stamping.can_keep_base(deletes=deletes)
+        return self._has_expired or not stamping.can_skip_restamping(deletes=deletes)
 
     def replacement(self, draft: Draft, seen: Context, bytes_max: int) -> Value:
         """The value that replaces all siblings.
@@ -329,7 +329,7 @@ class _StateBefore:
             stamp = update_context.stamping.stamp
         else:
             stamp = inherited_stamps(one.stamp for one in self._versions)
-        whole = least = Version(seen, shown, level, stamp=stamp)
+        whole = least = DatatypeVersion(seen, shown, level, stamp=stamp)
         if (
             draft.expired
             and level >= 3
@@ -348,17 +348,17 @@ class _StateBefore:
             least = whole._replace(incarnations=shown, resets=needed)
         if update_context.workspace is not None and level >= 3:
             for incarnation in whole.incarnations:
-                forms.choose_form(
+                forms.choose_inline_or_chunked(
                     incarnation,
                     update_context.workspace,
                     MEMBERS_MAX,
                     bytes_max // (INCARNATIONS_MAX + 1),
                 )
-        value = to_value(whole, update_context.now_ms)
+        value = encode_version(whole, update_context.now_ms)
         is_too_large = whole is not least and _size_bytes(value) > bytes_max
-        return to_value(least, update_context.now_ms) if is_too_large else value
+        return encode_version(least, update_context.now_ms) if is_too_large else value
 
-    def _with_origins(self, version: Version, draft: Draft) -> Version:
+    def _with_origins(self, version: DatatypeVersion, draft: Draft) -> DatatypeVersion:
         versions, update_context, is_missing = (
             self._versions,
             self.update_context,
@@ -431,7 +431,7 @@ def has_expiry_by(state: Siblings, at_ms: float) -> bool:
     return any(instant is not None and instant <= at_ms for instant in instants)
 
 
-def can_shrink(state: Siblings, settled_ms: int) -> bool:
+def has_droppable_data(state: Siblings, settled_ms: int) -> bool:
     """Whether an update could drop expired data or old counter resets from a state.
 
     Data that expired by `settled_ms` can no longer be revived, and may be dropped.

@@ -5,7 +5,7 @@
     3       an array: the same, and the earliest time at           an array: a `Content` for each
             which one of its incarnations expires                  incarnation (lifetime)
     4       that array, then `origins`, `ended` and `resets`       the same
-            of `Version`
+            of `DatatypeVersion`
 
 Both are MessagePack. The value expires with the last of its incarnations. A tombstone has no body,
 and below feature level 4 its `datatype_state` is as at level 2. In an ordered (linearizable)
@@ -21,7 +21,7 @@ from typing import Annotated, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from dynamo.core.chunks.heads import CHUNKED, TrieRoots, encode_head_body, split_head
+from dynamo.core.chunks.heads import CHUNKED, TrieRoots, decode_head_body, encode_head_body
 from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.content import ActorScoreTotal, ActorTotal, Content, ContentNode
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
@@ -71,8 +71,8 @@ class CounterReset(msgspec.Struct, frozen=True, array_like=True, gc=False):
 class KeyCreations(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The updates that created a key, and the earliest of their times (`merging/deletes.py`).
 
-    As `Version.ended`, it describes the creations that deletes have cancelled: up to which dot of
-    each actor, and up to which time (-1 for none).
+    As `DatatypeVersion.ended`, it describes the creations that deletes have cancelled: up to which
+    dot of each actor, and up to which time (-1 for none).
     """
 
     dots: list[tuple[Actor, int]]
@@ -94,7 +94,7 @@ _unpack_incarnations: Callable[[bytes], list[Content]] = make_unpacker(
 )
 
 
-class Version(NamedTuple):
+class DatatypeVersion(NamedTuple):
     """One decoded sibling of a data type.
 
     Attributes:
@@ -102,7 +102,7 @@ class Version(NamedTuple):
             been removed.
         incarnations: sorted by expiry; none in a tombstone, and one at level 2.
         level: the feature level whose rules the writer followed.
-        written_at_ms: the time of the write; `to_value` takes it as an argument.
+        written_at_ms: the time of the write; `encode_version` takes it as an argument.
         origins: the updates that created the key; None below level 4, and in a tombstone.
         ended: the origins that deletes have cancelled.
         resets: the removed counter totals that their actors may still add to (`merging/resets.py`).
@@ -119,7 +119,7 @@ class Version(NamedTuple):
     stamp: bytes = b""
 
 
-def to_value(version: Version, now_ms: int) -> Value:
+def encode_version(version: DatatypeVersion, now_ms: int) -> Value:
     """Encode a version as the `Value` to store, with the write time `now_ms`."""
     seen, incarnations, level, _, origins, ended, resets, stamp = version
     first_ms = last_ms = incarnations[0].expires_at_ms if incarnations else None
@@ -143,8 +143,8 @@ def to_value(version: Version, now_ms: int) -> Value:
     return make_value(body, form, "", (), (), (), now_ms, last_ms, packed, not incarnations)
 
 
-def to_version(value: Value, workspace: ChunkWorkspace | None = None) -> Version:
-    """The inverse of `to_value`.
+def decode_version(value: Value, workspace: ChunkWorkspace | None = None) -> DatatypeVersion:
+    """The inverse of `encode_version`.
 
     Without `workspace`, the members of a large collection cannot be read.
 
@@ -164,9 +164,9 @@ def to_version(value: Value, workspace: ChunkWorkspace | None = None) -> Version
         last.expires_at_ms = value.expires_at_ms  # a touch may have changed the value's expiry
     if level >= 4:
         seen, _, origins, ended, resets = _unpack_state_of_level_4(state)
-        return Version(seen, incarnations, level, at_ms, origins, ended, resets, stamp)
+        return DatatypeVersion(seen, incarnations, level, at_ms, origins, ended, resets, stamp)
     seen = _unpack_state(state)[0] if level == 3 else _unpack_seen(state)
-    return Version(seen, incarnations, level, at_ms, None, None, (), stamp)
+    return DatatypeVersion(seen, incarnations, level, at_ms, None, None, (), stamp)
 
 
 def _parts_of(value: Value) -> tuple[bytes, int, bytes]:
@@ -248,7 +248,7 @@ def _pack_head(incarnations: Sequence[Content]) -> bytes:
 
 
 def _unpack_head(body: bytes, workspace: ChunkWorkspace | None) -> list[Content]:
-    tries, rest = split_head(body)
+    tries, rest = decode_head_body(body)
     if len(incarnations := _unpack_incarnations(rest)) != len(tries):
         raise CodecError(
             f"a head has the roots of {len(tries)} of its {len(incarnations)} incarnations"

@@ -41,7 +41,7 @@ class RestorePlan(NamedTuple):
     conflicts: list[str]
 
 
-def selected_buckets(
+def selected_bucket_properties(
     registry: PropertyRegistry, selection: KeySelection
 ) -> dict[Bucket, Properties]:
     """The properties of the selected active types, and of selected buckets that have their own."""
@@ -55,7 +55,7 @@ def selected_buckets(
 
 def bucket_entries_of(registry: PropertyRegistry, selection: KeySelection) -> list[BucketEntry]:
     """The properties of the selected bucket types and buckets, for a dump's header."""
-    found, entries = selected_buckets(registry, selection), []
+    found, entries = selected_bucket_properties(registry, selection), []
     for name, properties in found.items():
         base = found[Bucket(name.bucket_type, b"")].everything if name.bucket else {}
         own = {
@@ -83,7 +83,7 @@ def plan_restore(
         BadRequest: an entry is malformed.
     """
     dumped = {entry.name: _given_properties(entry) for entry in header.buckets}
-    here = selected_buckets(registry, header.selection)
+    here = selected_bucket_properties(registry, header.selection)
     made = RestorePlan({}, [], [])
     for name in sorted({*dumped, *here}):
         its_type = Bucket(name.bucket_type, b"")

@@ -7,7 +7,7 @@ available.
 from msgspec import Struct
 
 from dynamo.core.datatypes.content import ActorScoreTotal, ActorTotal, Content, ContentNode, Kind
-from dynamo.core.datatypes.members.chunked import is_chunked, is_outline
+from dynamo.core.datatypes.members.chunked import is_chunked, lacks_chunk_source
 from dynamo.core.datatypes.members.rewrite import MemberRule
 from dynamo.core.datatypes.merging import large
 from dynamo.core.datatypes.merging.trees import has_removed
@@ -21,11 +21,11 @@ def have_common_creation(dumped: Content, live: Content) -> bool:
     if dumped.kind is not live.kind or dumped.created_at_ms == live.created_at_ms:
         return dumped.kind is live.kind
     if any(map(is_chunked, roots)):
-        return not any(map(is_outline, roots)) and large.have_common_entry(*roots)
+        return not any(map(lacks_chunk_source, roots)) and large.have_common_entry(*roots)
     return not dumped.root.dots.isdisjoint(live.root.dots)
 
 
-def is_contained(dumped: Content, live: Content) -> bool:
+def is_contained_in_live(dumped: Content, live: Content) -> bool:
     """Whether the live content already includes everything in the dumped content."""
     if dumped.kind is not live.kind or len(dumped.root.children) > len(live.root.children):
         return False
@@ -35,7 +35,7 @@ def is_contained(dumped: Content, live: Content) -> bool:
     return _keep_if_missing_live(b"", [dumped.root, live.root]) is None
 
 
-def can_join(dumped: Content, live: Content, common: Context) -> bool:
+def can_join_without_loss(dumped: Content, live: Content, common: Context) -> bool:
     """Whether joining the contents loses nothing. `common` has the dots that both have seen.
 
     A join loses data where it must choose: between two data types, between two texts or scores of a

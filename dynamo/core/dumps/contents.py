@@ -49,7 +49,7 @@ class KeySelection(Struct, frozen=True):
     bucket: bytes = b""
     prefix: bytes = b""
 
-    def encoded_prefixes(self) -> bytes:
+    def encoded_key_prefix(self) -> bytes:
         """The encoded prefix that the selected keys have, and no others.
 
         Raises:
@@ -113,7 +113,7 @@ class DumpHeader(Struct, frozen=True, kw_only=True):
         return 2 if self.level >= 4 else 1
 
 
-class TriePiece(Struct, frozen=True):
+class CollectionChunkBatch(Struct, frozen=True):
     """A batch of one large collection's encoded chunks, with its encoded key and trie roots."""
 
     key: bytes
@@ -130,7 +130,7 @@ class TriePiece(Struct, frozen=True):
         return sum(map(len, self.chunks))
 
 
-_Pieces = Annotated[list[TriePiece], Meta(max_length=PAGE_KEYS_MAX)]
+_Pieces = Annotated[list[CollectionChunkBatch], Meta(max_length=PAGE_KEYS_MAX)]
 
 
 class PartlyDumpedKey(Struct, frozen=True):
@@ -160,7 +160,7 @@ class DumpCursor(Struct, frozen=True):
     open: PartlyDumpedKey | None = None
     restarts: Annotated[int, Meta(ge=0, le=255)] = 0
 
-    def page_of_open_key(self) -> "DumpPage | None":
+    def page_of_partly_dumped_key(self) -> "DumpPage | None":
         """A page with only the state of the partly dumped collection; None if there is none."""
         if self.open is None:
             return None

@@ -9,10 +9,14 @@ from typing import Final
 
 from dynamo.core.datatypes import hyperloglog
 from dynamo.core.datatypes.content import ContentNode, Kind, Sketch
-from dynamo.core.datatypes.join import versions_of
+from dynamo.core.datatypes.join import datatype_versions_of
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.dumps.contents import ENCODED_BYTES_MAX
-from dynamo.core.encoding.codec import count_entries, siblings_bytes, split_value
+from dynamo.core.encoding.codec import (
+    count_actors_and_values,
+    siblings_bytes,
+    split_header_and_body,
+)
 from dynamo.core.encoding.packed_items import count_packed_items
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Siblings
@@ -35,12 +39,12 @@ _LENGTH_BYTES: Final = 4
 _REGISTERS_MAX: Final = 2**hyperloglog.PRECISION_MAX
 
 
-def check_entries(encoded: bytes, before: int) -> int:
+def check_sibling_count(encoded: bytes, before: int) -> int:
     """Check the number of actors and siblings in a state, and in its page so far.
 
     `before` is the page's count without this state. Returns the new count.
     """
-    entries = count_entries(encoded)
+    entries = count_actors_and_values(encoded)
     if entries > KEY_ENTRIES_MAX or before + entries > PAGE_ENTRIES_MAX:
         raise CodecError(
             f"it has {entries} siblings and writers; the most is {KEY_ENTRIES_MAX} for a key,"
@@ -49,7 +53,7 @@ def check_entries(encoded: bytes, before: int) -> int:
     return before + entries
 
 
-def check_items(state: Siblings) -> None:
+def check_msgpack_item_count(state: Siblings) -> None:
     """Check a state's size and its count of MessagePack items, before its values are decoded."""
     if (size_bytes := siblings_bytes(state)) <= KEY_ITEMS_MAX:
         return
@@ -57,7 +61,7 @@ def check_items(state: Siblings) -> None:
         raise CodecError(f"its values have {size_bytes} bytes, the most is {ENCODED_BYTES_MAX}")
     left = KEY_ITEMS_MAX
     for _, value in state.dots():
-        described, body = split_value(value)
+        described, body = split_header_and_body(value)
         left -= count_packed_items(described[_LENGTH_BYTES:], left)
         if len(described) > _LENGTH_BYTES + int.from_bytes(described[:_LENGTH_BYTES]):
             left -= count_packed_items(bytes(body), left)  # a data type's body is MessagePack too
@@ -65,9 +69,9 @@ def check_items(state: Siblings) -> None:
             raise CodecError(f"its metadata and members have more than {KEY_ITEMS_MAX} items")
 
 
-def check_join(values: Sequence[Value]) -> None:
+def check_join_cost(values: Sequence[Value]) -> None:
     """Check the cost of joining siblings. The join looks up every entry in every sibling."""
-    versions = versions_of(values)
+    versions = datatype_versions_of(values)
     incarnations = [incarnation for version in versions for incarnation in version.incarnations]
     if len(versions) == len(incarnations) == 1 and incarnations[0].kind is not Kind.HLL:
         return

@@ -36,12 +36,16 @@ from msgspec.structs import replace
 
 from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.content import Content, Text
-from dynamo.core.datatypes.join import content_of, holds_datatype, values_of, versions_of
+from dynamo.core.datatypes.join import content_of, datatype_versions_of, holds_datatype, values_of
 from dynamo.core.datatypes.merging.deletes import without_cancelled_versions
 from dynamo.core.datatypes.operations import MergeDumped, Result, Update
 from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import UpdateOutcome, state_after_update
-from dynamo.core.dumps.comparing import can_join, have_common_creation, is_contained
+from dynamo.core.dumps.comparing import (
+    can_join_without_loss,
+    have_common_creation,
+    is_contained_in_live,
+)
 from dynamo.core.encoding.codec import (
     decode_siblings,
     encode_siblings,
@@ -178,7 +182,7 @@ class _DecodedState(Struct, frozen=True):
         content, seen = content_of(values, now_ms, workspace), state.version_vector()
         shown = [one for one in values if content and one.is_alive(now_ms)]
         if all(one.datatype_state and not one.deleted for one in values):
-            seen = reduce(join_contexts, [one.seen for one in versions_of(values)])
+            seen = reduce(join_contexts, [one.seen for one in datatype_versions_of(values)])
         return _DecodedState(
             values, shown, content if all(v.datatype_state for v in shown) else None, seen
         )
@@ -201,7 +205,7 @@ def _is_later_state(old: _DecodedState, live: _DecodedState) -> bool:
 
 def _is_contained(old: _DecodedState, live: _DecodedState) -> bool:
     if old.content and live.content:
-        return is_contained(old.content, live.content)
+        return is_contained_in_live(old.content, live.content)
     ours, theirs = (
         {
             (v.body, v.content_type, v.content_encoding, v.meta, v.links, v.indexes)
@@ -218,13 +222,13 @@ def _can_merge(
     """Whether the merge of two concurrent states loses nothing."""
     common = {one: min(at, live.seen[one]) for one, at in old.seen.items() if one in live.seen}
     if old.content and live.content:
-        versions = versions_of(old.values + live.values)
+        versions = datatype_versions_of(old.values + live.values)
         # Unrelated contents from one cluster must not be joined: each clock may cover the other's
         # entries, which would then count as removed.
         return (
             (not (is_own or common) or have_common_creation(old.content, live.content))
             and without_cancelled_versions(versions) == versions
-            and can_join(old.content, live.content, common)
+            and can_join_without_loss(old.content, live.content, common)
         )
     if any(value.datatype_state for value in old.shown + live.shown):
         return False
@@ -269,7 +273,7 @@ def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
     return Siblings({**replaced.entries, actor: (len(values), values)})
 
 
-def reissue_plain_value(encoded: bytes) -> bytes:
+def give_plain_value_new_dot(encoded: bytes) -> bytes:
     """Give a new dot to the one plain value of a dumped state, whose key the cluster lacks."""
     seen, value = split_single_value(encoded)
     return with_first_value(seen, _new_actor(encoded, seen), without_stamp(value))

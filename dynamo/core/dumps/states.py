@@ -3,31 +3,36 @@
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from dynamo.core.chunks.heads import is_head
+from dynamo.core.chunks.heads import is_chunked_value
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import values_of
 from dynamo.core.datatypes.members.chunked import is_chunked
-from dynamo.core.datatypes.versions import required_level_of, to_version
-from dynamo.core.dumps.counts import KEY_ITEMS_MAX, check_entries, check_items, check_join
-from dynamo.core.dumps.restoring import Outcome, reissue_plain_value, restore_key
+from dynamo.core.datatypes.versions import decode_version, required_level_of
+from dynamo.core.dumps.counts import (
+    KEY_ITEMS_MAX,
+    check_join_cost,
+    check_msgpack_item_count,
+    check_sibling_count,
+)
+from dynamo.core.dumps.restoring import Outcome, give_plain_value_new_dot, restore_key
 from dynamo.core.encoding.codec import (
+    consistent_version_of,
     decode_siblings,
     decode_value,
     encode_siblings,
-    needs_level_2,
-    single_value_head,
+    has_expiry_or_datatype,
+    single_value_header,
     split_single_value,
     stamps_in,
     uncompressed_bytes,
-    version_of,
 )
 from dynamo.core.expiry import expiry_times
 from dynamo.core.ids import TAG_START, check_encoded_key
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Encoded
-from dynamo.core.versioning.stamps import is_plausible
+from dynamo.core.versioning.stamps import is_plausible_stamp
 from dynamo.errors import BadRequest, CodecError
 
 _COUNTER_MAX: Final = 2**62
@@ -73,7 +78,7 @@ class DumpedState(NamedTuple):
                 return "restored", self.encoded
             if held == self.encoded:
                 return "kept", held
-            if is_own and held in (b"", reissued := reissue_plain_value(self.encoded)):
+            if is_own and held in (b"", reissued := give_plain_value_new_dot(self.encoded)):
                 return "kept" if held else "restored", reissued
         dumped = decode_siblings(self.encoded)
         outcome, state = restore_key(
@@ -110,7 +115,7 @@ def iter_validated_states(
         try:
             if key.startswith(TAG_START, check_encoded_key(key)[1]):
                 raise CodecError("its name begins with reserved bytes")
-            entries = check_entries(encoded, entries)
+            entries = check_sibling_count(encoded, entries)
             if not (until_ms := _plain_until_ms(encoded, level)):
                 _check_state(encoded, level)
             yield DumpedState(encoded, until_ms)
@@ -120,7 +125,7 @@ def iter_validated_states(
 
 def _plain_until_ms(encoded: bytes, level: int) -> int:
     """The expiry time, if the state is one valid plain object or Redis string; otherwise 0."""
-    if level < 2 or (single := single_value_head(encoded)) is None:
+    if level < 2 or (single := single_value_header(encoded)) is None:
         return 0
     counter, (content_type, encoding, meta, _, indexes, _, at_ms, state_bytes, deleted) = single
     if counter > _COUNTER_MAX or deleted:
@@ -140,9 +145,9 @@ def _is_string(encoded: bytes, level: int) -> bool:
         return False
     if not (value := decode_value(split_single_value(encoded)[1])).datatype_state:
         return False
-    version = to_version(value)
+    version = decode_version(value)
     if version.level > level or (
-        version.stamp and not (level >= 4 and is_plausible(version.stamp))
+        version.stamp and not (level >= 4 and is_plausible_stamp(version.stamp))
     ):
         return False
     incarnation, *others = version.incarnations
@@ -151,22 +156,22 @@ def _is_string(encoded: bytes, level: int) -> bool:
 
 def _check_state(encoded: bytes, level: int) -> None:
     state = decode_siblings(encoded)
-    check_items(state)
-    if not all(map(is_plausible, filter(None, stamps_in(encoded)))):
+    check_msgpack_item_count(state)
+    if not all(map(is_plausible_stamp, filter(None, stamps_in(encoded)))):
         raise CodecError("a value has a malformed stamp")
     for counter, live in state.entries.values():
         if counter > _COUNTER_MAX:
             raise CodecError(f"its clock has the counter {counter}")
-        if level < 2 and any(map(needs_level_2, live)):
+        if level < 2 and any(map(has_expiry_or_datatype, live)):
             raise CodecError("expiry and data types need level 2 (`dynamo cluster upgrade`)")
-        if level < Feature.CONSISTENT_BUCKETS.level and any(map(version_of, live)):
+        if level < Feature.CONSISTENT_BUCKETS.level and any(map(consistent_version_of, live)):
             raise CodecError("a consistent bucket needs level 6 (`dynamo cluster upgrade`)")
         _check_compression(live, level)
     if not (values := values_of(state)):
         raise CodecError("it has no value")
-    check_join(values)
+    check_join_cost(values)
     for value in values:
-        if (needed := 4 if is_head(value) else required_level_of(value)) > max(level, 2):
+        if (needed := 4 if is_chunked_value(value) else required_level_of(value)) > max(level, 2):
             raise CodecError(f"its data type needs level {needed} (`dynamo cluster upgrade`)")
         _check_value(value)
 
@@ -190,7 +195,7 @@ def _check_headers(headers: str, entries: Sequence[tuple[str, str]]) -> None:
 
 def _check_value(value: Value) -> None:
     _check_headers(value.content_type + value.content_encoding, (*value.meta, *value.indexes))
-    for incarnation in to_version(value).incarnations if value.datatype_state else ():
+    for incarnation in decode_version(value).incarnations if value.datatype_state else ():
         if is_chunked(incarnation.root):
             continue
         try:

@@ -209,7 +209,7 @@ def decode_siblings(encoded: bytes) -> Siblings:
         if is_single and 0 < counter <= _COUNTER_MAX:
             whole = encoded if size < VIEWED_BYTES_MIN else memoryview(encoded)
             return Siblings({actor: (counter, (whole[_ONE_VALUE_HEADER_BYTES:],))})
-    if len(encoded) > STATE_ENTRIES_MAX and count_entries(encoded) > STATE_ENTRIES_MAX:
+    if len(encoded) > STATE_ENTRIES_MAX and count_actors_and_values(encoded) > STATE_ENTRIES_MAX:
         raise CodecError(f"a state has at most {STATE_ENTRIES_MAX} actors and values")
     clock = clock_of(encoded)
     at = _U32_BYTES + len(clock)
@@ -237,7 +237,7 @@ def decode_siblings(encoded: bytes) -> Siblings:
     return Siblings(entries=entries)
 
 
-def count_entries(encoded: bytes) -> int:
+def count_actors_and_values(encoded: bytes) -> int:
     """How many actors and values the encoded siblings declare. Raises as `clock_of`."""
     if has_one_sibling(encoded):
         return 2
@@ -392,7 +392,7 @@ def _match_stamped_value(encoded: bytes) -> re.Match[bytes] | None:
     return _STAMPED_HEAD(encoded, at + 8, at + 9 + head) if is_single else None
 
 
-def is_plain(encoded: bytes) -> bool:
+def is_single_plain_value(encoded: bytes) -> bool:
     """Whether an encoded state is one live value without expiry, index entries or chunks.
 
     It decodes nothing, and so returns False for a few plain states too. Never raises.
@@ -454,7 +454,7 @@ def without_stamp(value: bytes) -> bytes:
     *fields, state_bytes, deleted = _decode_head(value[_U32_BYTES:state])
     if not state_bytes or value[state] != STAMPED:
         return value
-    stamp_bytes = _ORDER_BYTES if version_of(value) else 2 + value[state + 1]
+    stamp_bytes = _ORDER_BYTES if consistent_version_of(value) else 2 + value[state + 1]
     head: bytes = _pack_head((*fields, state_bytes - stamp_bytes, deleted))
     return b"".join((_U32.pack(len(head)), head, value[state + stamp_bytes :]))
 
@@ -470,7 +470,7 @@ def with_stamp_and_version(value: Encoded, stamp: bytes, version: Dot) -> bytes:
     )
 
 
-def version_of(value: Encoded) -> Dot | None:
+def consistent_version_of(value: Encoded) -> Dot | None:
     """The version that `with_stamp_and_version` has given an encoded value; None if none.
 
     Never raises.
@@ -683,7 +683,7 @@ def siblings_bytes(state: Siblings) -> int:
     return sum([uncompressed_bytes(value) for _, live in state.entries.values() for value in live])
 
 
-def needs_level_2(value: Encoded) -> bool:
+def has_expiry_or_datatype(value: Encoded) -> bool:
     """Whether an encoded value expires, is a touch, or has the state of a data type."""
     return len(value) > _U32_BYTES and value[_U32_BYTES] == _LONG
 
@@ -694,13 +694,13 @@ def is_tombstone(value: Encoded) -> bool:
     return value[_U32_BYTES + head_bytes - 1] == _TRUE
 
 
-def split_value(data: Encoded) -> tuple[bytes, memoryview]:
+def split_header_and_body(data: Encoded) -> tuple[bytes, memoryview]:
     """An encoded value without its body, and a view of the body. Raises as `decode_value`."""
     view = memoryview(data)
     head_end = _U32_BYTES + int.from_bytes(view[:_U32_BYTES])
     *_, state_bytes, deleted = _decode_head(bytes(view[_U32_BYTES:head_end]))
     if deleted is None:
-        return split_value(encode_value(decode_value(bytes(view))))
+        return split_header_and_body(encode_value(decode_value(bytes(view))))
     body_start = head_end + state_bytes
     return bytes(view[:body_start]), view[body_start:]
 
@@ -719,7 +719,7 @@ def decode_value(data: Encoded) -> Value:
         CodecError: not an encoded value.
     """
     if not isinstance(data, bytes):
-        rest, view = split_value(data)
+        rest, view = split_header_and_body(data)
         return replace(decode_value(rest), body=bytes(view))
     try:
         head_end = _U32_BYTES + _length_at(data)[0]
@@ -763,7 +763,7 @@ def single_value_death_ms(encoded: bytes) -> int | None:
             if usual[1] is None or encoded[at + 1 + encoded[at]] == _STATE_OF_LEVEL_4:
                 return None
             return int.from_bytes(usual[1]) or 1
-        if (single := single_value_head(encoded)) is None:
+        if (single := single_value_header(encoded)) is None:
             return None
         kind, _, _, _, _, _, at_ms, state_bytes, deleted = single[1]
         if state_bytes:
@@ -783,7 +783,7 @@ def single_value_death_ms(encoded: bytes) -> int | None:
     return None if at_ms is None else max(at_ms, 1)
 
 
-def single_value_head(encoded: bytes) -> tuple[int, _Head] | None:
+def single_value_header(encoded: bytes) -> tuple[int, _Head] | None:
     """The counter and value header of a state with one actor and one value; otherwise None.
 
     Raises:

@@ -18,7 +18,7 @@ from dataclasses import replace
 from itertools import compress
 from typing import Final
 
-from dynamo.core.encoding.codec import decode_value, needs_level_2, stamp_of
+from dynamo.core.encoding.codec import decode_value, has_expiry_or_datatype, stamp_of
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
@@ -47,7 +47,7 @@ def values_with_expiry(state: Siblings) -> list[tuple[Dot, Value]]:
         if not value.is_touch:
             values.append((dot, value))
             continue
-        for target, at_ms in decode_instants(value.body).items():
+        for target, at_ms in decode_expiry_times(value.body).items():
             touched[target] = max(at_ms, touched.get(target, 0))
     if touched:
         values = [
@@ -62,7 +62,7 @@ def dead_from_ms(value: Value) -> int:
     return -1 if value.deleted else NEVER_MS if value.expires_at_ms is None else value.expires_at_ms
 
 
-def time_and_dot(entry: tuple[Dot, Value]) -> tuple[int, Dot]:
+def newest_value_sort_key(entry: tuple[Dot, Value]) -> tuple[int, Dot]:
     """The sort key by which the newest of concurrent values is the highest."""
     dot, value = entry
     return value.modified_at_ms, dot
@@ -73,7 +73,7 @@ def _ended_with_winners(values: list[tuple[Dot, Value]]) -> list[tuple[Dot, Valu
     if not any(value.policy is Conflicts.LATEST for _, value in values):
         return values
     left, until_ms = dict(values), NEVER_MS
-    for dot, value in sorted(values, key=time_and_dot, reverse=True):
+    for dot, value in sorted(values, key=newest_value_sort_key, reverse=True):
         if value.is_kept_as_sibling:
             continue
         if dead_from_ms(value) > until_ms:
@@ -97,7 +97,7 @@ def _with_expiry(value: Value, at_ms: int) -> Value:
     return replace(value, expires_at_ms=None if at_ms >= NEVER_MS else at_ms)
 
 
-def expired_dots(state: Siblings, cluster_ms: Callable[[], int]) -> Context:
+def context_of_expired_values(state: Siblings, cluster_ms: Callable[[], int]) -> Context:
     """A context that covers as many expired values as it can without covering any other sibling.
 
     Values of a data type are left out: they still record which entries were removed.
@@ -105,7 +105,9 @@ def expired_dots(state: Siblings, cluster_ms: Callable[[], int]) -> Context:
     Raises:
         CodecError: a stored value is malformed.
     """
-    if not any(needs_level_2(value) for _, live in state.entries.values() for value in live):
+    if not any(
+        has_expiry_or_datatype(value) for _, live in state.entries.values() for value in live
+    ):
         return {}
     now_ms = cluster_ms()
     expired = {
@@ -127,13 +129,13 @@ def context_covering(state: Siblings, dots: Container[Dot]) -> Context:
     return covered
 
 
-def encode_instants(instants: Mapping[Dot, int]) -> bytes:
+def encode_expiry_times(instants: Mapping[Dot, int]) -> bytes:
     """Encode the new expiry time of each dot as the body of a touch (a TTL change)."""
     return b"".join(_INSTANT.pack(*dot, at_ms) for dot, at_ms in sorted(instants.items()))
 
 
-def decode_instants(body: bytes) -> dict[Dot, int]:
-    """The inverse of `encode_instants`.
+def decode_expiry_times(body: bytes) -> dict[Dot, int]:
+    """The inverse of `encode_expiry_times`.
 
     Raises:
         CodecError: not the body of a touch.

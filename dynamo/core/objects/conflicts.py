@@ -35,7 +35,7 @@ If neither side had `allow_mult`, the key is deleted. If either had, it shows v.
 the properties alters that. Nothing is written for it, so states merge as they always do.
 
 A value without a recorded policy can be beaten. It hides others only while its bucket shows one
-value, so the daily scan drops those (`values_hidden_by_dead_ones`).
+value, so the daily scan drops those (`context_of_hidden_values`).
 """
 
 import enum
@@ -52,7 +52,7 @@ from dynamo.core.encoding.codec import (
 from dynamo.core.expiry.expiry_times import (
     context_covering,
     dead_from_ms,
-    time_and_dot,
+    newest_value_sort_key,
     values_with_expiry,
 )
 from dynamo.core.ids import Actor, Dot
@@ -83,11 +83,11 @@ def state_after_write(
     Raises:
         CodecError: a stored value is malformed.
     """
-    value, context = apply_policy(state, value, context, conflicts)
+    value, context = apply_conflict_policy(state, value, context, conflicts)
     return state.write(actor, value, context, minted_count)
 
 
-def apply_policy(
+def apply_conflict_policy(
     held: Siblings, value: bytes, context: Context, conflicts: Conflicts
 ) -> tuple[bytes, Context]:
     """Apply a conflict policy to a write whose coordinator holds the siblings `held`.
@@ -122,11 +122,11 @@ def visible_values(state: Siblings, conflicts: Conflicts) -> list[tuple[Dot, Val
         return values
     rivals = [entry for entry in values if entry[1].is_kept_as_sibling]
     if others := [entry for entry in values if not entry[1].is_kept_as_sibling]:
-        rivals.append(max(others, key=time_and_dot))
-    return [max(rivals, key=lambda entry: (dead_from_ms(entry[1]), time_and_dot(entry)))]
+        rivals.append(max(others, key=newest_value_sort_key))
+    return [max(rivals, key=lambda entry: (dead_from_ms(entry[1]), newest_value_sort_key(entry)))]
 
 
-def values_hidden_by_dead_ones(state: Siblings, conflicts: Conflicts, now_ms: int) -> Context:
+def context_of_hidden_values(state: Siblings, conflicts: Conflicts, now_ms: int) -> Context:
     """If a key reads as deleted or expired, a context that covers the values which it hides.
 
     Tombstones, and values written with `allow_mult`, are left out.

@@ -1,22 +1,22 @@
 """When a stored state becomes dead (deleted or expired), and the tombstone that replaces it."""
 
-from dynamo.core.datatypes.join import incarnations_of, values_of, versions_of
+from dynamo.core.datatypes.join import datatype_versions_of, incarnations_of, values_of
 from dynamo.core.datatypes.merging import deletes
 from dynamo.core.datatypes.versions import (
-    Version,
+    DatatypeVersion,
     cancelled_creations_of,
+    encode_version,
     required_level_of,
-    to_value,
 )
 from dynamo.core.encoding.codec import (
     UNDECIDED,
+    consistent_version_of,
     decode_siblings,
     encode_value,
     recorded_death_ms,
     single_value_death_ms,
     stamp_of,
     stamps_in,
-    version_of,
     with_stamp_and_version,
 )
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -49,7 +49,7 @@ def death_ms(encoded: bytes) -> int | None:
             # A sibling without an expiry may adopt another's, or a delete may have cancelled it.
             instants = [
                 incarnation.expires_at_ms
-                for incarnation in incarnations_of(versions_of(values), NEVER_MS)
+                for incarnation in incarnations_of(datatype_versions_of(values), NEVER_MS)
             ]
             plain = [one for one in values if not (one.datatype_state or one.deleted)]
             instants += [1, *(value.expires_at_ms for value in plain)]
@@ -98,7 +98,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     """
     values = values_of(state)
     at_ms = max((value.modified_at_ms for value in values), default=0)
-    if versions := versions_of(values):
+    if versions := datatype_versions_of(values):
         ended = (
             deletes.cancellations_after_delete(versions, {}, at_ms)
             if wins
@@ -107,12 +107,16 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
         stamps = {version.stamp for version in versions}
         has_one = len(stamps) == 1 and len(versions) == len(values)
         stamp = stamps.pop() if has_one else inherited_stamps(stamps)
-        version = Version(state.version_vector(), level=4 if ended else 2, ended=ended, stamp=stamp)
-        return encode_value(to_value(version, at_ms))
+        version = DatatypeVersion(
+            state.version_vector(), level=4 if ended else 2, ended=ended, stamp=stamp
+        )
+        return encode_value(encode_version(version, at_ms))
     policies = {value.policy for value in values}
     policy = next((one for one in (Conflicts.LATEST, Conflicts.SIBLINGS) if one in policies), None)
     tombstone = Value(body=b"", content_type="", modified_at_ms=at_ms, deleted=True, policy=policy)
-    ordered = [(stamp_of(one), its) for _, one in state.dots() if (its := version_of(one))]
+    ordered = [
+        (stamp_of(one), its) for _, one in state.dots() if (its := consistent_version_of(one))
+    ]
     return (
         with_stamp_and_version(encode_value(tombstone), *max(ordered))
         if ordered

@@ -45,11 +45,11 @@ from typing import Final, NamedTuple
 from dynamo.core.cluster.facts import GENERATION, Fact
 from dynamo.core.ids import (
     Key,
+    bucket_and_type_prefixes,
     check_encoded_key,
     encode_key,
     generation_of,
     generation_tag,
-    prefixes_of,
 )
 from dynamo.core.regions.facts import RegionFacts
 from dynamo.errors import CodecError
@@ -158,7 +158,7 @@ class GenerationRegistry:
         eras = [one.era for one in self._regions.region_config.entries.values()]
         return 1 + max([0, *eras, *(one.era for one in self.known.values())])
 
-    def restart_facts(self) -> Iterator[Fact]:
+    def generation_reset_facts(self) -> Iterator[Fact]:
         """Yield gossip facts that reset to generation 0 each bucket that is in an earlier era."""
         for known in [*self.known.values()]:
             if (first := self._first_generation(known.bucket)) > known:
@@ -172,7 +172,7 @@ class GenerationRegistry:
 
     def add_generation_tag(self, plain: bytes) -> bytes:
         """Add the current generation's tag to an untagged key or prefix."""
-        known = self.known.get(prefixes_of(plain)[0]) if self.known and plain else None
+        known = self.known.get(bucket_and_type_prefixes(plain)[0]) if self.known and plain else None
         if known is None:
             return plain
         return known.bucket + generation_tag(known.number) + plain[len(known.bucket) :]
@@ -187,7 +187,7 @@ class GenerationRegistry:
             self._last_current_prefix = (bucket + generation_tag(known.number),)
         return number == (known.number if known else 0)
 
-    def first_unflushed_number(self, bucket: bytes) -> int:
+    def first_unflushed_generation(self, bucket: bytes) -> int:
         """The generation number below which the bucket's keys are flushed and may be dropped."""
         stored = self._stored.get(bucket)
         return stored.number if stored and stored.era == self.current_generation(bucket).era else 0
@@ -197,4 +197,4 @@ class GenerationRegistry:
         if not self.known or self.is_current(key):
             return False
         bucket, number = generation_of(key)
-        return number < self.first_unflushed_number(bucket)
+        return number < self.first_unflushed_generation(bucket)

@@ -16,8 +16,13 @@ rules make sure that a value never loses its touch, which would restore its orig
 
 from dataclasses import replace
 
-from dynamo.core.encoding.codec import decode_value, encode_value, is_tombstone, needs_level_2
-from dynamo.core.expiry.expiry_times import NEVER_MS, encode_instants, values_with_expiry
+from dynamo.core.encoding.codec import (
+    decode_value,
+    encode_value,
+    has_expiry_or_datatype,
+    is_tombstone,
+)
+from dynamo.core.expiry.expiry_times import NEVER_MS, encode_expiry_times, values_with_expiry
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
@@ -39,7 +44,7 @@ def make_touch_marker(expires_at_ms: int | None) -> Value:
 
 def is_touch(value: bytes) -> bool:
     """Whether an encoded value is a touch: a marker that changes the expiry of its siblings."""
-    return needs_level_2(value) and is_tombstone(value) and decode_value(value).is_touch
+    return has_expiry_or_datatype(value) and is_tombstone(value) and decode_value(value).is_touch
 
 
 def state_after_touch(
@@ -78,7 +83,7 @@ def state_after_touch(
     }
     writers = {dot.actor for dot in values}
     touches = {one: seen for one, seen in state.version_vector().items() if one not in writers}
-    made = encode_value(replace(asked, body=encode_instants(instants)))
+    made = encode_value(replace(asked, body=encode_expiry_times(instants)))
     return state.write(_touch_actor(state, actor, minted_count), made, touches, minted_count)
 
 

@@ -14,7 +14,7 @@ from dynamo.core.ids import Dot
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
-from dynamo.core.versioning.conditions import ResourceState, siblings_tag, vtag
+from dynamo.core.versioning.conditions import ResourceState, etag_of_dot, etag_of_siblings
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import only_stand_ins
 
@@ -54,13 +54,13 @@ class ObjectView(msgspec.Struct, frozen=True):
             return ResourceState(False, "", 0, contexts)
         newest_ms = max(value.modified_at_ms for _, value in self.values)
         if len(self.values) == 1:
-            return ResourceState(True, vtag(self.values[0][0]), newest_ms, contexts)
+            return ResourceState(True, etag_of_dot(self.values[0][0]), newest_ms, contexts)
         # The ETag includes the count of expired values, since expiry changes the response but not
         # the context. It uses the context without the key's hash, so an upgrade does not change it.
-        tag = siblings_tag(encoded_context_of(self.state) + bytes(self.expired))
+        tag = etag_of_siblings(encoded_context_of(self.state) + bytes(self.expired))
         return ResourceState(True, tag, newest_ms, contexts)
 
-    def require_known_absence(self, conflicts: Conflicts) -> None:
+    def refuse_if_absence_unconfirmed(self, conflicts: Conflicts) -> None:
         """Refuse a conditional write that could hide a value on the unreachable primaries.
 
         Raises:
@@ -97,7 +97,7 @@ def view_of(
         values, content = joined_values(state, now_ms, seen)
     selected = next(iter(seen.answers.values())) if seen and seen.answers else None
     if content is not None and selected is not None:
-        content = selected.as_part_of(content)
+        content = selected.content_with_selected(content)
     shown = [(dot, value) for dot, value in values if not value.has_expired(now_ms)]
     expired = len(values) - len(shown)
     exists = any(not value.deleted for _, value in shown)

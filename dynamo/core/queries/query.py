@@ -8,7 +8,7 @@ from base64 import b64decode, urlsafe_b64encode
 from typing import Final, NamedTuple
 
 from dynamo.core.ids import Bucket, encode_bucket
-from dynamo.core.queries.rows import KEYS, row_start
+from dynamo.core.queries.rows import KEYS, encode_term_prefix
 from dynamo.errors import BadRequest
 
 _CHECKSUM_BYTES: Final = 4
@@ -79,7 +79,7 @@ def term_query(bucket: Bucket, field: bytes, first: bytes, last: bytes) -> Range
         return RangeQuery(encoded, KEYS, first, last + b"\0")
     if not field.endswith((b"_bin", b"_int")):
         raise BadRequest(f"Invalid query: {{unknown_field_type,{_erlang_quoted(field)}}}")
-    start, end = row_start(field, first), row_start(field, last)
+    start, end = encode_term_prefix(field, first), encode_term_prefix(field, last)
     if start is None or end is None:
         wrong = _erlang_quoted(last if start else first)
         raise BadRequest(

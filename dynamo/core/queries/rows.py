@@ -26,7 +26,7 @@ _ZERO: Final = 0x8000
 _INTEGER: Final = re.compile(rb"[+-]?[0-9]{1,1000}")
 
 
-def row_start(field: bytes, term: bytes) -> bytes | None:
+def encode_term_prefix(field: bytes, term: bytes) -> bytes | None:
     """The prefix of all index rows for a term; None if the term is invalid for the field."""
     if field.endswith(b"_int") and _INTEGER.fullmatch(term):
         number = int(term)
@@ -38,12 +38,12 @@ def row_start(field: bytes, term: bytes) -> bytes | None:
     return term.replace(b"\0", b"\0\1") + _END
 
 
-def name_in(field: bytes, row: bytes) -> bytes:
+def key_name_in(field: bytes, row: bytes) -> bytes:
     """The name of the key in a row."""
     return row if field == KEYS else row.partition(_END)[2]
 
 
-def row_start_in(row: bytes) -> bytes:
+def term_prefix_in(row: bytes) -> bytes:
     """The encoded term at the start of an index row; the whole row if it is cut off earlier."""
     return b"".join(row.partition(_END)[:2])
 
@@ -60,12 +60,12 @@ def term_in(field: bytes, row: bytes) -> bytes:
     return b"%d" % (number - (1 << 8 * len(term[2:])) if is_negative else number)
 
 
-def stored_row_starts(field: bytes, state: bytes) -> set[bytes]:
+def stored_term_prefixes(field: bytes, state: bytes) -> set[bytes]:
     """The encoded terms that a state has for an index field, even in hidden or expired values."""
     return {b""} if field == KEYS else _row_starts(field, index_entries(state))
 
 
-def visible_row_starts(
+def visible_term_prefixes(
     field: bytes, state: Siblings, conflicts: Conflicts, now_ms: Callable[[], int]
 ) -> set[bytes]:
     """The encoded terms of an index field in the values that a read returns.
@@ -91,7 +91,11 @@ def visible_row_starts(
 
 
 def _row_starts(field: bytes, entries: Iterable[Iterable[bytes]]) -> set[bytes]:
-    return {start for its, term in entries if its == field and (start := row_start(field, term))}
+    return {
+        start
+        for its, term in entries
+        if its == field and (start := encode_term_prefix(field, term))
+    }
 
 
 def _encode_text(text: str) -> bytes:

@@ -73,7 +73,7 @@ def majority(count: int) -> int:
     return count // 2 + 1
 
 
-def resolve_count(count: int | str, n: int) -> int:
+def resolve_replica_count(count: int | str, n: int) -> int:
     """A count as a number of replicas. Like Riak, accepts negative numbers, which mean 0."""
     if isinstance(count, int):
         return max(count, 0)

@@ -173,7 +173,9 @@ def min_acks(requirements: Iterable[QuorumRequirement]) -> MinAcks | None:
 
 
 @lru_cache
-def usual_min_acks(quorum: ReadQuorum | WriteQuorum, nodes_share_machines: bool) -> int | None:
+def min_acks_outside_move(
+    quorum: ReadQuorum | WriteQuorum, nodes_share_machines: bool
+) -> int | None:
     """How many primaries meet a quorum outside a move; None if distinct machines are required."""
     if nodes_share_machines and quorum.node_confirms > 1:
         return None

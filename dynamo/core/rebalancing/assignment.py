@@ -45,7 +45,7 @@ _ReplicaSlot = tuple[int, int]
 """A replica slot: (partition, index in the partition's replica list)."""
 
 
-class MemberLoad(NamedTuple):
+class MemberWeightAndDomains(NamedTuple):
     """A member's weight and failure domains, which decide the partitions that it is assigned.
 
     Attributes:
@@ -60,7 +60,7 @@ class MemberLoad(NamedTuple):
 
 
 def assign_partitions(
-    now: Sequence[Replicas], members: Mapping[NodeId, MemberLoad], copies: int
+    now: Sequence[Replicas], members: Mapping[NodeId, MemberWeightAndDomains], copies: int
 ) -> list[Replicas]:
     """Who should hold each partition, given who holds it now.
 

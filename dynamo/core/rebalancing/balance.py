@@ -77,7 +77,7 @@ def fair_loads(
     zones = []
     for zone, parts in sorted(machines.items()):
         earlier = sum(machine.least for machine in parts)
-        least, most = (earlier + partitions * bound for bound in rule.last_round_of(zone))
+        least, most = (earlier + partitions * bound for bound in rule.fullest_machine_bounds(zone))
         zones.append(_FailureDomain(least, most, parts))
     # `partitions` bounds the rate: at that rate, even a node of weight 1 holds every partition.
     total = partitions * copies

@@ -19,11 +19,11 @@ from dynamo.core.quorums.quorum import majority
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
 from dynamo.core.rebalancing.next_placement import has_crowded_machine, with_enough_staying_members
-from dynamo.core.rebalancing.report import loads_of, partitions_without_live_copy
+from dynamo.core.rebalancing.report import node_shares_of, partitions_without_live_copy
 from dynamo.errors import BadRequest
 
 
-class Changes(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class MembershipChanges(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The changes to plan. An empty request rebalances the partitions among the members.
 
     Attributes:
@@ -47,13 +47,13 @@ class Changes(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=T
     accept_loss: Annotated[int, msgspec.Meta(ge=0)] = 0
 
 
-class Commit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class CommitPlanRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The request to begin a plan."""
 
     plan: str
 
 
-def planned_placement(changes: Changes, survey: ClusterMoveProgress) -> Placement:
+def planned_placement(changes: MembershipChanges, survey: ClusterMoveProgress) -> Placement:
     """The next placement, in which these changes begin.
 
     Raises:
@@ -99,7 +99,7 @@ def check_can_decide(survey: ClusterMoveProgress) -> None:
         raise BadRequest("the members are still agreeing on their first placement: try again")
 
 
-def _check_names(changes: Changes, survey: ClusterMoveProgress) -> None:
+def _check_names(changes: MembershipChanges, survey: ClusterMoveProgress) -> None:
     if same := [old for old, new in changes.replace.items() if old == new]:
         raise BadRequest(
             f"{same[0]:.64} needs no plan to replace itself: start it with an empty data directory"
@@ -131,7 +131,7 @@ def _check_names(changes: Changes, survey: ClusterMoveProgress) -> None:
 
 
 def _members_after(
-    changes: Changes, survey: ClusterMoveProgress, dead: set[NodeId]
+    changes: MembershipChanges, survey: ClusterMoveProgress, dead: set[NodeId]
 ) -> dict[NodeId, PlacementMember]:
     members, n = survey.members, survey.placement.n_max
     for node in (*changes.join, *changes.replace.values()):
@@ -166,7 +166,7 @@ def _members_after(
 
 
 def _only_replaces(
-    changes: Changes, placement: Placement, members: Mapping[NodeId, PlacementMember]
+    changes: MembershipChanges, placement: Placement, members: Mapping[NodeId, PlacementMember]
 ) -> bool:
     """Whether nodes are only replaced by new ones of equal weight and zone. Nothing else moves."""
     if changes.join or changes.leave or changes.dead or changes.weight or changes.zone:
@@ -190,7 +190,7 @@ def _check_loss(after: Placement, survey: ClusterMoveProgress, accepted: int) ->
 
 
 def _check_free_space(after: Placement, survey: ClusterMoveProgress) -> None:
-    for load in loads_of(after, survey.progress_by_node):
+    for load in node_shares_of(after, survey.progress_by_node):
         if load.room_bytes is not None and load.incoming_bytes > load.room_bytes:
             raise BadRequest(
                 f"{load.node} needs about {load.incoming_bytes:,} bytes of free space,"

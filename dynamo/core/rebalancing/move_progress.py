@@ -175,7 +175,7 @@ class ClusterMoveProgress:
         }
 
     @property
-    def arriving_nodes(self) -> dict[NodeId, PlacementMember]:
+    def admissible_nodes(self) -> dict[NodeId, PlacementMember]:
         """The new nodes that can be admitted without an operator's command."""
         too_small = self.nodes_lacking_space
         return {node: seat for node, seat in self._applicants.items() if node not in too_small}
@@ -208,7 +208,7 @@ class ClusterMoveProgress:
         }
 
     @property
-    def is_unanimous(self) -> bool:
+    def has_gossip_converged(self) -> bool:
         """Whether gossip has converged, so no node has newer bucket properties or ring tokens."""
         return len({progress.facts for progress in self.progress_by_node.values()}) == 1
 

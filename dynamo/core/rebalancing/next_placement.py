@@ -58,14 +58,14 @@ def _next_placement(
     if placement.is_from_token_ring:
         return (
             transitions.record_token_placement(placement, members, n_vals.now)
-            if survey.is_unanimous
+            if survey.has_gossip_converged
             else None
         )
 
     for node in overdue:
         if members[node].state is PlacementRole.STAYS:
             members[node] = members[node]._replace(state=PlacementRole.WAITS)
-    joining = survey.arriving_nodes if may_admit else {}
+    joining = survey.admissible_nodes if may_admit else {}
     members |= joining
     if _staying_nodes(joining) or _is_misassigned(placement, members):
         return transitions.begin_rebalance(
@@ -80,7 +80,11 @@ def _next_placement(
     if copied and (may_switch_some or len(copied) == len(placement.joint_replicas)):
         return transitions.finish_moves(placement, members, copied)
 
-    if survey.is_unanimous and not placement.resizing and lacks_replica_counts(placement, n_vals):
+    if (
+        survey.has_gossip_converged
+        and not placement.resizing
+        and lacks_replica_counts(placement, n_vals)
+    ):
         return transitions.begin_resize(
             placement, members, counts_during_resize(placement.counts, n_vals)
         )

@@ -129,14 +129,14 @@ class AcceptorState(NamedTuple):
         return Ballot(max(self.promised, outbid or NO_BALLOT).number + 1, by)
 
 
-def encode_promises(promises: AcceptorState) -> bytes:
+def encode_acceptor_state(promises: AcceptorState) -> bytes:
     """Promises as bytes: [epoch, [number, by], [number, by], value] in msgpack."""
     encoded: bytes = msgpack.packb(promises)
     return encoded
 
 
-def decode_promises(data: bytes) -> AcceptorState:
-    """The inverse of `encode_promises`.
+def decode_acceptor_state(data: bytes) -> AcceptorState:
+    """The inverse of `encode_acceptor_state`.
 
     Raises:
         CodecError: no voter can have made these promises.

@@ -115,7 +115,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
         return all_stay and not self.moves and not self.resize_due
 
 
-class Preview(msgspec.Struct, frozen=True, kw_only=True):
+class PlanPreview(msgspec.Struct, frozen=True, kw_only=True):
     """The expected effect of a planned membership change: the data to move, and the duration.
 
     `risks` says in sentences what is less safe, or what the plan waits for. `notes` says where it
@@ -135,7 +135,7 @@ class Preview(msgspec.Struct, frozen=True, kw_only=True):
     is_pace_measured: bool = False
 
 
-def status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> MoveStatus:
+def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> MoveStatus:
     """How far the current move is."""
     placement, told = survey.placement, survey.progress_by_node
     behind = {
@@ -175,12 +175,12 @@ def status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> MoveS
     )
 
 
-def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress]) -> Preview:
+def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress]) -> PlanPreview:
     """The preview of a plan whose resulting placement is `after`."""
     incoming, each_bytes = _incoming_counts(after), estimate_replica_bytes(after, told)
     measured = measured_bytes_per_s(told)
     bytes_per_s = measured or ASSUMED_BYTES_PER_S
-    return Preview(
+    return PlanPreview(
         plan=plan,
         copies=sum(map(len, after.target_replicas)),
         copies_moving=incoming.total(),
@@ -190,11 +190,11 @@ def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress])
         is_pace_measured=measured > 0,
         risks=_risks(after, told),
         notes=_notes(after),
-        nodes=loads_of(after, told),
+        nodes=node_shares_of(after, told),
     )
 
 
-def loads_of(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[NodeShare]:
+def node_shares_of(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[NodeShare]:
     """Each member's copies and bytes, now and after the move."""
     now = Counter(node for nodes in placement.replicas for node in nodes)
     then = Counter(node for nodes in placement.target_replicas for node in nodes)
@@ -239,13 +239,13 @@ def _holders(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[
 
 
 def _expected_loads(survey: ClusterMoveProgress) -> list[NodeShare]:
-    """`loads_of`, including the arrivals and removals that are not in the placement yet."""
-    arriving, members = survey.arriving_nodes, {**survey.placement.members}
+    """`node_shares_of`, including the arrivals and removals that are not in the placement yet."""
+    arriving, members = survey.admissible_nodes, {**survey.placement.members}
     for node in members.keys() & survey.removed:
         members[node] = members[node]._replace(state=PlacementRole.GONE)
     return [
         msgspec.structs.replace(load, state="joining") if load.node in arriving else load
-        for load in loads_of(
+        for load in node_shares_of(
             replace(survey.placement, members=members | arriving), survey.progress_by_node
         )
     ]

@@ -23,7 +23,7 @@ from dynamo.core.cluster.placement import (
 )
 from dynamo.core.cluster.replica_counts import Counts, settled_counts
 from dynamo.core.ids import NodeId
-from dynamo.core.rebalancing.assignment import MemberLoad, assign_partitions
+from dynamo.core.rebalancing.assignment import MemberWeightAndDomains, assign_partitions
 
 Members = Mapping[NodeId, PlacementMember]
 
@@ -163,9 +163,9 @@ def abort_moves(placement: Placement) -> Placement:
     )
 
 
-def _member_loads(members: Members) -> dict[NodeId, MemberLoad]:
+def _member_loads(members: Members) -> dict[NodeId, MemberWeightAndDomains]:
     return {
-        node: MemberLoad(seat.weight, seat.zone, seat.machine)
+        node: MemberWeightAndDomains(seat.weight, seat.zone, seat.machine)
         for node, seat in members.items()
         if seat.takes_partitions
     }

@@ -156,7 +156,7 @@ def with_card(
     return region_config.with_region(Region(card))
 
 
-def other_region(region_config: RegionConfig, name: str) -> RegionId:
+def other_region_id(region_config: RegionConfig, name: str) -> RegionId:
     """The identity of another region that is not removed."""
     identity = region_config.region_named(name)
     if identity is None:
@@ -170,7 +170,7 @@ def other_region(region_config: RegionConfig, name: str) -> RegionId:
 
 def with_region_state(region_config: RegionConfig, name: str, state: State) -> RegionConfig:
     """Pause, resume or remove a region."""
-    region = region_config.regions[other_region(region_config, name)]
+    region = region_config.regions[other_region_id(region_config, name)]
     if state == "removed":
         # Keep its certificate authority, so that it can connect and learn that it was removed.
         bare = replace(region.card, addresses=())
@@ -200,7 +200,9 @@ def draft_share(
             f"a share is among this region ({region_config.name or 'unnamed'}) and others"
         )
     among = {
-        name: region_config.me if name == region_config.name else other_region(region_config, name)
+        name: region_config.me
+        if name == region_config.name
+        else other_region_id(region_config, name)
         for name in asked.among
     }
     if asked.claims not in ("", EACH, *among):
@@ -282,7 +284,7 @@ def with_share(
     return region_config.with_share(share)
 
 
-def check_takeover(region_config: RegionConfig, share: Share, asked: ShareRequest) -> None:
+def check_claims_takeover(region_config: RegionConfig, share: Share, asked: ShareRequest) -> None:
     """Refuse to make this region the one that decides conditional writes while another is paused.
 
     The operator can override this with `even_if_paused`.
@@ -299,10 +301,12 @@ def check_takeover(region_config: RegionConfig, share: Share, asked: ShareReques
         and paused
         and not asked.even_if_paused
     ):
-        raise BadRequest(f"{takeover_warning(paused)} To take the claims over anyway, give --yes")
+        raise BadRequest(
+            f"{claims_takeover_warning(paused)} To take the claims over anyway, give --yes"
+        )
 
 
-def takeover_warning(paused: Sequence[str]) -> str:
+def claims_takeover_warning(paused: Sequence[str]) -> str:
     """The warning for an operator who takes over conditional writes from paused regions."""
     return (
         f"{' and '.join(paused)} cannot be asked in the pause. A lock that was or still is granted"

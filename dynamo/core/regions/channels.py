@@ -9,14 +9,14 @@ from typing import Annotated, Final
 import msgspec
 
 from dynamo.core.cluster.facts import REGIONS, Fact
-from dynamo.core.regions.changes import other_region
+from dynamo.core.regions.changes import other_region_id
 from dynamo.core.regions.region_config import (
     REGIONS_MAX,
     SHARES_MAX,
     Name,
     RegionConfig,
     RegionId,
-    decode_as,
+    decode_region_record,
 )
 from dynamo.errors import BadRequest
 
@@ -47,7 +47,7 @@ class SharedChannels:
     def apply(self, fact: Fact) -> None:
         """Apply the newest fact about a prefix. Raises `CodecError` if it is malformed."""
         prefix = fact.name.removeprefix(CHANNELS)
-        self._others[prefix] = decode_as(fact.body, tuple[RegionId, ...])
+        self._others[prefix] = decode_region_record(fact.body, tuple[RegionId, ...])
         self._versions[prefix] = int.from_bytes(fact.version)
 
     def regions_by_prefix(self, region_config: RegionConfig) -> dict[bytes, list[RegionId]]:
@@ -77,7 +77,7 @@ class SharedChannels:
             raise BadRequest(f"{_KNOWN_MAX} prefixes were shared in this cluster's life: reuse one")
         others = sorted(
             {
-                other_region(region_config, name)
+                other_region_id(region_config, name)
                 for name in asked.among
                 if name != region_config.name
             }

@@ -23,7 +23,7 @@ from dynamo.core.regions.region_config import (
     NAME,
     RegionConfig,
     RegionId,
-    decode_as,
+    decode_region_record,
     join_configs,
     join_entries,
 )
@@ -62,7 +62,7 @@ class RollbackCounters(msgspec.Struct, frozen=True):
         return Fact(ROLLBACK_COUNTERS, b"", msgspec.msgpack.encode(self, order="deterministic"))
 
 
-class NodeInnerActors(msgspec.Struct, frozen=True):
+class NodePauseActors(msgspec.Struct, frozen=True):
     """The actors that a node drew while a region was paused. That region has none of their writes.
 
     Attributes:
@@ -74,20 +74,20 @@ class NodeInnerActors(msgspec.Struct, frozen=True):
     version: int = 0
     actors: tuple[tuple[Actor, tuple[bytes, ...]], ...] = ()
 
-    def with_actor(self, actor: Actor, seals: tuple[bytes, ...]) -> "NodeInnerActors":
+    def with_actor(self, actor: Actor, seals: tuple[bytes, ...]) -> "NodePauseActors":
         """A copy with `actor` added.
 
         Actors of earlier pauses, which have none of these `seals`, are dropped.
         """
         kept = [one for one in self.actors if set(one[1]) & set(seals)]
-        return NodeInnerActors(self.version + 1, (*kept, (actor, seals))[-INNER_MAX:])
+        return NodePauseActors(self.version + 1, (*kept, (actor, seals))[-INNER_MAX:])
 
     def to_fact(self, node: NodeId) -> Fact:
         """The actors for gossip."""
         return Fact(INNER + node.encode(), self.version.to_bytes(8), msgspec.msgpack.encode(self))
 
 
-def are_inner_actors(actors: Iterable[Actor], inner: Iterable[bytes]) -> bool:
+def are_drawn_during_pause(actors: Iterable[Actor], inner: Iterable[bytes]) -> bool:
     """Whether each actor is in `inner`, or is the touch (TTL change) actor of one that is."""
     numbers = [int.from_bytes(one) for one in inner]
     return all(
@@ -104,12 +104,13 @@ def join_region_facts(one: Fact, other: Fact) -> Fact:
     """
     if one.name == NAME:
         return join_configs(
-            decode_as(one.body, RegionConfig), decode_as(other.body, RegionConfig)
+            decode_region_record(one.body, RegionConfig),
+            decode_region_record(other.body, RegionConfig),
         ).to_fact()
     if one.name == ROLLBACK_COUNTERS:
         ours, theirs = (
-            decode_as(one.body, RollbackCounters),
-            decode_as(other.body, RollbackCounters),
+            decode_region_record(one.body, RollbackCounters),
+            decode_region_record(other.body, RollbackCounters),
         )
         return RollbackCounters(
             max(ours.own, theirs.own), join_entries(ours.stored, theirs.stored, max)
@@ -136,10 +137,10 @@ class RegionFacts:
         self.fences = FenceRegistry()
         self.fenced: Mapping[bytes, str] = {}
         self._answering_regions: set[RegionId] = set()
-        self._inner: dict[str, NodeInnerActors] = {}
+        self._inner: dict[str, NodePauseActors] = {}
 
     @property
-    def inner_actors(self) -> Mapping[str, NodeInnerActors]:
+    def pause_actors_by_node(self) -> Mapping[str, NodePauseActors]:
         """For each node, the actors that it drew while a region was paused."""
         return self._inner
 
@@ -150,12 +151,12 @@ class RegionFacts:
             CodecError: it is malformed.
         """
         if fact.name == NAME:
-            self.region_config = decode_as(fact.body, RegionConfig)
+            self.region_config = decode_region_record(fact.body, RegionConfig)
         elif fact.name == ROLLBACK_COUNTERS:
-            self.rollback_counters = decode_as(fact.body, RollbackCounters)
+            self.rollback_counters = decode_region_record(fact.body, RollbackCounters)
         elif fact.name.startswith(INNER):
             node = fact.name.removeprefix(INNER).decode(errors="replace")
-            self._inner[node] = decode_as(fact.body, NodeInnerActors)
+            self._inner[node] = decode_region_record(fact.body, NodePauseActors)
         elif fact.name.startswith(CHANNELS):
             self.channels.apply(fact)
         elif fact.name.startswith(FENCE):
@@ -176,7 +177,7 @@ class RegionFacts:
         for prefix, reason in self.fenced.items():
             if key.startswith(prefix):
                 raise NotReady(reason)
-        if key.startswith(self.region_config.closed_prefixes):
+        if key.startswith(self.region_config.not_yet_served_prefixes):
             raise NotReady(
                 f"{self.region_config.name} is still being filled with"
                 f" {self.region_config.share_of(key)}: `dynamo region status` shows the progress"

@@ -17,7 +17,7 @@ from typing import Final
 import msgspec
 
 from dynamo.core.cluster.facts import REGIONS, Fact
-from dynamo.core.regions.region_config import RegionConfig, RegionId, decode_as
+from dynamo.core.regions.region_config import RegionConfig, RegionId, decode_region_record
 
 FENCE: Final = REGIONS + b"fence/"
 _RESTORED: Final = FENCE + b"restored/"
@@ -49,7 +49,7 @@ class FenceRegistry:
         Raises:
             CodecError: it is malformed.
         """
-        self._fences[fact.name] = decode_as(fact.body, Fence)
+        self._fences[fact.name] = decode_region_record(fact.body, Fence)
 
     @property
     def prefixes_fenced_by_restore(self) -> dict[bytes, str]:
@@ -81,7 +81,7 @@ class FenceRegistry:
                 )
         return found
 
-    def restore_facts(self, original: RegionConfig) -> list[Fact]:
+    def fence_facts_after_restore(self, original: RegionConfig) -> list[Fact]:
         """The facts to gossip so that a backup or clone fences the buckets its original shared."""
         facts = []
         for share in original.shares.values():
@@ -94,7 +94,7 @@ class FenceRegistry:
                 facts.append(self._change_fact(_RESTORED + share.prefix, reason))
         return facts
 
-    def release_fact(self, prefix: bytes) -> Fact:
+    def lift_restore_fence_fact(self, prefix: bytes) -> Fact:
         """The fact that lifts the fence that a restore has put on `prefix`."""
         return self._change_fact(_RESTORED + prefix, "")
 

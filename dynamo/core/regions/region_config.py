@@ -180,7 +180,7 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
         return tuple(share.prefix for share in self.shares.values())
 
     @cached_property
-    def closed_prefixes(self) -> tuple[bytes, ...]:
+    def not_yet_served_prefixes(self) -> tuple[bytes, ...]:
         """The key prefixes of the shared buckets that this region does not serve to clients yet."""
         return tuple(
             one.prefix for one in self.shares.values() if one.stage is not ShareStage.SERVING
@@ -262,7 +262,7 @@ def prefixes_overlap(one: bytes, other: bytes) -> bool:
     return one.startswith(other) or other.startswith(one)
 
 
-def decode_as(data: bytes, kind: type[_V]) -> _V:
+def decode_region_record(data: bytes, kind: type[_V]) -> _V:
     """Decode a MessagePack record about regions as the type `kind`.
 
     Raises:

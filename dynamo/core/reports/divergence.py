@@ -51,7 +51,7 @@ class Divergence(Struct, frozen=True, kw_only=True):
     keys: Sequence[DivergentKey]
 
 
-class Comparison(Struct, frozen=True, kw_only=True):
+class ComparisonCounts(Struct, frozen=True, kw_only=True):
     """How many partitions have equal replicas.
 
     Attributes:
@@ -65,7 +65,7 @@ class Comparison(Struct, frozen=True, kw_only=True):
     different: int
 
 
-def comparison_of(report: Divergence, now_ms: int) -> Comparison:
+def count_compared_partitions(report: Divergence, now_ms: int) -> ComparisonCounts:
     """Count the equal, different and incompletely compared partitions.
 
     Each counts once, although it is compared for each `n_val`.
@@ -73,6 +73,6 @@ def comparison_of(report: Divergence, now_ms: int) -> Comparison:
     different = {one.partition for one in report.partitions if not one.equal}
     incomplete = {one.partition for one in report.partitions if one.silent} - different
     equal = {one.partition for one in report.partitions} - different - incomplete
-    return Comparison(
+    return ComparisonCounts(
         at_ms=now_ms, equal=len(equal), incomplete=len(incomplete), different=len(different)
     )

@@ -30,7 +30,7 @@ class KeyName(Struct, frozen=True):
     key: str
 
 
-def name_of(key: Key) -> Name:
+def key_as_text(key: Key) -> Name:
     """The parts of a key as text."""
     bucket_type, bucket, name = (part.decode("utf-8", "surrogateescape") for part in key)
     return bucket_type, bucket, name

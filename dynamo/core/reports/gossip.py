@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from dynamo.core.buckets.bucket_changes import bucket_of
+from dynamo.core.buckets.bucket_changes import bucket_of_fact_name
 from dynamo.core.buckets.bucket_types import decode_type
 from dynamo.core.cluster import facts
 from dynamo.core.cluster.levels import decode_level
@@ -92,6 +92,8 @@ def describe_change(fact: facts.Fact) -> str:
             state = "activated or updated" if decode_type(fact).active else "created"
             return f"bucket type {fact.name[1:].decode(errors='replace')} was {state}"
         case facts.PROPERTIES:
-            name = b"/".join(bucket_of(fact.name)).removeprefix(DEFAULT_BUCKET_TYPE + b"/")
+            name = b"/".join(bucket_of_fact_name(fact.name)).removeprefix(
+                DEFAULT_BUCKET_TYPE + b"/"
+            )
             return f"the properties of bucket {name.decode(errors='replace')} changed"
     return _KINDS.get(kind, "a change that only a newer release understands")

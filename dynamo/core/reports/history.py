@@ -17,7 +17,7 @@ STEP_MS: Final = 30_000
 STEPS: Final = 60
 
 
-class NodeStep(Struct, frozen=True, array_like=True):
+class NodeIntervalStats(Struct, frozen=True, array_like=True):
     """One node's request statistics for 30 seconds. `age_ms` is the time since their middle."""
 
     age_ms: Whole
@@ -27,7 +27,7 @@ class NodeStep(Struct, frozen=True, array_like=True):
     latencies: Latencies
 
 
-class Step(Latencies, frozen=True, kw_only=True):
+class IntervalStats(Latencies, frozen=True, kw_only=True):
     """One 30-second interval. Requests are summed over all nodes; latencies are the slowest node's.
 
     Attributes:
@@ -59,17 +59,19 @@ class History(Struct, frozen=True, kw_only=True):
 
     until_ms: int
     step_ms: int
-    steps: Sequence[Step]
+    steps: Sequence[IntervalStats]
     events: Sequence[Event]
     silent: Sequence[NodeId]
 
 
 def history_of(
-    recorded: Mapping[NodeId, Sequence[NodeStep] | None], events: Sequence[Event], now_ms: int
+    recorded: Mapping[NodeId, Sequence[NodeIntervalStats] | None],
+    events: Sequence[Event],
+    now_ms: int,
 ) -> History:
     """Combine all nodes' recorded intervals into one history, by this node's clock."""
     first = now_ms // STEP_MS - STEPS
-    by_number = defaultdict[int, dict[NodeId, list[NodeStep]]](dict)
+    by_number = defaultdict[int, dict[NodeId, list[NodeIntervalStats]]](dict)
     for node, steps in recorded.items():
         for step in steps or ():
             if (number := (now_ms - step.age_ms) // STEP_MS) >= first:
@@ -85,13 +87,13 @@ def history_of(
     )
 
 
-def _combine_steps(number: int, of_nodes: Sequence[Sequence[NodeStep]]) -> Step:
+def _combine_steps(number: int, of_nodes: Sequence[Sequence[NodeIntervalStats]]) -> IntervalStats:
     """Combine the nodes' statistics for one interval.
 
     If a node has two records in it, only the last one's request rates count.
     """
     steps = [step for of_node in of_nodes for step in of_node]
-    return Step(
+    return IntervalStats(
         at_ms=number * STEP_MS,
         gets_s=round(sum(of_node[-1].gets_s for of_node in of_nodes), 2),
         puts_s=round(sum(of_node[-1].puts_s for of_node in of_nodes), 2),

@@ -19,7 +19,7 @@ from dynamo.core.datatypes.content import Content, ContentNode
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.order import order_of
 from dynamo.core.datatypes.merging.overlay import combine_incarnations, visible_incarnations
-from dynamo.core.datatypes.versions import pack, to_version
+from dynamo.core.datatypes.versions import decode_version, pack
 from dynamo.core.encoding.codec import (
     clock_of,
     decode_siblings,
@@ -90,7 +90,7 @@ class _ClockEntry(Struct, frozen=True, array_like=True):
             raise ValueError("more values than writes")
 
 
-class Excerpt(Struct, frozen=True):
+class CopyExcerpt(Struct, frozen=True):
     """A node's copy of a key, or a hint for another node, with large values truncated."""
 
     hint_for: NodeId | None
@@ -167,7 +167,7 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
 
 def summarize_copy(
     encoded: bytes, now_ms: int, hint_for: NodeId | None = None, chunks: ChunkSource | None = None
-) -> Excerpt:
+) -> CopyExcerpt:
     """Summarise one copy of a key for a report. Expiry is judged at the given cluster time.
 
     Raises:
@@ -183,7 +183,7 @@ def summarize_copy(
     entries = [
         _ClockEntry(actor, seen, siblings[actor]) for actor, seen in state.version_vector().items()
     ]
-    return Excerpt(hint_for, version_tag(clock_of(encoded)), entries)
+    return CopyExcerpt(hint_for, version_tag(clock_of(encoded)), entries)
 
 
 def _first_members(
@@ -191,7 +191,7 @@ def _first_members(
 ) -> Content | None:
     """A large collection cut to its first members; None if they cannot be read at once."""
     with suppress(NotReady):
-        incarnations = to_version(
+        incarnations = decode_version(
             value, None if chunks is None else ChunkWorkspace(chunks)
         ).incarnations
         content, first = (
@@ -212,7 +212,7 @@ def _sibling(
 ) -> Sibling:
     members = None
     size_bytes, datatype = uncompressed_bytes(data), ""
-    if value.datatype_state and (incarnations := to_version(value).incarnations):
+    if value.datatype_state and (incarnations := decode_version(value).incarnations):
         content = (
             combine_incarnations(visible_incarnations(incarnations, now_ms, now_ms))
             or incarnations[-1]
@@ -246,7 +246,7 @@ def _sibling(
 
 
 def compare_copies(
-    held: Mapping[NodeId, Sequence[Excerpt] | None],
+    held: Mapping[NodeId, Sequence[CopyExcerpt] | None],
     route: Route,
     conflicts: Conflicts,
     origins: ActorOwners,

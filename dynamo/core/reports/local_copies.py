@@ -38,7 +38,7 @@ class Hints(Struct, frozen=True, kw_only=True):
     hints: Sequence[KeptHints]
 
 
-class HintsWaited(Struct, frozen=True, kw_only=True, rename={"targets": "for"}):
+class HandoffWaitResult(Struct, frozen=True, kw_only=True, rename={"targets": "for"}):
     """The result of waiting for hinted handoff; `for` counts the remaining hints by target.
 
     Attributes:

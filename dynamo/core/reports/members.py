@@ -88,7 +88,7 @@ class RingTable(Struct, frozen=True, kw_only=True):
     loads: Mapping[NodeId, NodeLoad]
 
 
-class Holder(Struct, frozen=True, kw_only=True):
+class PreferenceListNode(Struct, frozen=True, kw_only=True):
     """A node in a preference list.
 
     Attributes:
@@ -114,13 +114,13 @@ class KeyLocation(Struct, frozen=True, kw_only=True):
 
     partition: Whole
     n_val: Whole = 0
-    primaries: Sequence[Holder]
-    stand_ins: Sequence[Holder]
+    primaries: Sequence[PreferenceListNode]
+    stand_ins: Sequence[PreferenceListNode]
     coordinator: NodeId | None = None
     term: Whole = 0
 
 
-class Rights(Struct, frozen=True, kw_only=True):
+class CallerRights(Struct, frozen=True, kw_only=True):
     """What the caller may do.
 
     Attributes:

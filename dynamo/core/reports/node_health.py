@@ -27,7 +27,7 @@ A small store is exempt while more than a sixteenth of its space is free.
 """
 
 
-class Counts(Struct, frozen=True, kw_only=True):
+class EventCounts(Struct, frozen=True, kw_only=True):
     """What a node counted in some period, by the names of its metrics.
 
     Attributes:
@@ -116,8 +116,8 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
 
     uptime_s: int | None = None
     unreached: Sequence[NodeId] = ()
-    recent: Counts = Counts()
-    current: Counts | None = None
+    recent: EventCounts = EventCounts()
+    current: EventCounts | None = None
     requests_s: Amount = 0
     latencies: Latencies = Latencies()
     cpu_cores: Amount | None = None
@@ -150,7 +150,7 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     regions: Regions = Regions()
 
     @property
-    def current_counts(self) -> Counts:
+    def current_counts(self) -> EventCounts:
         """The counts of the last ten seconds; of five minutes if the node's release lacks those."""
         return self.recent if self.current is None else self.current
 
@@ -191,7 +191,7 @@ class NodeHealth(Struct, frozen=True, kw_only=True):
     vitals: LocalHealthReport | None = None
 
 
-class Moving(Struct, frozen=True, kw_only=True):
+class MoveSummary(Struct, frozen=True, kw_only=True):
     """The move of partitions that is under way.
 
     Attributes:
@@ -232,4 +232,4 @@ class ClusterHealthInput(Struct, frozen=True, kw_only=True):
     n_val: int
     replica_sets: Mapping[int, ReplicaSets]
     quorums: Mapping[Quorums, Sequence[str]]
-    moving: Moving = Moving()
+    moving: MoveSummary = MoveSummary()

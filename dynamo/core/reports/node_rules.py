@@ -117,7 +117,7 @@ def duplicate_node_findings(seen: HealthSummary) -> Iterator[Finding]:
         )
 
 
-def identity_findings(seen: HealthSummary) -> Iterator[Finding]:
+def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report mutual removals in a split, nodes of other clusters, and blocked refills."""
     if rivals := seen.nodes_named_in_reports(lambda vitals: vitals.rivals):
         yield Finding(
@@ -207,7 +207,7 @@ def silent_node_findings(seen: HealthSummary) -> Iterator[Finding]:
         )
 
 
-def idle_node_findings(seen: HealthSummary) -> Iterator[Finding]:
+def not_serving_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Nodes that answer their peers, but no clients."""
     if idle := seen.nodes_where(_SIGNS["not serving"]):
         yield Finding(

@@ -40,7 +40,7 @@ class Partitions(Struct, frozen=True, kw_only=True):
     stand_ins: Sequence[Mapping[NodeId, NodeId]]
 
 
-def state_of(ring: Ring, node: NodeId) -> State:
+def node_state_of(ring: Ring, node: NodeId) -> State:
     """A node's state for reports, such as "joining" or "leaving", derived from the placement."""
     placement = ring.placement
     if placement is None or node not in placement.members:
@@ -112,7 +112,7 @@ def replica_sets(ring: Ring, n: int, count: ReplicaCount | None) -> ReplicaSets:
     return Counter(frozenset(_serving_nodes(preference)) for preference in preferences)
 
 
-def partitions_of(
+def partitions_report_of(
     ring: Ring, n: int, count: ReplicaCount | None, reachable: set[NodeId]
 ) -> Partitions:
     """The nodes of each partition; `count` as in `Ring.preference_list`."""

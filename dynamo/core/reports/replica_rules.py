@@ -177,7 +177,7 @@ def move_findings(seen: HealthSummary) -> Iterator[Finding]:
         )
 
 
-def refill_rates(seen: HealthSummary) -> Iterator[Finding]:
+def refill_rate_findings(seen: HealthSummary) -> Iterator[Finding]:
     """How fast the nodes that lost their disks get their data back."""
     for node in sorted(seen.nodes_where(lambda vitals: vitals.refill_bytes_per_s)):
         rate, left_s = seen.vitals[node].refill_bytes_per_s, seen.vitals[node].refill_left_s

@@ -8,7 +8,7 @@ from itertools import islice
 from msgspec import Struct
 
 from dynamo.core.ids import NodeId, decode_key
-from dynamo.core.reports.fields import Amount, KeyName, Whole, name_of
+from dynamo.core.reports.fields import Amount, KeyName, Whole, key_as_text
 
 SAMPLE_KEYS_MAX = 5
 
@@ -95,7 +95,7 @@ class TombstoneTally:
             WaitingKeys(
                 reason=reason,
                 count=count,
-                keys=[KeyName(*name_of(decode_key(key))) for key in self.samples[reason]],
+                keys=[KeyName(*key_as_text(decode_key(key))) for key in self.samples[reason]],
             )
             for reason, count in sorted(
                 self.counts.items(), key=lambda entry: (-entry[1], entry[0])

@@ -38,7 +38,7 @@ class FrequentKeys:
             self.counts = {other: count - 1 for other, count in counts.items() if count > 1}
 
 
-class NodeRequest(Struct, frozen=True, array_like=True):
+class NodeNotableRequest(Struct, frozen=True, array_like=True):
     """A slow or failed request as its node reports it, with the receipt still encoded."""
 
     age_ms: Whole
@@ -54,7 +54,7 @@ class NodeTraffic(Struct, frozen=True, kw_only=True):
 
     requests_s: Amount
     hot: Sequence[tuple[Name, Amount, Amount]]
-    notable: Sequence[NodeRequest]
+    notable: Sequence[NodeNotableRequest]
 
 
 class HotKey(KeyName, frozen=True):
@@ -122,7 +122,7 @@ def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Tra
     )
 
 
-def _notable_request(node: NodeId, request: NodeRequest, now_ms: int) -> NotableRequest:
+def _notable_request(node: NodeId, request: NodeNotableRequest, now_ms: int) -> NotableRequest:
     try:
         receipt = json.loads(encode_receipt(decode_receipt(request.receipt)))
     except CodecError:

@@ -12,7 +12,7 @@ from msgspec import Struct
 from dynamo.core.ids import NodeId
 from dynamo.core.reports import node_rules, quorum_rules, region_rules, replica_rules
 from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
-from dynamo.core.reports.node_health import ClusterHealthInput, Moving, NodeHealth
+from dynamo.core.reports.node_health import ClusterHealthInput, MoveSummary, NodeHealth
 from dynamo.core.reports.quorum_rules import QuorumOutlook
 from dynamo.core.reports.wording import list_nodes, pluralize
 
@@ -60,7 +60,7 @@ class Health(Struct, frozen=True, kw_only=True):
     can_upgrade: bool = False
     verdict: Verdict
     nodes: Sequence[NodeHealth]
-    moving: Moving
+    moving: MoveSummary
 
 
 def judge_health(situation: ClusterHealthInput) -> Verdict:
@@ -75,16 +75,16 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
         *node_rules.disk_findings(seen),
         *node_rules.expired_key_findings(seen),
         *node_rules.duplicate_node_findings(seen),
-        *node_rules.identity_findings(seen),
+        *node_rules.membership_conflict_findings(seen),
         *node_rules.link_findings(seen),
         *quorum_rules.unmet_quorum_findings(outlook),
         *node_rules.slow_node_findings(seen),
         *node_rules.silent_node_findings(seen),
-        *node_rules.idle_node_findings(seen),
+        *node_rules.not_serving_findings(seen),
         *node_rules.clock_findings(seen),
         *node_rules.certificate_findings(seen),
         *region_rules.region_findings(seen),
-        *replica_rules.refill_rates(seen),
+        *replica_rules.refill_rate_findings(seen),
         *replica_rules.move_findings(seen),
         *node_rules.failed_request_findings(seen),
         *replica_rules.handoff_findings(seen),

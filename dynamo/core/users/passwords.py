@@ -31,12 +31,12 @@ def is_generated(password: str) -> bool:
     return re.fullmatch(rf"{GENERATED_PREFIX}[A-Za-z0-9_-]{{43}}", password) is not None
 
 
-def hash_generated(password: bytes) -> bytes:
+def hash_generated_password(password: bytes) -> bytes:
     """The stored form of a generated password."""
     return _GENERATED + hashlib.sha256(password).digest()
 
 
-def hash_chosen(password: bytes, salt: bytes) -> bytes:
+def hash_chosen_password(password: bytes, salt: bytes) -> bytes:
     """The stored form of a chosen password. Slow."""
     return _CHOSEN + salt + hashlib.scrypt(password, salt=salt, n=2**14, r=8, p=5, dklen=32)
 

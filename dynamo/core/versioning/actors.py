@@ -96,7 +96,7 @@ class DotGenerator:
         self._minted_count = minted_count + 1
         return self.actor, minted_count
 
-    def has_generated(self, context: Context) -> bool:
+    def could_have_issued(self, context: Context) -> bool:
         """Whether the current actor's counter in `context` is one that it may have issued.
 
         If not, a client forged the context. A write minted without a copy of the key could get a

@@ -40,7 +40,7 @@ class Condition(Struct, frozen=True, array_like=True):
     context: Context | None = None
 
     @property
-    def names_version(self) -> bool:
+    def requires_exact_version(self) -> bool:
         """Whether the condition holds only for a version that the client has read."""
         has_tags = self.if_match is not None and ANY_TAG not in self.if_match
         return has_tags or self.if_not_modified is not None or self.context is not None
@@ -123,12 +123,12 @@ def condition_in_consistent_bucket(
     return replace(given, if_none_match=(ANY_TAG,))
 
 
-def vtag(dot: Dot) -> str:
+def etag_of_dot(dot: Dot) -> str:
     """The ETag of one value. It is made from the dot, so all nodes give the same."""
     return _hash_tag(dot.actor + dot.counter.to_bytes(8, "big"), _TAG_OF_DOT)
 
 
-def siblings_tag(context: bytes) -> str:
+def etag_of_siblings(context: bytes) -> str:
     """The ETag of all siblings together, from their encoded context."""
     return _hash_tag(context, _TAG_OF_CONTEXT)
 

@@ -67,7 +67,7 @@ class OrderPosition(Struct, gc=False):
     is_agreed: bool
     is_blind: bool = False
 
-    def can_keep_base(self, *, deletes: bool) -> bool:
+    def can_skip_restamping(self, *, deletes: bool) -> bool:
         """Whether an update that changes nothing may answer without writing a new stamp.
 
         A failed write of an earlier term may remain on one replica. If that write could still
@@ -108,7 +108,7 @@ def ballot_of_plain_set(cluster: bytes, instant_us: int) -> bytes:
     return cluster + instant_us.to_bytes(_INSTANT_BYTES)
 
 
-def term_ballot(cluster: bytes, floor_us: int, term: bytes) -> bytes:
+def ballot_of_ordered_update(cluster: bytes, floor_us: int, term: bytes) -> bytes:
     """The ballot (lowest allowed stamp) of an ordered update, above all SETs up to `floor_us`."""
     return ballot_of_plain_set(cluster, floor_us) + _LAST_SERIAL + term
 
@@ -140,7 +140,7 @@ def term_of(stamp: bytes) -> bytes:
     return stamp[_ROOT_BYTES:_TERM_END]
 
 
-def is_own_stamp(stamp: bytes) -> bool:
+def is_uninherited_stamp(stamp: bytes) -> bool:
     """Whether the stamp comes from the value's own write, and is not empty or inherited."""
     return len(stamp) % _INHERITED_BYTES > 0
 
@@ -171,12 +171,12 @@ def inherited_stamps(stamps: Iterable[bytes]) -> bytes:
 def winning_stamps(stamps: Collection[bytes]) -> set[bytes]:
     """The stamps of the siblings that no other sibling outranks."""
     winners = highest_stamps(stamps).values()
-    return {stamp for stamp in stamps if not is_own_stamp(stamp) or stamp in winners}
+    return {stamp for stamp in stamps if not is_uninherited_stamp(stamp) or stamp in winners}
 
 
-def is_plausible(stamp: bytes) -> bool:
+def is_plausible_stamp(stamp: bytes) -> bool:
     """Whether untrusted bytes are valid stamps, low enough that later ones cannot overflow."""
-    if is_own_stamp(stamp):
+    if is_uninherited_stamp(stamp):
         return len(stamp) in (_ROOT_BYTES, _TERM_END + _SERIAL_BYTES) and _is_far_from_overflow(
             stamp
         )

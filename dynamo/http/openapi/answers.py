@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from dynamo.http.epoch_header import EPOCH
-from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, reference, schema_ref
+from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, component_ref, schema_ref
 
 Answers = Mapping[str, Json]
 """OpenAPI responses by HTTP status."""
@@ -101,7 +101,7 @@ def response_object(
     """
     response: dict[str, object] = {"description": description}
     if headers:
-        response["headers"] = {name: reference("headers", name, HEADERS) for name in headers}
+        response["headers"] = {name: component_ref("headers", name, HEADERS) for name in headers}
     if content is not None:
         response["content"] = content
     if links is not None:
@@ -205,7 +205,7 @@ def response_ref(name: str) -> Json:
     Raises:
         KeyError: there is none of that name.
     """
-    return reference("responses", name, RESPONSES)
+    return component_ref("responses", name, RESPONSES)
 
 
 ALWAYS: Final[Answers] = {

@@ -11,7 +11,7 @@ from dynamo.api.readiness import FrontEnd
 from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
 from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.http.epoch_header import EPOCH
-from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, reference
+from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, component_ref
 from dynamo.http.openapi.schemas.properties import TTL_JITTER, TTL_S
 from dynamo.http.parameters import BOOLEAN_PARAMETERS, QUORUM_PARAMETERS, SYNC_WORDS
 from dynamo.http.resources.admin import (
@@ -254,10 +254,10 @@ DESCRIBING: Final = (
 )
 
 
-def references(names: Sequence[str]) -> list[Json]:
+def parameter_refs(names: Sequence[str]) -> list[Json]:
     """The OpenAPI `$ref`s to the parameters with these names.
 
     Raises:
         KeyError: there is none of that name.
     """
-    return [reference("parameters", name, PARAMETERS) for name in names]
+    return [component_ref("parameters", name, PARAMETERS) for name in names]

@@ -18,7 +18,7 @@ def schema_ref(schema: str) -> Json:
     return {"$ref": f"#/components/schemas/{schema}"}
 
 
-def reference(kind: str, name: str, there: Mapping[str, Json]) -> Json:
+def component_ref(kind: str, name: str, there: Mapping[str, Json]) -> Json:
     """A `$ref` to an OpenAPI component. `there` has all components of this kind, by name.
 
     Raises:
@@ -29,7 +29,7 @@ def reference(kind: str, name: str, there: Mapping[str, Json]) -> Json:
     return {"$ref": f"#/components/{kind}/{name}"}
 
 
-def schema_of(description: str, schema: Json) -> Json:
+def described_schema(description: str, schema: Json) -> Json:
     """A schema with a description."""
     return {**schema, "description": description}
 
@@ -60,4 +60,4 @@ def object_schema(description: str, required: Mapping[str, Json], **optional: Js
     }
 
 
-NODE: Final = schema_of("A node's name.", TEXT)
+NODE: Final = described_schema("A node's name.", TEXT)

@@ -14,7 +14,7 @@ from dynamo.core.users.permissions import Permission
 from dynamo.errors import BadRequest
 from dynamo.http.credentials import credentials_in
 from dynamo.http.negotiation import negotiate_media_type
-from dynamo.http.parameters import Parameters, parse_query, timeout_of
+from dynamo.http.parameters import ObjectParameters, parse_query, timeout_of
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import CHANGED, JSON, NOT_ACCEPTABLE, RETRY, VARY, HttpReply
 from dynamo.http.request import HttpRequest
@@ -88,7 +88,7 @@ class AdminRequests:
         return report_reply(report.with_permitted_keys(may_list))
 
     async def clocks(
-        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
     ) -> HttpReply:
         """GET of a key's dots and vector clock, which an ordinary quorum read finds."""
         key, timeout_s = _key(target), wanted.request_timeout_s(self._api.config.request_timeout_s)
@@ -96,7 +96,7 @@ class AdminRequests:
         read = await self._api.objects.get(
             key, wanted.asked, timeout_s, trace, wanted.session, no_members
         )
-        return report_reply(self._admin.clocks(key, read))
+        return report_reply(self._admin.key_clocks_report(key, read))
 
     async def preflist(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of the nodes that serve a key now, in the format of Riak 2.1.

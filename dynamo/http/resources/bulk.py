@@ -17,12 +17,12 @@ from dynamo.api.objects import DeleteResult, PutResult
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.bulk.bulk import (
     KEYS_MAX,
+    BulkRequestBody,
+    BulkResponseBody,
     BulkResult,
     DeleteItem,
-    Item,
-    Items,
+    KeyItem,
     PutItem,
-    Results,
     check_metadata,
     from_json,
     sibling_of,
@@ -43,10 +43,10 @@ from dynamo.errors import (
     TooManyRequests,
 )
 from dynamo.http.credentials import credentials_in
-from dynamo.http.failures import reply_to
+from dynamo.http.failures import reply_for_error
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import has_write_conditions
-from dynamo.http.parameters import Parameters, parse_parameters
+from dynamo.http.parameters import ObjectParameters, parse_parameters
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import JSON, VARY, HttpReply, text_reply
 from dynamo.http.request import HttpRequest
@@ -59,7 +59,7 @@ _ONLY_FOR_ONE_KEY: Final = text_reply(
 
 _WRITES: Final = ObjectPut, ObjectDelete
 
-_Item = TypeVar("_Item", bound=Item)
+_Item = TypeVar("_Item", bound=KeyItem)
 _Argument = TypeVar("_Argument")
 _Done = TypeVar("_Done")
 
@@ -75,7 +75,7 @@ class _BulkKind(NamedTuple, Generic[_Item, _Argument, _Done]):
     """
 
     method: str
-    decoder: Decoder[Items[_Item | str]]
+    decoder: Decoder[BulkRequestBody[_Item | str]]
     of_name: Callable[[str], _Item]
     to_argument: Callable[[_Item, int], _Argument]
     run: Callable[
@@ -94,7 +94,7 @@ class BulkRequests:
 
     def get(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Read many keys."""
-        kind = _BulkKind("GET", _GETS, Item, _name_of, self._api.bulk.get_many, _render_found)
+        kind = _BulkKind("GET", _GETS, KeyItem, _name_of, self._api.bulk.get_many, _render_found)
         return self._answer(kind, request, target, parse_parameters(query))
 
     def put(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
@@ -113,10 +113,10 @@ class BulkRequests:
         kind: _BulkKind[_Item, _Argument, _Done],
         request: HttpRequest,
         target: PathNames,
-        wanted: Parameters,
+        wanted: ObjectParameters,
     ) -> HttpReply:
         if kind.method != "PUT":
-            wanted.check_without_ttl()
+            wanted.reject_ttl_parameters()
         if _is_for_one_key(request, wanted):
             return _ONLY_FOR_ONE_KEY
         timeout_s = wanted.request_timeout_s(self._api.config.request_timeout_s)
@@ -128,7 +128,9 @@ class BulkRequests:
             kind.of_name(one) if isinstance(one, str) else one for one in _parse_items(body, kind)
         ]
         results = [BulkResult(item.key, item.key_base64) for item in items]
-        allowed, refusal = self._api.logins.check_rate(request.derived[credentials_in], len(items))
+        allowed, refusal = self._api.logins.count_keys_within_rate(
+            request.derived[credentials_in], len(items)
+        )
         failures: list[tuple[BulkResult, DynamoError]] = []
         if refusal is not None:
             failures += [(result, refusal) for result in results[allowed:]]
@@ -154,7 +156,9 @@ class BulkRequests:
                 kind.show(result, done)
         for result, failure in failures:
             render_failure(self._api, result, failure, is_read=kind.method == "GET")
-        return HttpReply(200, JSON + VARY, to_json(Results(len(failures), results)) + b"\n")
+        return HttpReply(
+            200, JSON + VARY, to_json(BulkResponseBody(len(failures), results)) + b"\n"
+        )
 
 
 def render_failure(api: Api, result: BulkResult, error: DynamoError, *, is_read: bool) -> None:
@@ -163,7 +167,7 @@ def render_failure(api: Api, result: BulkResult, error: DynamoError, *, is_read:
         api.cluster.explain_quorum_error(error)
     # Rendered as for a GET, which omits the note on a write's outcome: the result has the fields
     # `definite` and `acks` for that.
-    reply = reply_to(error, "GET")
+    reply = reply_for_error(error, "GET")
     result.status = reply.status
     is_html = isinstance(error, ConditionFailed)
     result.error = str(error) if is_html else reply.body.decode("utf-8", "replace").strip()
@@ -174,12 +178,12 @@ def render_failure(api: Api, result: BulkResult, error: DynamoError, *, is_read:
         result.acks = error.acks
 
 
-_GETS: Final = Decoder(Items[Item | str])
-_PUTS: Final = Decoder(Items[PutItem | str])
-_DELETES: Final = Decoder(Items[DeleteItem | str])
+_GETS: Final = Decoder(BulkRequestBody[KeyItem | str])
+_PUTS: Final = Decoder(BulkRequestBody[PutItem | str])
+_DELETES: Final = Decoder(BulkRequestBody[DeleteItem | str])
 
 
-def _is_for_one_key(request: HttpRequest, wanted: Parameters) -> bool:
+def _is_for_one_key(request: HttpRequest, wanted: ObjectParameters) -> bool:
     headers = request.headers
     return (
         any(name in headers for name in (SESSION, VCLOCK, IF_NOT_MODIFIED))
@@ -201,7 +205,7 @@ def _parse_items(body: bytes, kind: _BulkKind[_Item, _Argument, _Done]) -> list[
     return items
 
 
-def _name_of(item: Item, _now_ms: int) -> bytes:
+def _name_of(item: KeyItem, _now_ms: int) -> bytes:
     return check_key(item.name())
 
 

@@ -12,7 +12,7 @@ from typing import TypeVar
 import msgspec
 
 from dynamo.api.api import Api
-from dynamo.core.rebalancing.changes import Changes, Commit
+from dynamo.core.rebalancing.changes import CommitPlanRequest, MembershipChanges
 from dynamo.errors import BadRequest
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
@@ -22,7 +22,7 @@ from dynamo.http.request import HttpRequest
 _T = TypeVar("_T")
 
 
-class ClusterChanges:
+class ClusterChangeHandlers:
     """Handlers for `/admin/cluster`."""
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
@@ -39,14 +39,14 @@ class ClusterChanges:
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
-        return _reply(await self._plans.plan(decode_json_body(body, Changes)))
+        return _reply(await self._plans.plan(decode_json_body(body, MembershipChanges)))
 
     async def commit(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Commit a planned membership change, which starts moving partitions."""
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
-        return _reply(await self._plans.commit(decode_json_body(body, Commit).plan))
+        return _reply(await self._plans.commit(decode_json_body(body, CommitPlanRequest).plan))
 
     async def abort(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Cancel the unfinished partition moves."""

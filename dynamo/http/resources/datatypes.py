@@ -19,9 +19,9 @@ from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
 from dynamo.http.datatype_json import parse_update
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.parameters import WHOLE_NUMBER, Parameters
+from dynamo.http.parameters import WHOLE_NUMBER, ObjectParameters
 from dynamo.http.paths import PathNames
-from dynamo.http.render import DRAWN_BITS, location, quote, random_name, ttl_line
+from dynamo.http.render import DRAWN_BITS, object_path, quote, random_name, ttl_header_line
 from dynamo.http.reply import (
     CHANGED,
     JSON,
@@ -82,7 +82,7 @@ class DatatypeHandlers:
         query: str,
         _request: HttpRequest,
         target: PathNames,
-        wanted: Parameters,
+        wanted: ObjectParameters,
         trace: Trace | None,
     ) -> HttpReply:
         kind = _kind_in(target, self._bucket_property(target, "datatype"))
@@ -98,7 +98,7 @@ class DatatypeHandlers:
         return with_stand_in_header(reply, found.is_from_stand_ins)
 
     async def _update(
-        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
     ) -> HttpReply:
         kind = _kind_in(target, self._bucket_property(target, "datatype"))
         if isinstance(kind, HttpReply):
@@ -119,20 +119,24 @@ class DatatypeHandlers:
         if wanted.return_body:
             reply = self._json_reply(made, kind, found, wanted)
         else:
-            reply = HttpReply(204, CHANGED.head + ttl_line(found.left_ms))
+            reply = HttpReply(204, CHANGED.head + ttl_header_line(found.left_ms))
         if target.key:
             return with_stand_in_header(reply, found.is_from_stand_ins)
-        return reply._replace(status=201, head=f"Location: {location(made)}\r\n{reply.head}")
+        return reply._replace(status=201, head=f"Location: {object_path(made)}\r\n{reply.head}")
 
     async def _read_counter(
-        self, _request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+        self,
+        _request: HttpRequest,
+        target: PathNames,
+        wanted: ObjectParameters,
+        trace: Trace | None,
     ) -> HttpReply:
         found = await self._fetch(target, wanted, trace)
         reply = NOT_FOUND if found.content is None else _number_reply(found)
         return with_stand_in_header(reply, found.is_from_stand_ins)
 
     async def _increment_counter(
-        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
     ) -> HttpReply:
         if not self._bucket_property(target, "allow_mult"):
             return _NO_SIBLINGS
@@ -144,7 +148,7 @@ class DatatypeHandlers:
             return _NO_AMOUNT
         update = Update((AddInteger(Kind.COUNTER, int(amount)),))
         found = await self._change(target, update, wanted, trace, returns=wanted.return_value)
-        done = HttpReply(204, PLAIN + ttl_line(found.left_ms))
+        done = HttpReply(204, PLAIN + ttl_header_line(found.left_ms))
         reply = _number_reply(found) if wanted.return_value else done
         return with_stand_in_header(reply, found.is_from_stand_ins)
 
@@ -153,7 +157,7 @@ class DatatypeHandlers:
         target: PathNames,
         kind: Kind,
         found: DatatypeView,
-        wanted: Parameters,
+        wanted: ObjectParameters,
         *,
         is_part: bool = False,
     ) -> HttpReply:
@@ -171,7 +175,7 @@ class DatatypeHandlers:
         if wanted.include_context and kind in (Kind.SET, Kind.MAP):
             context = self._api.datatypes.encoded_context(_key_of(target), found)
             document["context"] = b2a_base64(context, newline=False).decode()
-        return HttpReply(200, JSON + VARY + ttl_line(found.left_ms), to_json(document))
+        return HttpReply(200, JSON + VARY + ttl_header_line(found.left_ms), to_json(document))
 
     def _bucket_property(self, target: PathNames, name: str) -> object:
         return self._api.buckets.properties(target.bucket_type, target.bucket).everything.get(name)
@@ -179,7 +183,7 @@ class DatatypeHandlers:
     def _fetch(
         self,
         target: PathNames,
-        wanted: Parameters,
+        wanted: ObjectParameters,
         trace: Trace | None,
         members: MemberQuery = EVERY_MEMBER,
     ) -> Awaitable[DatatypeView]:
@@ -192,7 +196,7 @@ class DatatypeHandlers:
         self,
         target: PathNames,
         update: Update,
-        wanted: Parameters,
+        wanted: ObjectParameters,
         trace: Trace | None,
         *,
         returns: bool,
@@ -202,7 +206,7 @@ class DatatypeHandlers:
             key, update, wanted.asked, timeout_s, trace, wanted.session, return_content=returns
         )
 
-    def _timeout_s(self, wanted: Parameters) -> float:
+    def _timeout_s(self, wanted: ObjectParameters) -> float:
         """The timeout. For data types, unlike objects, Riak treats 0 as "use the default"."""
         usual_s = self._api.config.request_timeout_s
         return wanted.request_timeout_s(usual_s) if wanted.timeout_ms else usual_s
@@ -234,4 +238,6 @@ def _key_of(target: PathNames) -> Key:
 
 
 def _number_reply(found: DatatypeView) -> HttpReply:
-    return HttpReply(200, PLAIN + ttl_line(found.left_ms), to_json(_value_as(Kind.COUNTER, found)))
+    return HttpReply(
+        200, PLAIN + ttl_header_line(found.left_ms), to_json(_value_as(Kind.COUNTER, found))
+    )

@@ -9,7 +9,7 @@ from dynamo.api.api import Api
 from dynamo.api.objects import Trace
 from dynamo.core.ids import Key
 from dynamo.core.objects.views import ObjectView
-from dynamo.core.versioning.conditions import vtag
+from dynamo.core.versioning.conditions import etag_of_dot
 from dynamo.http.negotiation import (
     GZIP_TAG,
     NOT_MODIFIED,
@@ -22,10 +22,10 @@ from dynamo.http.negotiation import (
     precondition_status,
     wanted_range,
 )
-from dynamo.http.parameters import Parameters
+from dynamo.http.parameters import ObjectParameters
 from dynamo.http.paths import PathNames
 from dynamo.http.pending import render_when_done
-from dynamo.http.render import DRAWN_BITS, random_name, ttl_line
+from dynamo.http.render import DRAWN_BITS, random_name, ttl_header_line
 from dynamo.http.reply import (
     NO_PATH,
     NOT_ACCEPTABLE,
@@ -39,7 +39,7 @@ from dynamo.http.reply import (
 )
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.object_view import (
-    context_line,
+    context_header_line,
     siblings_reply,
     single_value_lines,
     with_datatype_rendered,
@@ -56,7 +56,7 @@ class ObjectReads:
         self._api = api
 
     def read(
-        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
     ) -> Awaitable[HttpReply]:
         """GET or HEAD of an object."""
         api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
@@ -68,13 +68,13 @@ class ObjectReads:
         return render_when_done(work, partial(self._answer, request, target, wanted))
 
     def _answer(
-        self, request: HttpRequest, target: PathNames, wanted: Parameters, view: ObjectView
+        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, view: ObjectView
     ) -> HttpReply:
         reply = self._render(request, target, wanted, view)
         return with_stand_in_header(reply) if view.is_from_stand_ins else reply
 
     def _render(
-        self, request: HttpRequest, target: PathNames, wanted: Parameters, view: ObjectView
+        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, view: ObjectView
     ) -> HttpReply:
         if not view.values:
             return NOT_FOUND
@@ -85,7 +85,7 @@ class ObjectReads:
         if wanted.vtag is not None:
             # A vtag copied from an ETag may have the gzip suffix.
             tag = wanted.vtag.removesuffix(GZIP_TAG)
-            chosen = [entry for entry in view.values if vtag(entry[0]) == tag]
+            chosen = [entry for entry in view.values if etag_of_dot(entry[0]) == tag]
             if not chosen:
                 return NO_PATH
             view = replace(view, values=chosen, exists=not chosen[0][1].deleted)
@@ -108,7 +108,7 @@ class ObjectReads:
             return NOT_ACCEPTABLE
         if has_read_conditions(headers) and (
             refusal := self._precondition_reply(
-                request, view, vary + ttl_line(value.left_ms(view.now_ms))
+                request, view, vary + ttl_header_line(value.left_ms(view.now_ms))
             )
         ):
             return refusal
@@ -156,4 +156,6 @@ def _accepts_any_value(headers: Headers) -> bool:
 
 def _deleted_reply(view: ObjectView) -> HttpReply:
     why = "X-Dynamo-Expired: true\r\n" if view.expired else ""
-    return NOT_FOUND._replace(head=f"{PLAIN}X-Riak-Deleted: true\r\n{why}{context_line(view)}")
+    return NOT_FOUND._replace(
+        head=f"{PLAIN}X-Riak-Deleted: true\r\n{why}{context_header_line(view)}"
+    )

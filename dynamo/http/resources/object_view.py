@@ -8,15 +8,15 @@ from dynamo.core.bulk.bulk import BYTES_MAX, sibling_of, to_json
 from dynamo.core.datatypes.as_objects import render_value
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.values import value_bytes
-from dynamo.core.versioning.conditions import vtag
+from dynamo.core.versioning.conditions import etag_of_dot
 from dynamo.http.paths import PathNames
 from dynamo.http.render import (
     http_date,
-    index_lines,
+    index_header_lines,
     siblings_multipart,
     siblings_text,
-    ttl_line,
-    value_lines,
+    ttl_header_line,
+    value_header_lines,
 )
 from dynamo.http.reply import JSON, PLAIN, VARY_SIBLINGS, HttpReply, text_reply
 
@@ -50,7 +50,7 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
         boundary: between the parts of `multipart/mixed`.
     """
     current = view.as_resource_state()
-    lines = version_lines(view, current.tag, current.modified_at_ms) + VARY_SIBLINGS
+    lines = version_header_lines(view, current.tag, current.modified_at_ms) + VARY_SIBLINGS
     if form == "text/plain":
         return HttpReply(300, PLAIN + lines, siblings_text(dot for dot, _ in view.values))
     if form == "application/json":
@@ -67,23 +67,25 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
     )
 
 
-def context_line(view: ObjectView) -> str:
+def context_header_line(view: ObjectView) -> str:
     """The header line with the context, which a client sends back with its next write."""
     return f"X-Riak-Vclock: {b2a_base64(view.context, newline=False).decode()}\r\n"
 
 
-def version_lines(view: ObjectView, tag: str, modified_at_ms: int) -> str:
+def version_header_lines(view: ObjectView, tag: str, modified_at_ms: int) -> str:
     """The header lines that identify a version: context, ETag and time."""
     date = http_date(modified_at_ms)
-    return f'{context_line(view)}ETag: "{tag}"\r\nLast-Modified: {date}\r\n'
+    return f'{context_header_line(view)}ETag: "{tag}"\r\nLast-Modified: {date}\r\n'
 
 
 def single_value_lines(view: ObjectView, target: PathNames) -> str:
     """All header lines of a single value."""
     dot, value = view.values[0]
-    lines = value_lines(value, target) + version_lines(view, vtag(dot), value.modified_at_ms)
+    lines = value_header_lines(value, target) + version_header_lines(
+        view, etag_of_dot(dot), value.modified_at_ms
+    )
     if value.content_type not in _INERT_TYPES:
         lines += _SANDBOX
     if view.now_ms:
-        lines += ttl_line(value.left_ms(view.now_ms))
-    return lines + index_lines(value) if value.indexes else lines
+        lines += ttl_header_line(value.left_ms(view.now_ms))
+    return lines + index_header_lines(value) if value.indexes else lines

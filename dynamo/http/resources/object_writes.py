@@ -23,10 +23,10 @@ from dynamo.http.negotiation import (
     negotiate_media_type,
     parse_condition,
 )
-from dynamo.http.parameters import NO_PARAMETERS, Parameters
+from dynamo.http.parameters import NO_PARAMETERS, ObjectParameters
 from dynamo.http.paths import PathNames
 from dynamo.http.pending import PendingReply, render_when_done
-from dynamo.http.render import DRAWN_BITS, location, random_name, ttl_line
+from dynamo.http.render import DRAWN_BITS, object_path, random_name, ttl_header_line
 from dynamo.http.reply import (
     DELETED,
     NOT_ACCEPTABLE,
@@ -91,7 +91,7 @@ class ObjectWrites:
         self._bodies = bodies
 
     def store(
-        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
     ) -> Awaitable[HttpReply]:
         """PUT or POST of an object. If the path has no key, a random one is made."""
         api, storing = self._api, request.derived[_parse_put_headers]
@@ -156,12 +156,12 @@ class ObjectWrites:
             else self._returnbody_reply(request, target, view)
         )
         if left_ms is not None and "\nX-Dynamo-TTL:" not in reply.head:
-            reply = reply._replace(head=reply.head + ttl_line(left_ms))
+            reply = reply._replace(head=reply.head + ttl_header_line(left_ms))
         if is_from_stand_ins:
             reply = with_stand_in_header(reply)
         if not is_new:
             return reply
-        return reply._replace(status=201, head=f"Location: {location(target)}\r\n{reply.head}")
+        return reply._replace(status=201, head=f"Location: {object_path(target)}\r\n{reply.head}")
 
     def _returnbody_reply(
         self, request: HttpRequest, target: PathNames, view: ObjectView
@@ -176,7 +176,7 @@ class ObjectWrites:
         return HttpReply(200 if value.body else 204, head, value.body)
 
     async def touch(
-        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
     ) -> HttpReply:
         """POST to the path `touch` of an object."""
         if request.content_length or request.derived[_has_conditions]:
@@ -186,11 +186,11 @@ class ObjectWrites:
             return text_reply(400, _TOUCH_WITH_CONTEXT)
         timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
         touched = await api.objects.touch(key, wanted.asked, timeout_s, trace, wanted.session)
-        reply = HttpReply(204, ttl_line(touched.left_ms)) if touched else NOT_FOUND
+        reply = HttpReply(204, ttl_header_line(touched.left_ms)) if touched else NOT_FOUND
         return with_stand_in_header(reply, touched.is_from_stand_ins)
 
     async def delete(
-        self, request: HttpRequest, target: PathNames, wanted: Parameters, trace: Trace | None
+        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
     ) -> HttpReply:
         """DELETE of an object."""
         context = _context_for(request, target)
@@ -209,7 +209,7 @@ class ObjectWrites:
         return with_stand_in_header(reply, deleted.is_from_stand_ins)
 
     async def _read_body(
-        self, request: HttpRequest, wanted: Parameters, timeout_s: float
+        self, request: HttpRequest, wanted: ObjectParameters, timeout_s: float
     ) -> tuple[bytes | HttpReply, float]:
         """The body, and the time left; the client's own timeout runs while the body arrives."""
         if wanted.timeout_ms is None:

@@ -22,9 +22,9 @@ from dynamo.api.objects import Trace
 from dynamo.core.ids import Key
 from dynamo.core.receipts import encode_receipt
 from dynamo.errors import ConditionFailed, DynamoError
-from dynamo.http.failures import reply_to
+from dynamo.http.failures import reply_for_error
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.parameters import NO_PARAMETERS, Parameters, parse_parameters
+from dynamo.http.parameters import NO_PARAMETERS, ObjectParameters, parse_parameters
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HttpReply, as_awaitable, receipt_line, text_reply
 from dynamo.http.request import HttpRequest
@@ -34,7 +34,7 @@ from dynamo.http.value_headers import REQUEST_ID, SESSION
 
 _MISSING_CONTENT_TYPE = text_reply(400, "Missing Content-Type request header")
 
-Handle = Callable[[HttpRequest, PathNames, Parameters, Trace | None], Awaitable[HttpReply]]
+Handle = Callable[[HttpRequest, PathNames, ObjectParameters, Trace | None], Awaitable[HttpReply]]
 """Answers a request for an object; a trace, if there is one, records the answers of replicas."""
 
 
@@ -77,7 +77,7 @@ class ObjectHandlers:
         if query:
             wanted = parse_parameters(query)
             if not takes_ttl:
-                wanted.check_without_ttl()
+                wanted.reject_ttl_parameters()
         if SESSION in request.headers:
             handle = partial(self._run_in_session, handle)
         if REQUEST_ID in request.headers:
@@ -91,7 +91,7 @@ class ObjectHandlers:
         handle: Handle,
         request: HttpRequest,
         target: PathNames,
-        wanted: Parameters,
+        wanted: ObjectParameters,
         trace: Trace | None,
     ) -> HttpReply:
         """Call `handle` with the request's session, and add the updated token to the reply."""
@@ -99,7 +99,7 @@ class ObjectHandlers:
         try:
             reply = await handle(request, target, replace(wanted, session=session), trace)
         except ConditionFailed as failed:  # checking it read the key, which advances the session
-            reply = reply_to(failed, request.method)
+            reply = reply_for_error(failed, request.method)
         return reply._replace(head=f"{reply.head}{SESSION}: {session.to_token()}\r\n")
 
     def _run_with_request_id(
@@ -107,7 +107,7 @@ class ObjectHandlers:
         handle: Handle,
         request: HttpRequest,
         target: PathNames,
-        wanted: Parameters,
+        wanted: ObjectParameters,
         trace: Trace | None,
     ) -> Awaitable[HttpReply]:
         """Call `handle`, and log the request under its id."""
@@ -118,7 +118,7 @@ class ObjectHandlers:
         )
 
     async def _run_traced(
-        self, handle: Handle, request: HttpRequest, target: PathNames, wanted: Parameters
+        self, handle: Handle, request: HttpRequest, target: PathNames, wanted: ObjectParameters
     ) -> HttpReply:
         """Call `handle`, wait for all replicas, and add their trace to the answer or the error."""
         clock_s = asyncio.get_running_loop().time

@@ -7,7 +7,7 @@ from typing import Final
 from dynamo.api.api import Api
 from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import RangeQuery, term_query
-from dynamo.core.queries.rows import KEYS, name_in, term_in
+from dynamo.core.queries.rows import KEYS, key_name_in, term_in
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
 from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import WHOLE_NUMBER, parse_query
@@ -55,9 +55,10 @@ class _ResultRenderer:
         field, self._last_row = self._query.field, rows[-1]
         self._rows_left = self._rows_left and self._rows_left - len(rows)
         if self.name == "keys":
-            return [name_as_text(name_in(field, row)) for row in rows]
+            return [name_as_text(key_name_in(field, row)) for row in rows]
         return [
-            {name_as_text(term_in(field, row)): name_as_text(name_in(field, row))} for row in rows
+            {name_as_text(term_in(field, row)): name_as_text(key_name_in(field, row))}
+            for row in rows
         ]
 
     def final_fields(self) -> dict[str, str]:

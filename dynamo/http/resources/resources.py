@@ -14,15 +14,15 @@ from dynamo.http.resources.admin import AdminRequests
 from dynamo.http.resources.bucket_types import BucketTypeHandlers
 from dynamo.http.resources.buckets import BucketHandlers
 from dynamo.http.resources.bulk import BulkRequests
-from dynamo.http.resources.cluster import ClusterChanges
+from dynamo.http.resources.cluster import ClusterChangeHandlers
 from dynamo.http.resources.datatypes import OPERATIONS_BYTES_MAX, DatatypeHandlers
 from dynamo.http.resources.dumps import DumpRequests
 from dynamo.http.resources.metrics import MetricsHandler
 from dynamo.http.resources.objects import ObjectHandlers
 from dynamo.http.resources.queries import QueryHandlers
 from dynamo.http.resources.regions import RegionRequests
-from dynamo.http.resources.server_info import ServerInfo
-from dynamo.http.resources.transfers import TransferRequests
+from dynamo.http.resources.server_info import ServerInfoHandlers
+from dynamo.http.resources.transfers import ImportExportHandlers
 from dynamo.http.resources.users import UserRequests
 
 PROPERTIES_BYTES_MAX: Final = 128 * 1024
@@ -60,17 +60,17 @@ class ResourceHandlers:
         self.buckets = BucketHandlers(api, small_bodies)
         self.queries = QueryHandlers(api, self.buckets.buffered_lists)
         self.types = BucketTypeHandlers(api, small_bodies)
-        self.cluster = ClusterChanges(api, small_bodies)
+        self.cluster = ClusterChangeHandlers(api, small_bodies)
         statistics = api.admin.statistics
         statistics.add(metrics)
-        self.info = ServerInfo(api.admin, api.readiness, description)
+        self.info = ServerInfoHandlers(api.admin, api.readiness, description)
         self.metrics = MetricsHandler(
             statistics.metrics, api.config.node_id, api.admin.health_if_known
         )
         self.users = UserRequests(api, small_bodies)
         self.regions = RegionRequests(api, small_bodies)
         self.dumps = DumpRequests(api, small_bodies)
-        self.transfers = TransferRequests(
+        self.transfers = ImportExportHandlers(
             api,
             BodyReader(
                 body_bytes_max=api.config.object_bytes_max + transfers.PAGE_BYTES_MAX,

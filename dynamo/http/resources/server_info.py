@@ -42,7 +42,7 @@ _RESOURCE_LIST = (
 _OK = HttpReply(200, HTML, b"OK")
 
 
-class ServerInfo:
+class ServerInfoHandlers:
     """Handlers for paths about the server."""
 
     def __init__(

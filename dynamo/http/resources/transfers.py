@@ -15,8 +15,8 @@ from dynamo.core.bulk.transfers import (
     ListElements,
     RedisEdit,
     RedisKey,
-    RedisPage,
     RedisWrite,
+    RedisWriteBatch,
     redis_value_of,
 )
 from dynamo.core.cluster.features import Feature
@@ -28,7 +28,7 @@ from dynamo.core.ids import Bucket, Key, check_key
 from dynamo.errors import BadRequest, DynamoError, LevelTooLow, NotPresent
 from dynamo.http.credentials import credentials_in
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.parameters import Parameters, parse_parameters
+from dynamo.http.parameters import ObjectParameters, parse_parameters
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import CHANGED, JSON, NOT_FOUND, VARY, HttpReply
 from dynamo.http.request import HttpRequest
@@ -39,7 +39,7 @@ from dynamo.http.resources.members import continuation_of, parse_member_query, r
 _HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}Cache-Control: no-store\r\n"
 
 
-class TransferRequests:
+class ImportExportHandlers:
     """Handlers for the paths `limits`, `redis` and `redis/{key}` of a bucket."""
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
@@ -95,7 +95,7 @@ class TransferRequests:
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
-        now_ms, page = api.cluster_ms(), decode(body, RedisPage).writes
+        now_ms, page = api.cluster_ms(), decode(body, RedisWriteBatch).writes
         if len(page) > 1 and len(body) > PAGE_BYTES_MAX:
             raise BadRequest(f"a page of several keys has at most {PAGE_BYTES_MAX} bytes")
         keys = [Key(target.bucket_type, target.bucket, check_key(name)) for name, _ in page]
@@ -109,7 +109,9 @@ class TransferRequests:
             update = Update(writes[at].operations(now_ms), is_atomic=True, confirms=False)
             return api.datatypes.update(keys[at], update, wanted.asked, timeout_s)
 
-        allowed, refusal = api.logins.check_rate(request.derived[credentials_in], len(keys))
+        allowed, refusal = api.logins.count_keys_within_rate(
+            request.derived[credentials_in], len(keys)
+        )
         done = await api.keys.run_requests(keys[:allowed], work, timeout_s, admitted=1)
         results = [bulk.BulkResult(*bulk.encode_text_or_binary(name)) for name, _ in page]
         done += [refusal] * (len(keys) - allowed) if refusal else []
@@ -119,7 +121,7 @@ class TransferRequests:
             else:
                 result.status = 204 if write.replaces or any(one.number for one in outcome) else 412
         failed = sum(result.error is not None for result in results)
-        return HttpReply(200, JSON + VARY, bulk.to_json(bulk.Results(failed, results)))
+        return HttpReply(200, JSON + VARY, bulk.to_json(bulk.BulkResponseBody(failed, results)))
 
     async def edit(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """POST of one change to a Redis key."""
@@ -140,9 +142,9 @@ class TransferRequests:
             raise NotPresent("there is no such key, field, member or element")
         return CHANGED
 
-    def _parse_query(self, target: PathNames, query: str) -> tuple[Parameters, float]:
+    def _parse_query(self, target: PathNames, query: str) -> tuple[ObjectParameters, float]:
         wanted = parse_parameters(query)
-        wanted.check_without_ttl()
+        wanted.reject_ttl_parameters()
         if not self._is_database(target):
             raise BadRequest("Redis clients use only the buckets 0 to 15 of the type redis")
         return wanted, wanted.request_timeout_s(self._api.config.request_timeout_s)

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 
 from dynamo.api.api import Api
 from dynamo.core.reports.fields import encode_report
-from dynamo.core.reports.members import Rights
+from dynamo.core.reports.members import CallerRights
 from dynamo.core.users.changes import UserChange, UserChanged
 from dynamo.core.users.permissions import Permission
 from dynamo.http.credentials import credentials_in
@@ -26,10 +26,10 @@ class UserRequests:
     async def rights(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of what the caller may do."""
         if not self._logins.is_required:
-            return _reply(Rights())
+            return _reply(CallerRights())
         credentials, may = request.derived[credentials_in], self._logins.has_permission
         return _reply(
-            Rights(
+            CallerRights(
                 authentication="basic",
                 may_read=may(credentials, Permission.GET),
                 may_write=may(credentials, Permission.PUT),

@@ -177,7 +177,7 @@ def _key_report_routes(form: str, key: str) -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         f"/admin/copies/{key}",
-        lambda on: key_report_handler(on.reports.copies),
+        lambda on: key_report_handler(on.reports.key_copies_report),
         f"readCopies{form}",
         "Read all copies of a key side by side, and their merge; nothing is repaired.",
         {**report_responses("KeyCopies"), **unknown},

@@ -6,7 +6,7 @@ from typing import Final
 
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import ALWAYS, Answers, json_response, response_ref, without_bodies
-from dynamo.http.openapi.parameters import references
+from dynamo.http.openapi.parameters import parameter_refs
 from dynamo.http.openapi.parts import Json
 from dynamo.http.parameters import parse_query
 from dynamo.http.paths import DATA_PATHS
@@ -109,7 +109,7 @@ class HttpRoute:
             "description": description,
         }
         if parameters := [*dict.fromkeys([*placeholders_in(self.path), *self.parameters])]:
-            operation["parameters"] = references(parameters)
+            operation["parameters"] = parameter_refs(parameters)
         if self.body is not None:
             operation["requestBody"] = self.body
         if self.needs is not None:

@@ -15,7 +15,7 @@ from dynamo.http.openapi.answers import (
     response_ref,
 )
 from dynamo.http.openapi.parameters import READING, WRITING
-from dynamo.http.openapi.parts import FLAG, TEXT, WHOLE, object_schema, schema_of
+from dynamo.http.openapi.parts import FLAG, TEXT, WHOLE, described_schema, object_schema
 from dynamo.http.routes.dumps import BINARY
 from dynamo.http.routes.route import BUCKETS, DATATYPES, HttpRoute
 
@@ -25,27 +25,27 @@ _ANY: Final = ("n_val", "sloppy_quorum", "timeout")
 _LIMITS: Final = object_schema(
     "The limits.",
     {
-        "object_bytes_max": schema_of("The node's setting.", WHOLE),
-        "siblings_max": schema_of("The node's setting.", WHOLE),
-        "siblings_bytes_max": schema_of("The node's setting.", WHOLE),
-        "level": schema_of("The cluster's level.", WHOLE),
-        "is_redis_database": schema_of("Whether Redis clients use the bucket.", FLAG),
-        "members_max": schema_of("Of one hash, set, sorted set, list or map.", WHOLE),
-        "time_ms": schema_of("The cluster's time.", WHOLE),
+        "object_bytes_max": described_schema("The node's setting.", WHOLE),
+        "siblings_max": described_schema("The node's setting.", WHOLE),
+        "siblings_bytes_max": described_schema("The node's setting.", WHOLE),
+        "level": described_schema("The cluster's level.", WHOLE),
+        "is_redis_database": described_schema("Whether Redis clients use the bucket.", FLAG),
+        "members_max": described_schema("Of one hash, set, sorted set, list or map.", WHOLE),
+        "time_ms": described_schema("The cluster's time.", WHOLE),
     },
 )
 
 _EDIT: Final = object_schema(
     "One of these, or `field` with `set`, or `member` with `score`.",
     {},
-    set=schema_of("The text of a string that exists, or of `field`.", TEXT),
-    field=schema_of("A field of a hash; without `set` it is removed.", TEXT),
-    add=schema_of("A new member of a set.", TEXT),
-    remove=schema_of("A member to remove.", TEXT),
-    member=schema_of("A member of a sorted set; without `score` it is removed.", TEXT),
-    score=schema_of("The score of `member`.", {"type": "number"}),
-    append=schema_of("A new element for the end of a list.", TEXT),
-    element=schema_of("An element of a list; the first equal one is removed.", TEXT),
+    set=described_schema("The text of a string that exists, or of `field`.", TEXT),
+    field=described_schema("A field of a hash; without `set` it is removed.", TEXT),
+    add=described_schema("A new member of a set.", TEXT),
+    remove=described_schema("A member to remove.", TEXT),
+    member=described_schema("A member of a sorted set; without `score` it is removed.", TEXT),
+    score=described_schema("The score of `member`.", {"type": "number"}),
+    append=described_schema("A new element for the end of a list.", TEXT),
+    element=described_schema("An element of a list; the first equal one is removed.", TEXT),
 )
 
 

@@ -19,7 +19,7 @@ from typing import Final, cast
 from dynamo.api.logins import ConnectionOrigin, origin_of
 from dynamo.errors import NotReady, RequestError
 from dynamo.http.dispatcher import Dispatcher
-from dynamo.http.failures import reply_to
+from dynamo.http.failures import reply_for_error
 from dynamo.http.pending import PendingReply
 from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, StreamedReply, text_reply
 from dynamo.http.request import HttpRequest
@@ -55,7 +55,7 @@ _CLOSE: Final = "Connection: close\r\n"
 _KEEP_ALIVE: Final = "Connection: keep-alive\r\n"
 # The method assumed for a request that was not parsed, since it may have been a write.
 _ANY_METHOD: Final = "PUT"
-_STOPPING: Final = reply_to(NotReady("this node is stopping"), _ANY_METHOD)
+_STOPPING: Final = reply_for_error(NotReady("this node is stopping"), _ANY_METHOD)
 
 
 class HttpConnection(asyncio.Protocol):
@@ -101,7 +101,7 @@ class HttpConnection(asyncio.Protocol):
             self.abort()
 
     def data_received(self, data: bytes) -> None:
-        if self._dispatcher.admission.is_closed and self._shed_request(data):
+        if self._dispatcher.admission.is_at_adaptive_limit and self._shed_request(data):
             return
         if self._linger_until_s is not None and data:
             self._deadline_s = min(self._loop.time() + UNREAD_S_MAX, self._linger_until_s)
@@ -114,7 +114,9 @@ class HttpConnection(asyncio.Protocol):
             reader.requests or reader.unparsed or (self._is_busy and reader.arriving_body is None)
         )
         # TLS has no half-closed connections.
-        if has_work and not (self._dispatcher.admission.is_closed or self._origin.is_encrypted):
+        if has_work and not (
+            self._dispatcher.admission.is_at_adaptive_limit or self._origin.is_encrypted
+        ):
             self._is_half_closed = True
             self._close_in(HALF_CLOSED_S_MAX)
         return self._is_half_closed
@@ -210,7 +212,7 @@ class HttpConnection(asyncio.Protocol):
         assert request is not None, "otherwise the key request is cancelled"
         assert type(ended) is PendingReply
         is_behind = self._transport.get_write_buffer_size()
-        reply = ended if is_behind else self._dispatcher.answer_now(request, ended)
+        reply = ended if is_behind else self._dispatcher.render_finished_request(request, ended)
         if not isinstance(reply, HttpReply):
             self._pending_reply.append(reply)
             self._wake_task()

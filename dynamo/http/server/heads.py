@@ -60,7 +60,7 @@ class UnknownMethod(UnreadableRequest):
         super().__init__("not a request: no such method", 501)
 
 
-class PartialHead(NamedTuple):
+class PartialRequestHead(NamedTuple):
     """The method, `Origin` and path of a request that is refused unhandled, as far as known.
 
     Attributes:
@@ -158,20 +158,20 @@ def _with_lines(headers: CIMultiDict[str], lines: Iterable[Line]) -> CIMultiDict
     return headers
 
 
-def check_bounds(target: bytes, lines: list[Line], size_bytes: int) -> None:
+def check_head_size(target: bytes, lines: list[Line], size_bytes: int) -> None:
     """Check the size limits of a request head, of which `size_bytes` have arrived so far.
 
     Raises:
         UnreadableRequest: it is too large.
     """
     if size_bytes > HEAD_BYTES_MAX:
-        check_target(target)
+        check_target_length(target)
         raise UnreadableRequest(f"a head has at most {HEAD_BYTES_MAX} bytes", 431)
     if len(lines) > HEADERS_MAX:
         raise UnreadableRequest(f"a head has at most {HEADERS_MAX} header lines")
 
 
-def check_target(target: bytes) -> None:
+def check_target_length(target: bytes) -> None:
     """Check the length of a request's path and query.
 
     Raises:
@@ -183,7 +183,7 @@ def check_target(target: bytes) -> None:
         )
 
 
-def check_lines(lines: list[Line]) -> None:
+def check_header_line_sizes(lines: list[Line]) -> None:
     """Check the header lines of a whole head.
 
     Raises:
@@ -196,7 +196,7 @@ def check_lines(lines: list[Line]) -> None:
             )
 
 
-def check_length(method: bytes, fields: HeaderFields) -> None:
+def require_http_1_0_length(method: bytes, fields: HeaderFields) -> None:
     """Refuse an HTTP/1.0 write whose body has no declared length (RFC 1945, 7.2.2).
 
     The parser would take such a body for empty. A request without `Content-Type` stores no value,
@@ -212,7 +212,7 @@ def check_length(method: bytes, fields: HeaderFields) -> None:
         )
 
 
-def with_host_of(target: str, lines: list[Line]) -> tuple[Line, ...]:
+def with_host_from_url(target: str, lines: list[Line]) -> tuple[Line, ...]:
     """The header lines of a request whose target is a full URL, with the URL's host as `Host`.
 
     RFC 9112, 3.2.2.

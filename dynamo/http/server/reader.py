@@ -18,16 +18,16 @@ from dynamo.http.server.heads import (
     LINE_BYTES,
     LargeHeadBudget,
     Line,
-    PartialHead,
+    PartialRequestHead,
     UnknownMethod,
     UnreadableRequest,
-    check_bounds,
-    check_length,
-    check_lines,
-    check_target,
+    check_head_size,
+    check_header_line_sizes,
+    check_target_length,
     decode_header_fields,
     decode_header_fields_cached,
-    with_host_of,
+    require_http_1_0_length,
+    with_host_from_url,
 )
 
 SLICE_BYTES: Final = 4096
@@ -83,7 +83,7 @@ class RequestReader:
         self._target = b""
         self._lines: list[Line] = []
         self._head_ended = False  # `_lines` are all lines of the head
-        self._failed_head = PartialHead()
+        self._failed_head = PartialRequestHead()
         # Bytes parsed since the last head or body piece. This also bounds chunk trailers.
         self._head_bytes = 0
         self._held_bytes = 0  # reserved in `heads` for the current head
@@ -115,7 +115,7 @@ class RequestReader:
             at += size
         self.unparsed = b"" if at >= end or self._parser is None else data[at:]
 
-    def next_head(self) -> PartialHead:
+    def next_head(self) -> PartialRequestHead:
         """The method, `Origin` and path of the next request, as far as they could be read."""
         return _head_of(self.requests[0]) if self.requests else self._failed_head
 
@@ -143,12 +143,12 @@ class RequestReader:
                 self._heads.release(self.requests.pop().large_head_bytes)
         self._stop_parsing()
 
-    def _arriving_head(self) -> PartialHead:
+    def _arriving_head(self) -> PartialRequestHead:
         if self._parser is None or not self._target:
-            return PartialHead()
+            return PartialRequestHead()
         origins = (value for name, value in self._lines if name.lower() == b"origin")
         origin = next(origins, b"" if self._head_ended else None)
-        return PartialHead(
+        return PartialRequestHead(
             self._parser.get_method().decode(),
             None if origin is None else origin.rstrip(b" \t").decode("utf-8", "surrogateescape"),
             self._target[:SLICE_BYTES].decode("utf-8", "surrogateescape"),
@@ -156,7 +156,7 @@ class RequestReader:
 
     def _hold_head(self) -> None:
         """Check the size of the arriving request head, and reserve memory for it if it is large."""
-        check_bounds(self._target, self._lines, self._head_bytes)
+        check_head_size(self._target, self._lines, self._head_bytes)
         memory_bytes = self._head_bytes + LINE_BYTES * len(self._lines)
         if memory_bytes > HEAD_BYTES_COMMON:
             self._heads.reserve(memory_bytes - self._held_bytes)
@@ -199,13 +199,15 @@ class RequestReader:
         if self._head_bytes <= SLICE_BYTES and len(lines) <= _SHORT_LINES_MAX:
             fields = decode_header_fields_cached(tuple(lines))
         else:
-            check_target(self._target)  # only here, so that the error's CORS headers know `Origin`
+            check_target_length(
+                self._target
+            )  # only here, so that the error's CORS headers know `Origin`
             self._hold_head()
-            check_lines(lines)
+            check_header_line_sizes(lines)
             fields = decode_header_fields(tuple(lines))
         target = self._target.decode("utf-8", "surrogateescape")
         if target[0] != "/":
-            fields = decode_header_fields(with_host_of(target, lines))
+            fields = decode_header_fields(with_host_from_url(target, lines))
         keeps_alive = parser.should_keep_alive()
         # `get_http_version` is slow. Keep-alive without a Connection header implies HTTP/1.1.
         may_be_old = fields.names_connection or not keeps_alive
@@ -213,7 +215,7 @@ class RequestReader:
         if not fields.has_host and not is_http_1_0:
             raise UnreadableRequest("not a request: it has no Host")
         if is_http_1_0:
-            check_length(parser.get_method(), fields)
+            require_http_1_0_length(parser.get_method(), fields)
         body = NO_BODY
         if fields.has_body or fields.expects_continue:
             expects_continue = fields.expects_continue and not is_http_1_0
@@ -255,8 +257,8 @@ class RequestReader:
                 self._drop_lines()
 
 
-def _head_of(request: HttpRequest) -> PartialHead:
-    return PartialHead(request.method, request.headers.get("Origin", ""), request.raw_path)
+def _head_of(request: HttpRequest) -> PartialRequestHead:
+    return PartialRequestHead(request.method, request.headers.get("Origin", ""), request.raw_path)
 
 
 def _do_nothing() -> None:

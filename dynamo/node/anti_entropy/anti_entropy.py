@@ -27,7 +27,13 @@ from dynamo.errors import (
     PeerError,
     StorageError,
 )
-from dynamo.node.anti_entropy.comparison import ANY_N, Ask, Difference, TreeAnswers, TreeComparison
+from dynamo.node.anti_entropy.comparison import (
+    ANY_N,
+    Ask,
+    Difference,
+    HashTreeRequestHandler,
+    TreeComparison,
+)
 from dynamo.node.calls import Send, call, decode_clock_reply, raise_if_error, send_state
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
@@ -62,7 +68,7 @@ class AntiEntropy(Part):
         stores: Stores,
         send: Send,
         is_serving: Callable[[], bool],
-        answers: TreeAnswers,
+        answers: HashTreeRequestHandler,
         puller: StatePuller,
     ) -> None:
         self._view = view
@@ -85,11 +91,11 @@ class AntiEntropy(Part):
         view.on_placement.append(self._on_placement)
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"anti-entropy": self.step}
+        return {"anti-entropy": self.sync_with_next_peer}
 
     # -- when ------------------------------------------------------------------------------------
 
-    async def step(self) -> None:
+    async def sync_with_next_peer(self) -> None:
         """Sync with the next peer. If no other peer is due, wait for the interval or an event."""
         if self._answers.catch_up_tracker.is_active:
             self._reachable.clear()  # all peers are due afterwards
@@ -256,7 +262,7 @@ class AntiEntropy(Part):
                 await self._objects.steps.run(self._check_later, key)
 
     def _check_later(self, key: bytes) -> None:
-        self._trees.check_later(key, self._objects.get(key))
+        self._trees.recheck_entry_if_stale(key, self._objects.get(key))
 
     def _clock(self, key: bytes) -> DottedVersionVector:
         return decode_clock_reply(self._objects.clock(key) or b"")
@@ -275,7 +281,7 @@ class AntiEntropy(Part):
 
     async def _push(self, peer: NodeId, key: bytes) -> None:
         fetcher, now_s = self._objects.fetcher, asyncio.get_running_loop().time()
-        if fetcher.would_wait(key) and not await fetcher.await_fetch(
+        if fetcher.would_wait(key) and not await fetcher.fetch_for_write(
             [key], now_s + self._call_timeout_s
         ):
             return  # the next comparison finds it again

@@ -12,7 +12,7 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from dynamo.core.ids import NodeId
-from dynamo.core.merkle import ROOT, SharedTree, TreeDescent, leaf_count_of
+from dynamo.core.merkle import ROOT, CombinedHashTree, TreeDescent, leaf_count_of
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.errors import BadRequest, NotReady, ProtocolError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
@@ -41,7 +41,7 @@ ANY_N = 3
 """The `n_val` whose hash tree a node without keys asks for. The reply lists all that exist."""
 
 
-class TreeAnswers(Part):
+class HashTreeRequestHandler(Part):
     """Answers requests for the digests and keys of this node's hash trees.
 
     Attributes:
@@ -158,8 +158,8 @@ class TreeAnswers(Part):
         named = partitions_from_bits(bits)
         return named[: bisect_left(named, partitions)]
 
-    def _tree(self, partitions: Sequence[int], n: int) -> SharedTree:
-        return SharedTree(
+    def _tree(self, partitions: Sequence[int], n: int) -> CombinedHashTree:
+        return CombinedHashTree(
             self._trees.trees_for_n(partitions, n), leaf_count_of(self._view.ring.partitions)
         )
 
@@ -192,7 +192,7 @@ class _KeyPage:
     def _add(self, partition: int, entry: TreeEntry) -> None:
         _, key, digest = entry
         if key is None or digest is None:
-            self._trees.recheck([partition])
+            self._trees.recheck_partitions([partition])
             raise NotReady(f"an entry of the index of partition {partition} is damaged")
         self._last = key
         self._bytes += len(key)
@@ -292,7 +292,7 @@ class TreeComparison:
 
     @property
     def _nodes(self) -> int:
-        return SharedTree(
+        return CombinedHashTree(
             [None] * len(self.partitions), leaf_count_of(self._partitions_in_all)
         ).nodes
 
@@ -391,7 +391,7 @@ def _checked(reply: Reply) -> TreeKeys:
     return reply
 
 
-def _check_nodes(nodes: Sequence[int], most: int, tree: SharedTree) -> None:
+def _check_nodes(nodes: Sequence[int], most: int, tree: CombinedHashTree) -> None:
     if len(nodes) > most or not all(0 < node < tree.nodes for node in nodes):
         raise BadRequest(f"{len(nodes)} nodes of a tree of {tree.nodes}, at most {most}")
 

@@ -11,11 +11,11 @@ import contextlib
 from collections.abc import Mapping, Sequence
 
 from dynamo.core.ids import NodeId, decode_key
-from dynamo.core.merkle import SharedTree, digest_of, leaf_count_of
+from dynamo.core.merkle import CombinedHashTree, digest_of, leaf_count_of
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.core.reports.divergence import ComparedPartition, DivergentKey
 from dynamo.core.reports.divergence import Divergence as DivergenceReport
-from dynamo.core.reports.fields import name_of
+from dynamo.core.reports.fields import key_as_text
 from dynamo.core.versioning.siblings import DottedVersionVector
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.anti_entropy.comparison import (
@@ -134,7 +134,7 @@ class DivergenceChecker:
         in_all = self._view.ring.partitions
         held = [p for p in range(in_all) if node in self._primaries(p, n)]
         for _ in range(_TRIES):
-            tree = SharedTree([None] * len(held), leaf_count_of(in_all))
+            tree = CombinedHashTree([None] * len(held), leaf_count_of(in_all))
             nodes = [tree.partition_node(index) for index in range(len(held))]
             roots: list[int] = []
             absent: set[int] = set()
@@ -235,7 +235,7 @@ class DivergenceChecker:
                     node: f"{digest_of(key, clock):016x}" if clock != MISSING else None
                     for node, clock in now[key].items()
                 }
-                found.append(DivergentKey(*name_of(decode_key(key)), partition, digests))
+                found.append(DivergentKey(*key_as_text(decode_key(key)), partition, digests))
         return found
 
     async def _read_clocks(self, n: int, keys: Sequence[bytes]) -> dict[bytes, dict[NodeId, bytes]]:

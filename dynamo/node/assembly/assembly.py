@@ -8,29 +8,29 @@ registers itself.
 from abc import ABC, abstractmethod
 from functools import partial
 
-from dynamo.core.cluster.backups import Backup, backup_window_s
+from dynamo.core.cluster.backups import BackupInterval, backup_window_s
 from dynamo.core.cluster.features import Feature
 from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.wording import list_nodes
 from dynamo.node.anti_entropy.divergence import DivergenceChecker
 from dynamo.node.assembly.lower_layers import LowerLayers
-from dynamo.node.assembly.maintenance import Maintenance
+from dynamo.node.assembly.maintenance import MaintenanceJobs
 from dynamo.node.assembly.rebalancing import Rebalancing
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.blocking_pops.wait_queues import WaitQueues
 from dynamo.node.extensions.blocking_pops.waiters import WaiterRegistry
-from dynamo.node.extensions.chunks.answers import ChunkAnswers
+from dynamo.node.extensions.chunks.answers import ChunkRequestHandler
 from dynamo.node.extensions.chunks.dumps import ChunkDumper
 from dynamo.node.extensions.chunks.precopier import ChunkPrecopier
-from dynamo.node.extensions.collections.member_reads import MemberReads
-from dynamo.node.extensions.collections.workspaces import WorkspaceProvider
+from dynamo.node.extensions.collections.member_reads import CollectionMemberReader
+from dynamo.node.extensions.collections.workspaces import ChunkWorkspaceProvider
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.extensions.coverage.dump_reader import DumpReader
 from dynamo.node.extensions.coverage.dump_restorer import DumpRestorer
 from dynamo.node.extensions.coverage.index_builder import IndexBuilder
 from dynamo.node.extensions.coverage.key_counter import KeyCounter
 from dynamo.node.extensions.coverage.key_lister import KeyLister
-from dynamo.node.extensions.coverage.query_answers import QueryAnswers
+from dynamo.node.extensions.coverage.query_answers import IndexQueryHandler
 from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.flush.quorum import FlushQuorum
 from dynamo.node.extensions.flush.sweeper import GenerationSweeper
@@ -39,12 +39,12 @@ from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.regions import RegionReplication
 from dynamo.node.extensions.regions.services import RegionServices
-from dynamo.node.extensions.space.quorum_space import QuorumSpace
+from dynamo.node.extensions.space.quorum_space import QuorumDiskSpaceChecker
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
-from dynamo.node.extensions.updates.empty_collections import EmptyCollectionMerger
+from dynamo.node.extensions.updates.empty_collections import CollectionSiblingMerger
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder
 from dynamo.node.extensions.updates.groups import UpdateGrouper
-from dynamo.node.extensions.updates.hooks import ExtensionHooks
+from dynamo.node.extensions.updates.hooks import WriteRefusalHooks
 from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.object_requests import ObjectRequests
 from dynamo.node.extensions.updates.objects import ObjectUpdater
@@ -57,17 +57,17 @@ from dynamo.node.membership.lineage_tracker import LineageAnnouncer
 from dynamo.node.membership.restore import BackupCheck
 from dynamo.node.part import Part, merge_handlers
 from dynamo.node.peers.inbound import InboundRequestGate
-from dynamo.node.peers.large_states import LargeStateAnswers
+from dynamo.node.peers.large_states import LargeStateRequestHandler
 from dynamo.node.peers.senders import Senders
 from dynamo.node.placement.planner import PlacementPlanner
 from dynamo.node.placement.voter import Voter
 from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
-from dynamo.node.replica.batches import BatchAnswers
+from dynamo.node.replica.batches import BatchRequestHandler
 from dynamo.node.reports.hidden_write_log import HiddenWriteLog
 from dynamo.node.reports.keyspace import KeySampler
 from dynamo.node.reports.local_reports import LocalReports
 from dynamo.node.reports.recorder import MetricsRecorder
-from dynamo.node.reports.report_requests import ReportRequests
+from dynamo.node.reports.report_requests import ReportCollector
 from dynamo.node.reports.reports import ClusterReports
 from dynamo.node.reports.request_log import RequestLog
 from dynamo.node.reports.statistics import Statistics
@@ -84,10 +84,10 @@ from dynamo.rpc.regions.wire import RegionWire
 from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageStore
 from dynamo.storage.engine import Engine
-from dynamo.storage.level_lock import LevelLock
+from dynamo.storage.level_lock import FeatureLevelLock
 
 
-class Assembly(LowerLayers, ABC):
+class NodeAssembly(LowerLayers, ABC):
     """The parts of a node. The subclass `Node` starts and stops them, and documents the arguments.
 
     Attributes:
@@ -117,11 +117,11 @@ class Assembly(LowerLayers, ABC):
         *,
         engine: Engine,
         lineage: LineageStore,
-        level_lock: LevelLock,
+        level_lock: FeatureLevelLock,
         wire: Wire,
         region_wire: RegionWire,
         level_max: int,
-        backup: Backup | None,
+        backup: BackupInterval | None,
         planner: PlacementPlanner,
     ) -> None:
         super().__init__(ctx, engine, lineage, level_lock, wire, level_max)
@@ -148,14 +148,18 @@ class Assembly(LowerLayers, ABC):
 
     # -- parts -----------------------------------------------------------------------------------
 
-    def _build_background_work(self, planner: PlacementPlanner, backup: Backup | None) -> None:
+    def _build_background_work(
+        self, planner: PlacementPlanner, backup: BackupInterval | None
+    ) -> None:
         ctx, view, time, stores = self.ctx, self.view, self.time, self.stores
         send, links = self._senders.send, self.links
         self._versions = VersionGenerator(
             ctx,
             time,
             stores,
-            settled_ms=lambda key: view.regions.expiry_settled_ms(key, time.stable_passed_ms()),
+            settled_ms=lambda key: view.regions.expiry_settled_ms(
+                key, time.stable_lower_bound_ms()
+            ),
         )
         self._versions.on_detached.append(stores.watch.record_key_removal)
         self.tree_checkpointer = TreeCheckpointer(
@@ -165,9 +169,9 @@ class Assembly(LowerLayers, ABC):
             may_store=lambda: self._level_lock.level >= Feature.STORED_TREES.level,
         )
         self.upgrade.on_prepared.append(self.tree_checkpointer.wake)
-        self._report_requests = ReportRequests(view, send, ctx.clock_s)
+        self._report_requests = ReportCollector(view, send, ctx.clock_s)
         self._ask_hints = partial(self._report_requests.ask, "hints", Hints)
-        self.maintenance = Maintenance(
+        self.maintenance = MaintenanceJobs(
             ctx,
             view,
             time,
@@ -219,7 +223,7 @@ class Assembly(LowerLayers, ABC):
     def _build_requests(self) -> None:
         ctx, view, send = self.ctx, self.view, self._senders.send
         self._session_search = SessionSearch(ctx, view, self.stores, self.replica, send)
-        self._workspaces = WorkspaceProvider(self.chunks, ctx.tasks)
+        self._workspaces = ChunkWorkspaceProvider(self.chunks, ctx.tasks)
         start = self._lineage_tracker.lineage.last_start
         self.broker = Broker(view, send, start, self.links.instances.nodes)
         self.script_runner = ScriptRunner(self.broker.cluster_subscriptions)
@@ -228,13 +232,15 @@ class Assembly(LowerLayers, ABC):
         self.coordinator.on_notable.append(self.request_log.on_notable)
         self.waiters = WaiterRegistry(view, self.time, send)
 
-    def _build_coordinator(self, senders: Senders, workspaces: WorkspaceProvider) -> None:
+    def _build_coordinator(self, senders: Senders, workspaces: ChunkWorkspaceProvider) -> None:
         ctx, view, time, replica = self.ctx, self.view, self.time, self.replica
         modes, terms, chunks = self.modes, self.terms, self.chunks
-        self._member_reads = MemberReads(ctx, view, time, senders.send, chunks, workspaces)
+        self._member_reads = CollectionMemberReader(
+            ctx, view, time, senders.send, chunks, workspaces
+        )
         reader = Reader(ctx, view, time, senders, self._session_search, self._member_reads)
-        self._space = QuorumSpace(view, self.stores.objects, senders.send)
-        hooks = ExtensionHooks(self._space, terms, chunks)
+        self._space = QuorumDiskSpaceChecker(view, self.stores.objects, senders.send)
+        hooks = WriteRefusalHooks(self._space, terms, chunks)
         writer = Writer(ctx, view, replica, senders, self._versions, hooks)
         observers = RequestObservers(ctx.stats, ctx.pacer, ctx.clock_s, ctx.stopwatch_s)
         batcher = Batcher(ctx, view, time, replica, senders, reader, writer, observers)
@@ -322,18 +328,18 @@ class Assembly(LowerLayers, ABC):
             stores,
             self.tree_checkpointer,
             self.replica,
-            BatchAnswers(
+            BatchRequestHandler(
                 self.replica,
                 stores.objects,
                 ctx.counters,
                 state_bytes_max=ctx.config.siblings_bytes_max,
                 on_backlog=stores.catch_up_tracker.note_hints,
             ),
-            ChunkAnswers(ctx, self.replica),
+            ChunkRequestHandler(ctx, self.replica),
             self.chunks,
             self._workspaces,
             self._space,
-            emptied := EmptyCollectionMerger(ctx, view, self.coordinator),
+            emptied := CollectionSiblingMerger(ctx, view, self.coordinator),
             self._member_reads,
             self.terms,
             self.terms.acceptor,
@@ -355,7 +361,7 @@ class Assembly(LowerLayers, ABC):
             self.flusher,
             GenerationSweeper(ctx, view, stores),
             index_builder := IndexBuilder(ctx, view, stores, self._level_lock),
-            QueryAnswers(view, time, stores),
+            IndexQueryHandler(view, time, stores),
             self.bucket_types,
             self.redis_addresses,
             self._lag_monitor,
@@ -406,7 +412,7 @@ class Assembly(LowerLayers, ABC):
     def _serve(self) -> None:
         """Register all parts' message handlers. Large states are split only for peers."""
         self._handlers |= merge_handlers(self._parts)
-        large = LargeStateAnswers(
+        large = LargeStateRequestHandler(
             self.replica.get, self.replica.put, part_bytes_max=self.config.siblings_bytes_max
         )
         for_peers = {**self._handlers, **large.handlers()}

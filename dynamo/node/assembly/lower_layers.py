@@ -6,14 +6,14 @@ from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.lineage import START_BYTES
 from dynamo.core.cluster.ring import Ring
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.chunks.chunked_puts import ChunkedPuts
+from dynamo.node.extensions.chunks.chunked_puts import ChunkSupplyingSender
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.extensions.flush.guard import GenerationGuard
 from dynamo.node.extensions.paxos.acceptor import Acceptor
-from dynamo.node.extensions.paxos.modes import UpdateModes
+from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.extensions.paxos.terms import TermRegistry
 from dynamo.node.extensions.redis_addresses import RedisAddresses
-from dynamo.node.membership.bucket_properties import BucketProperties
+from dynamo.node.membership.bucket_properties import BucketPropertyEditor
 from dynamo.node.membership.bucket_types import BucketTypeManager
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -21,7 +21,7 @@ from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gate import MembershipGate
 from dynamo.node.membership.lag_monitor import LagMonitor
 from dynamo.node.membership.lineage_tracker import LineageTracker
-from dynamo.node.membership.own_record import OwnRecord
+from dynamo.node.membership.own_record import OwnMemberRecord
 from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.membership.removal import NodeRemover
 from dynamo.node.membership.rollback_check import RollbackCheck
@@ -32,19 +32,19 @@ from dynamo.node.peers.dispatch import RequestDispatcher
 from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.node.peers.links import PeerLinks
-from dynamo.node.peers.put_batches import PutBatches
+from dynamo.node.peers.put_batches import ReplicaPutBatcher
 from dynamo.node.peers.senders import Senders
 from dynamo.node.placement.voter import VoteRecord
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.wire import Wire
-from dynamo.storage.disk.lineage import LineageStore, store_new_start
+from dynamo.storage.disk.lineage import LineageStore, record_process_start
 from dynamo.storage.engine import Engine
-from dynamo.storage.level_lock import LevelLock
+from dynamo.storage.level_lock import FeatureLevelLock
 
 
 class LowerLayers:
-    """The lower layers of a node. `Assembly` adds request handling and background jobs.
+    """The lower layers of a node. `NodeAssembly` adds request handling and background jobs.
 
     Attributes:
         ctx: settings, clocks, randomness, tasks and counters.
@@ -79,7 +79,7 @@ class LowerLayers:
         ctx: NodeContext,
         engine: Engine,
         lineage: LineageStore,
-        level_lock: LevelLock,
+        level_lock: FeatureLevelLock,
         wire: Wire,
         level_max: int,
     ) -> None:
@@ -112,7 +112,7 @@ class LowerLayers:
 
     def _build_stores(self, engine: Engine, lineage: LineageStore) -> None:
         ctx = self.ctx
-        started = store_new_start(lineage, ctx.rng.randbytes(START_BYTES))
+        started = record_process_start(lineage, ctx.rng.randbytes(START_BYTES))
         properties = PropertyRegistry(
             ctx.cluster.types,
             ctx.cluster.bucket_defaults,
@@ -124,7 +124,7 @@ class LowerLayers:
         self.view = view = ClusterView(ctx.me, ctx.cluster.partitions, properties)
         self._facts = FactStore(engine, view.facts)
         self.stores = Stores(ctx, view, engine)
-        self.modes = UpdateModes(view, self.stores.objects, self._level_lock)
+        self.modes = UpdateModeSelector(view, self.stores.objects, self._level_lock)
         self._lineage_tracker = LineageTracker(view, engine, lineage, started)
         self._votes = VoteRecord(engine)
 
@@ -152,8 +152,8 @@ class LowerLayers:
             view, objects, epochs, self.witnesses, large.send, self._handlers
         )
         self.chunks = ChunkCopier(ctx, view, objects, self.dispatch.send)
-        chunked = ChunkedPuts(ctx, objects, self.dispatch.send, self.chunks)
-        batches = PutBatches(ctx.me, chunked.send, state_bytes_max=state_bytes_max)
+        chunked = ChunkSupplyingSender(ctx, objects, self.dispatch.send, self.chunks)
+        batches = ReplicaPutBatcher(ctx.me, chunked.send, state_bytes_max=state_bytes_max)
         self._senders = Senders(chunked.send, batches.send, epochs)
 
     def _build_replica(self) -> None:
@@ -168,7 +168,7 @@ class LowerLayers:
     def _build_membership(self, level_max: int) -> None:
         ctx, view, links = self.ctx, self.view, self.links
         send, publisher = self._senders.send, self._publisher
-        self._own = OwnRecord(
+        self._own = OwnMemberRecord(
             ctx,
             view,
             self.stores.refill,
@@ -186,7 +186,7 @@ class LowerLayers:
             seeds=links.seeds.keys(),
             level_max=level_max,
         )
-        self.bucket_properties = BucketProperties(view, publisher)
+        self.bucket_properties = BucketPropertyEditor(view, publisher)
         self.bucket_types = BucketTypeManager(
             ctx, view, self._facts, links.peers, links.gossip, publisher
         )

@@ -10,24 +10,24 @@ from typing import TypeVar
 
 from dynamo.core.cluster.backups import backup_window_s
 from dynamo.node.anti_entropy.anti_entropy import AntiEntropy
-from dynamo.node.anti_entropy.comparison import TreeAnswers
+from dynamo.node.anti_entropy.comparison import HashTreeRequestHandler
 from dynamo.node.anti_entropy.divergence import DivergenceChecker
 from dynamo.node.anti_entropy.verifier import LostKeyVerifier
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.extensions.chunks.head_hints import CollectionHints
-from dynamo.node.extensions.chunks.pulled_heads import PulledHeadMerger
+from dynamo.node.extensions.chunks.pulled_heads import PulledCollectionMerger
 from dynamo.node.extensions.chunks.upkeep import ChunkUpkeep
 from dynamo.node.extensions.space.evictor import Evictor
 from dynamo.node.extensions.space.reclaimer import SpaceReclaimer
-from dynamo.node.extensions.space.replica_survey import AskHints, ReplicaSurvey
+from dynamo.node.extensions.space.replica_survey import AskHints, EvictionReplicaReader
 from dynamo.node.extensions.space.victims import VictimSelector
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import MinimumRate
 from dynamo.node.part import Part
-from dynamo.node.peers.put_batches import PutBatches
+from dynamo.node.peers.put_batches import ReplicaPutBatcher
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.repair.hint_expiry import HintExpiry
 from dynamo.node.repair.scrubber import Scrubber
@@ -36,11 +36,11 @@ from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.orphans import OrphanCleaner
 from dynamo.node.streaming.state_puller import StatePuller
-from dynamo.node.tombstones.answers import TombstoneAnswers
+from dynamo.node.tombstones.answers import TombstoneRequestHandler
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired_keys import ExpiredKeyCollector
 from dynamo.node.tombstones.hidden_values import drop_hidden_values
-from dynamo.node.tombstones.questions import TombstoneQuestions
+from dynamo.node.tombstones.questions import LocalTombstoneInquiry
 from dynamo.node.tombstones.rounds import ClockPoller
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.storage.tombstones import DeadKeyList
@@ -48,7 +48,7 @@ from dynamo.storage.tombstones import DeadKeyList
 _Collector = TypeVar("_Collector", bound=TombstoneCollector)
 
 
-class Maintenance:
+class MaintenanceJobs:
     """The background jobs of this node, and its answers to those of other nodes.
 
     Attributes:
@@ -87,7 +87,7 @@ class Maintenance:
         # After this time, no earlier request or message can still take effect.
         settle_s = 3 * ctx.cluster.stragglers_s_max + HANDSHAKE_S_MAX
         self.pacer = ctx.pacer
-        heads = PulledHeadMerger(ctx, stores.objects, chunks, send)
+        heads = PulledCollectionMerger(ctx, stores.objects, chunks, send)
         self.puller = StatePuller(ctx, stores.objects, send, heads.merge)
         chunks.on_pulled = self.puller.count_chunks
         head_hints = CollectionHints(ctx, view, stores, replica, chunks, send)
@@ -96,11 +96,13 @@ class Maintenance:
             view,
             stores,
             is_serving,
-            PutBatches(view.me, send, state_bytes_max=config.siblings_bytes_max).send,
+            ReplicaPutBatcher(view.me, send, state_bytes_max=config.siblings_bytes_max).send,
             head_hints.deliver,
         )
         hint_expiry = HintExpiry(ctx, view, stores, send)
-        tree_answers = TreeAnswers(view, stores.trees, ctx.counters, stores.catch_up_tracker)
+        tree_answers = HashTreeRequestHandler(
+            view, stores.trees, ctx.counters, stores.catch_up_tracker
+        )
         self.anti_entropy = AntiEntropy(
             ctx, view, stores, send, is_serving, tree_answers, self.puller
         )
@@ -131,7 +133,7 @@ class Maintenance:
                 stores,
                 listed,
                 rounds,
-                partial(TombstoneQuestions, view, send, call_timeout_s=config.replica_timeout_s),
+                partial(LocalTombstoneInquiry, view, send, call_timeout_s=config.replica_timeout_s),
                 MinimumRate(
                     ctx.clock_s, lambda: listed.stored, units_each=2.0, spread_s=3 * settle_s
                 ),
@@ -140,7 +142,7 @@ class Maintenance:
         self.tombstones = collector(TombstoneCollector, stores.deleted)
         self.expired = collector(ExpiredKeyCollector, stores.deleted.expiring)
         self.divergence = DivergenceChecker(ctx, view, stores, send)
-        tombstone_answers = TombstoneAnswers(
+        tombstone_answers = TombstoneRequestHandler(
             view,
             time,
             stores,
@@ -148,7 +150,7 @@ class Maintenance:
             has_detached=versions.has_writes_without_local_copy,
         )
         victims = VictimSelector(ctx, view, time, stores)
-        survey = ReplicaSurvey(ctx, view, stores, send, ask_hints)
+        survey = EvictionReplicaReader(ctx, view, stores, send, ask_hints)
         replacing = Evictor(ctx, view, time, stores, send, victims, survey)
         self.parts: list[Part] = [
             self.pacer,

@@ -140,7 +140,7 @@ class Rebalancing:
             obstacle=self._obstacle()[:OBSTACLE_CHARS_MAX],
             failing=copying.failing_sources,
             is_empty=self.decommissioner.is_empty,
-            is_undecided=self.voter.is_undecided,
+            is_undecided=self.voter.has_pending_proposal,
             refills=self._refill.nodes_left > 0,
             facts=self._view.facts.hash,
             held_bytes=size.held_bytes,
@@ -180,7 +180,7 @@ class Rebalancing:
         is_complete = self.voter.disk_id and view.peers() <= ready.keys()
         if view.me not in ready or not (is_complete or is_late):
             return
-        if self.progress_poller.lacks_seeds(ready):
+        if self.progress_poller.has_no_seed_answered(ready):
             ready = {view.me: ready[view.me]}
         born_ms = max(self._wall_ms(), 1)
         awaiting = {node for node, progress in ready.items() if progress.awaits_level}

@@ -19,7 +19,7 @@ from dynamo.node.calls import DONE, Send, call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Job, Part, immediate_handler
-from dynamo.process.ticks import until_tick_s
+from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.rpc.messages.membership import AskRedisAddress, RedisAddress, WithdrawRedisAddress
 
 INTERVAL_S: Final = 1.0
@@ -91,7 +91,7 @@ class RedisAddresses(Part):
     async def _step(self) -> None:
         if self._view.level >= Feature.SENTINEL.level:
             await self._ask_next()
-        await asyncio.sleep(until_tick_s(INTERVAL_S))
+        await asyncio.sleep(time_to_next_tick_s(INTERVAL_S))
 
     def _is_steady(self, node: NodeId) -> bool:
         placement = self._view.ring.placement

@@ -14,7 +14,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.publisher import FactPublisher
 
 
-class BucketProperties:
+class BucketPropertyEditor:
     """Changes the properties of buckets, and publishes the changes."""
 
     def __init__(self, view: ClusterView, publisher: FactPublisher) -> None:

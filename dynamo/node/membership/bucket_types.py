@@ -34,7 +34,7 @@ from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.part import Handlers, Part
-from dynamo.rpc.messages.membership import BucketTypeReply, ConfirmType
+from dynamo.rpc.messages.membership import BucketTypeReply, StoreBucketType
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.server import Respond
 
@@ -70,7 +70,7 @@ class BucketTypeManager(Part):
 
     def handlers(self) -> Handlers:
         return {
-            ConfirmType: lambda request, asked: self._tasks.spawn(
+            StoreBucketType: lambda request, asked: self._tasks.spawn(
                 self.confirm(request, asked.respond), f"type for {asked.node}"
             )
         }
@@ -91,7 +91,7 @@ class BucketTypeManager(Part):
                 version; or the type is not on this node's disk yet.
         """
         registry = self._view.properties
-        is_anew = registry.is_created(name)
+        is_anew = registry.is_created_at_run_time(name)
         fact = registry.creation_fact(name, {**self._type_defaults, **given}, self._view.me)
         if lifetime_of(given).ttl_s:
             self._view.require_feature(Feature.EXPIRY)
@@ -167,7 +167,7 @@ class BucketTypeManager(Part):
         """The status of a type; None if it does not exist. Nodes without the type receive it."""
         registry = self._view.properties
         unconfirmed: Mapping[NodeId, str] = {}
-        if not self._is_active(name) and registry.is_created(name):
+        if not self._is_active(name) and registry.is_created_at_run_time(name):
             unconfirmed = await self._unconfirmed(registry.inactive_type_fact(name))
         properties = registry.known_properties_of(Bucket(name, b""))
         if properties is None:
@@ -175,7 +175,7 @@ class BucketTypeManager(Part):
         return TypeStatus(
             name=name.decode("utf-8", "surrogateescape"),
             active=self._is_active(name),
-            created=registry.is_created(name),
+            created=registry.is_created_at_run_time(name),
             unaware=unconfirmed,
             props=properties.everything,
         )
@@ -203,7 +203,7 @@ class BucketTypeManager(Part):
     async def _refusal(self, node: NodeId, fact: Fact, timeout_s: float) -> str | None:
         """Ask a node to confirm a type. Returns the reason if it does not, otherwise None."""
         try:
-            held = await self._peers.call(node, ConfirmType(encode_fact(fact)), timeout_s)
+            held = await self._peers.call(node, StoreBucketType(encode_fact(fact)), timeout_s)
             if len(held.members) > FACTS_MAX:
                 raise ProtocolError(f"{node} names more than {FACTS_MAX} members")
             newest = decode_fact(held.fact)
@@ -220,7 +220,7 @@ class BucketTypeManager(Part):
     def _knows_members(self, members: list[bytes]) -> bool:
         return all(self._view.facts.get(name) is not None for name in members)
 
-    async def confirm(self, asked: ConfirmType, respond: Respond) -> None:
+    async def confirm(self, asked: StoreBucketType, respond: Respond) -> None:
         """Store the bucket type that a peer has sent, and confirm it to that peer."""
         try:
             respond(await self._store_and_confirm(decode_fact(asked.fact)))

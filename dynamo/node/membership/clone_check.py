@@ -46,7 +46,7 @@ def _fences(facts: Iterable[Fact]) -> list[Fact]:
     for fact in (one for one in facts if one.name[:1] == REGIONS):
         with suppress(CodecError):
             known.apply(fact)
-    return known.fences.restore_facts(known.region_config)
+    return known.fences.fence_facts_after_restore(known.region_config)
 
 
 def _without_starts(facts: Iterable[Fact]) -> Iterable[Fact]:

@@ -24,7 +24,7 @@ from dynamo.errors import DynamoError, StartupError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.membership.own_record import OwnRecord
+from dynamo.node.membership.own_record import OwnMemberRecord
 from dynamo.rpc.link import REDIAL_S_MAX, REDIALS_AT_ONCE
 from dynamo.rpc.peers import Peers
 
@@ -61,7 +61,7 @@ class ClusterJoiner:
         view: ClusterView,
         peers: Peers,
         gossip: Gossip,
-        own: OwnRecord,
+        own: OwnMemberRecord,
         *,
         seeds: frozenset[NodeId],
         callers: Callable[[], Set[NodeId]],
@@ -149,8 +149,8 @@ class ClusterJoiner:
                 "it was removed from the cluster; to serve again, it needs a new [node] node_id and"
                 " an empty data_dir"
             )
-        if self._own.why_displaced:
-            raise StartupError(self._own.why_displaced)
+        if self._own.why_node_refused:
+            raise StartupError(self._own.why_node_refused)
 
     def _may_found(self, waited_s: float) -> bool:
         """Whether this node may make the first placement now."""

@@ -84,7 +84,7 @@ class ClusterTime(Part):
         return {AskTime: immediate_handler(lambda _: WallClock(self._wall_ms()))}
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"cluster time": self.step}
+        return {"cluster time": self.compare_clocks_and_sleep}
 
     def metrics(self) -> Sequence[Metric]:
         return [
@@ -106,18 +106,20 @@ class ClusterTime(Part):
         clock_ms = 1000 * self._stopwatch_s()
         return int(min(max(self._wall_ms(), clock_ms + low_ms), clock_ms + high_ms))
 
-    def majority_passed_ms(self) -> int:
+    def majority_lower_bound_ms(self) -> int:
         """An instant that the clocks of a majority of machines have passed; 0 if too few answer."""
         if self._is_alone:
             return self._wall_ms()
         return int(max(1000 * self._stopwatch_s() + self._agreement.passed_ms, 0))
 
-    def stable_passed_ms(self) -> int:
-        """`majority_passed_ms` if all members are reachable and none returned lately; else 0."""
+    def stable_lower_bound_ms(self) -> int:
+        """`majority_lower_bound_ms` if all members are up and none returned lately; else 0."""
         view = self._view
         is_calm = self._stopwatch_s() >= self._returned_s + REPAIR_S
         return (
-            self.majority_passed_ms() if is_calm and view.reachable.issuperset(view.peers()) else 0
+            self.majority_lower_bound_ms()
+            if is_calm and view.reachable.issuperset(view.peers())
+            else 0
         )
 
     @property
@@ -141,7 +143,7 @@ class ClusterTime(Part):
             )
         return self.now_ms()
 
-    async def step(self) -> None:
+    async def compare_clocks_and_sleep(self) -> None:
         """Compare clocks, then sleep for `CHECK_S`.
 
         A returning node, a new placement or a jump of the wall clock ends the sleep early.

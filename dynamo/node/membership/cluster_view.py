@@ -141,7 +141,9 @@ class ClusterView:
             self.regions.apply(fact)
             self.facts.replace(fact)
             self._members_hash = b""
-            for restart in self.generations.restart_facts() if fact.name == REGION_CONFIG else ():
+            for restart in (
+                self.generations.generation_reset_facts() if fact.name == REGION_CONFIG else ()
+            ):
                 self.merge_fact(restart)
         elif kind == GENERATION:
             self.facts.replace(fact := self.generations.apply(fact))
@@ -149,7 +151,7 @@ class ClusterView:
             self.level = decode_level(fact)
             self.facts.replace(fact)
             if self.level >= Feature.REDIS.level:
-                self.properties.add_built_in()
+                self.properties.add_built_in_redis_type()
                 self._n_vals = self._overrides = None
         else:
             # Unknown kinds come from newer versions. They are passed on, for rolling upgrades.
@@ -184,7 +186,7 @@ class ClusterView:
     def _check_placement(self, placement: Placement) -> None:
         if len(placement.replicas) != self.ring.partitions:
             raise CodecError("a placement is of another number of partitions")
-        if self.ring.placement is not None and self.ring.placement.is_foreign(placement):
+        if self.ring.placement is not None and self.ring.placement.is_of_other_cluster(placement):
             raise CodecError("a placement is of another cluster with the same name")
 
     def _check_limits(self, fact: Fact, *, is_member: bool) -> None:
@@ -228,11 +230,11 @@ class ClusterView:
         if (
             now is None
             or now.is_from_token_ring
-            or (old.to_fact() > now.to_fact() and not now.is_foreign(old))
+            or (old.to_fact() > now.to_fact() and not now.is_of_other_cluster(old))
         ):
             self._apply(old)
 
-    def placement_is_stored(self, placement: Placement) -> None:
+    def adopt_stored_placement(self, placement: Placement) -> None:
         """Use a placement that is on disk now, if it is newer than the one in use."""
         now = self.ring.placement
         if now is None or (
@@ -366,7 +368,7 @@ class ClusterView:
         storing = self.reachable_storage_nodes()
         return self.lagging if 2 * len(storing - self.lagging) >= len(storing) else set()
 
-    def lagging_last(self, nodes: Iterable[NodeId]) -> list[NodeId]:
+    def sort_lagging_last(self, nodes: Iterable[NodeId]) -> list[NodeId]:
         """The nodes in the given order, except that lagging nodes come last."""
         return sorted(nodes, key=self.lagging.__contains__)
 

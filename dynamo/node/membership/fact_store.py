@@ -37,7 +37,7 @@ class FactStore(Part):
         self.on_stored: list[Callable[[Fact], None]] = []
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"facts on disk": self.step}
+        return {"facts on disk": self.retry_unsaved_facts}
 
     def load(self) -> list[Fact]:
         """Load all facts. Damaged ones are left out, because gossip brings them again.
@@ -54,7 +54,10 @@ class FactStore(Part):
         return facts
 
     def save(self, name: bytes) -> None:
-        """Start to store the newest fact with this name. If that fails, `step` repeats it."""
+        """Start to store the newest fact with this name.
+
+        If that fails, `retry_unsaved_facts` repeats it.
+        """
 
         def ended(error: StorageError | None) -> None:
             if error is not None:
@@ -71,7 +74,7 @@ class FactStore(Part):
         self._unsaved_names[name] = None
         self._failed.set()
 
-    async def step(self) -> None:
+    async def retry_unsaved_facts(self) -> None:
         """Wait until storing a fact has failed, pause, and retry all unsaved facts."""
         await self._failed.wait()
         await asyncio.sleep(RETRY_S)

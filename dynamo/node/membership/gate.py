@@ -21,8 +21,8 @@ from dynamo.core.cluster.lineage import LineagePoint
 from dynamo.core.cluster.peer_admission import (
     MembershipStatement,
     PeerRelation,
-    encode_names,
-    is_replaced,
+    encode_node_id_set,
+    is_own_disk_replaced,
     must_stop_after_split,
     relation_of,
 )
@@ -33,10 +33,10 @@ from dynamo.errors import StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.lineage_tracker import LineageTracker
-from dynamo.node.membership.refill import Refill
+from dynamo.node.membership.refill import RefillTracker
 from dynamo.node.part import Part
 from dynamo.storage.engine import Engine
-from dynamo.storage.level_lock import LevelLock
+from dynamo.storage.level_lock import FeatureLevelLock
 from dynamo.storage.tables import Table
 
 log = logging.getLogger(__name__)
@@ -68,7 +68,7 @@ class MembershipGate(Part):
 
     Attributes:
         answers: what each peer stated in the last handshake in which it accepted this node.
-        on_change: called after a new placement, a removal, or when `why_shut_out` is set.
+        on_change: called after a new placement, a removal, or when `why_must_stop` is set.
             `is_refused` says which connections must end then.
     """
 
@@ -76,9 +76,9 @@ class MembershipGate(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        refill: Refill,
+        refill: RefillTracker,
         engine: Engine,
-        level_lock: LevelLock,
+        level_lock: FeatureLevelLock,
         tracker: LineageTracker,
         *,
         disk: Callable[[], bytes],
@@ -115,7 +115,7 @@ class MembershipGate(Part):
         ]
 
     @property
-    def why_shut_out(self) -> str:
+    def why_must_stop(self) -> str:
         """Why this node must stop and stay stopped; "" if it may serve."""
         return self._tracker.lineage.shut_out
 
@@ -148,8 +148,10 @@ class MembershipGate(Part):
             level=self._level_lock.level,
             epoch=placement.epoch if placement else 0,
             disk=self._disk() if placement and self._was_listed(placement) else b"",
-            removed=encode_names(removed),
-            reached=encode_names([view.me, *sorted(view.reachable - {view.me})] if removed else []),
+            removed=encode_node_id_set(removed),
+            reached=encode_node_id_set(
+                [view.me, *sorted(view.reachable - {view.me})] if removed else []
+            ),
             side_size=len(view.reachable),
             side_lowest=min(view.reachable, default=view.me),
             your_disk=seat.voter if seat else b"",
@@ -197,7 +199,7 @@ class MembershipGate(Part):
                 self._shut_out(f"{self._view.me} has run on another disk since it used this one")
 
     def _shut_out(self, reason: str) -> None:
-        if self.why_shut_out:
+        if self.why_must_stop:
             return
         try:
             self._tracker.rewrite(replace(self._tracker.lineage, shut_out=reason))
@@ -217,8 +219,8 @@ class MembershipGate(Part):
         A node of release 0.1.0 sends no statement. It stays connected, because only gossip can tell
         it of its removal.
         """
-        if self.why_shut_out or theirs is None:
-            return bool(self.why_shut_out)
+        if self.why_must_stop or theirs is None:
+            return bool(self.why_must_stop)
         if self._view.is_removed(peer):
             return True
         return theirs.born_ms is not None and self._born_ms() not in (None, theirs.born_ms)
@@ -227,15 +229,15 @@ class MembershipGate(Part):
         self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool
     ) -> str:
         """Why this node refuses a peer; "" if it accepts it. May also make this node stop."""
-        if self.why_shut_out or theirs is None:
-            return self.why_shut_out
+        if self.why_must_stop or theirs is None:
+            return self.why_must_stop
         me, mine = self._view.me, self.membership_statement(peer)
         relation = relation_of(mine, theirs)
         if relation is PeerRelation.STRANGERS:
             # An incoming hello is trusted only by a node that belongs to no cluster yet, since that
             # node has nothing to lose.
             return self._refuse_stranger(peer, is_believed=is_answer or mine.born_ms is None)
-        if is_replaced(mine, theirs) or self._is_behind(theirs):
+        if is_own_disk_replaced(mine, theirs) or self._is_behind(theirs):
             refusal = f"{peer} knows {me} by newer data than {me} has"
             if is_answer:
                 self._shut_out(f"{refusal}, so the data here is older, or a clone")
@@ -254,7 +256,7 @@ class MembershipGate(Part):
         if is_answer:
             self.answers[peer] = theirs
         if mine.disk and mine.disk == theirs.your_disk and self._has_run_elsewhere(theirs):
-            self._refill.disk_was_lost()
+            self._refill.begin_after_disk_loss()
         return ""
 
     def _is_behind(self, theirs: MembershipStatement) -> bool:

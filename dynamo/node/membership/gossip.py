@@ -76,9 +76,9 @@ class Gossip(Part):
         view.on_change.append(lambda _fact: self._has_new_facts.set())
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"gossip": self.step}
+        return {"gossip": self.run_round_and_sleep}
 
-    async def step(self) -> None:
+    async def run_round_and_sleep(self) -> None:
         """Run one gossip round, then sleep for the interval or until a new fact is learnt."""
         had_news = self._has_new_facts.is_set()
         self._has_new_facts.clear()

@@ -64,7 +64,7 @@ class Heartbeats(Part):
         view.on_change.append(self._on_fact)
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"heartbeats": self.step}
+        return {"heartbeats": self.send_due_heartbeats}
 
     @property
     def intervals_per_rotation(self) -> int:
@@ -77,7 +77,7 @@ class Heartbeats(Part):
             self._idle_peers.remove(node)
             self._detector.on_sign_of_life(node, self._clock_s())
 
-    async def step(self) -> None:
+    async def send_due_heartbeats(self) -> None:
         """Send the heartbeats that are due, and check several times which were answered."""
         self._intervals += 1
         peers, turn = self._view.peers(), self.intervals_per_rotation

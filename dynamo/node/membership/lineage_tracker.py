@@ -35,7 +35,8 @@ class LineageTracker(Part):
 
     Attributes:
         lineage: as it is on disk.
-        seen: the last history point that each peer has sent; on disk after the next `tick`.
+        seen: the last history point that each peer has sent; on disk after the next
+            `save_history_points`.
     """
 
     def __init__(
@@ -60,7 +61,7 @@ class LineageTracker(Part):
         self.lineage = lineage
         self._store.write(lineage)
 
-    async def tick(self) -> None:
+    async def save_history_points(self) -> None:
         """Save the peers' disk history points, and a new point if this disk was written to.
 
         Raises:
@@ -102,13 +103,13 @@ class LineageAnnouncer(Part):
         view.on_return.append(self._shown.clear)
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"lineage": self.step}
+        return {"lineage": self.announce_last_point}
 
-    async def step(self) -> None:
+    async def announce_last_point(self) -> None:
         """Sleep, store the directory's history, and send its last point to peers that lack it."""
         await asyncio.sleep(TICK_S * (1 + len(self._view.peers()) // PEERS_PER_TICK))
         with contextlib.suppress(StorageError):  # a full disk: the last point stays
-            await self._tracker.tick()
+            await self._tracker.save_history_points()
         point = self._tracker.lineage.last_point
         for node in sorted(self._view.reachable - {self._view.me}):
             if self._shown.get(node) != point and self._restore.is_accepted:

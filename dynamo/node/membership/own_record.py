@@ -27,9 +27,9 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.clone_check import explain_clone_refusal
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import MembershipGate
-from dynamo.node.membership.refill import Refill
+from dynamo.node.membership.refill import RefillTracker
 from dynamo.node.part import Job, Part
-from dynamo.process.ticks import until_tick_s
+from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.rpc.peers import Peers
 
 log = logging.getLogger(__name__)
@@ -50,7 +50,7 @@ _STATES = {
 }
 
 
-class OwnRecord(Part):
+class OwnMemberRecord(Part):
     """The member record of this node.
 
     Attributes:
@@ -62,7 +62,7 @@ class OwnRecord(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        refill: Refill,
+        refill: RefillTracker,
         peers: Peers,
         gate: MembershipGate,
         *,
@@ -107,13 +107,13 @@ class OwnRecord(Part):
         return {"own record": self._check_again}
 
     async def _check_again(self) -> None:
-        await asyncio.sleep(until_tick_s(CHECK_S))
+        await asyncio.sleep(time_to_next_tick_s(CHECK_S))
         self.check()
 
     @property
-    def why_displaced(self) -> str:
+    def why_node_refused(self) -> str:
         """Why this process must stop: its name is taken or its data refused. "" if neither."""
-        shut_out = self._gate.why_shut_out
+        shut_out = self._gate.why_must_stop
         return explain_clone_refusal(shut_out, self._data_dir) if shut_out else self._stop_reason
 
     @property
@@ -245,7 +245,7 @@ class OwnRecord(Part):
             fact.name == member_fact_name(self._view.me)
             and self.current_record.state is MemberState.MEMBER
         ):
-            self._refill.disk_was_lost()
+            self._refill.begin_after_disk_loss()
         self._correct()
 
     def _correct(self) -> None:

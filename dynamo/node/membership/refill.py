@@ -33,7 +33,7 @@ _ANYWHERE: Final = "*"
 """A marker in the stored list of sources: copy from all nodes, as former replicas may have data."""
 
 
-class Refill:
+class RefillTracker:
     """Tracks the nodes that this one must still copy from (*sources*) after it lost its disk."""
 
     def __init__(
@@ -86,7 +86,7 @@ class Refill:
         """Number of nodes left to compare with; 1 while they are not known."""
         return len(self._sources_left)
 
-    def disk_was_lost(self) -> None:
+    def begin_after_disk_loss(self) -> None:
         """Begin a refill: the cluster knows a newer state of this node than its disk has."""
         if not self._has_anti_entropy:
             return
@@ -97,10 +97,10 @@ class Refill:
         with contextlib.suppress(Overloaded):  # `on_joined` and `record_source_done` save it again
             self._save()
 
-    def move_was_missed(self) -> None:
+    def begin_after_missed_move(self) -> None:
         """Refill from all nodes, because this node serves partitions that it never copied."""
         self._asks_all = True
-        self.disk_was_lost()
+        self.begin_after_disk_loss()
 
     def on_joined(self) -> None:
         """List the sources of a pending refill, now that this node has joined and knows its peers.

@@ -7,12 +7,12 @@ copied. Their former replicas still have them, so it is refilled from all nodes.
 
 from collections.abc import Callable, Collection
 
-from dynamo.core.cluster.backups import NAME, Backup
+from dynamo.core.cluster.backups import NAME, BackupInterval
 from dynamo.core.cluster.placement import Placement
 from dynamo.errors import StartupError
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.membership.refill import Refill
+from dynamo.node.membership.refill import RefillTracker
 from dynamo.storage.disk.backup_file import BACKUP_FILE
 
 
@@ -27,9 +27,9 @@ class BackupCheck:
     def __init__(
         self,
         view: ClusterView,
-        refill: Refill,
+        refill: RefillTracker,
         gossip: Gossip,
-        backup: Backup | None,
+        backup: BackupInterval | None,
         *,
         window_s: float,
         copied: Callable[[], Collection[int]],
@@ -60,7 +60,7 @@ class BackupCheck:
         view.merge_fact(backup.to_fact())
         self._check_age(backup)
 
-    async def compare(self) -> None:
+    async def verify_backup_age(self) -> None:
         """Announce this node's backup, so that nodes with older ones stop before data is exchanged.
 
         Called once this node has received all gossiped facts.
@@ -74,7 +74,7 @@ class BackupCheck:
             raise StartupError(self.refusal)
         self.is_accepted = True
 
-    def _check_age(self, backup: Backup) -> None:
+    def _check_age(self, backup: BackupInterval) -> None:
         newest = self._view.facts.get(NAME)
         if newest is not None and (behind_s := backup.missed_writes_s(newest)) > self._window_s:
             self.is_accepted = False
@@ -94,4 +94,4 @@ class BackupCheck:
             for partition, nodes in enumerate(now.replicas)
             if before is None or before.replicas[partition] != nodes
         ):
-            self._refill.move_was_missed()
+            self._refill.begin_after_missed_move()

@@ -25,7 +25,7 @@ from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import NotReady
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.gate import MembershipGate
-from dynamo.node.membership.refill import Refill
+from dynamo.node.membership.refill import RefillTracker
 from dynamo.rpc.messages.base import ANY_EPOCH, Precondition, Request
 
 
@@ -37,7 +37,7 @@ class RollbackCheck:
             cluster.
     """
 
-    def __init__(self, view: ClusterView, refill: Refill, gate: MembershipGate) -> None:
+    def __init__(self, view: ClusterView, refill: RefillTracker, gate: MembershipGate) -> None:
         self.are_enough = False
         self._view = view
         self._gate = gate

@@ -26,7 +26,7 @@ from contextlib import suppress
 from dynamo.core.cluster.facts import LEVEL, Fact
 from dynamo.core.cluster.levels import (
     ReleaseInfo,
-    describe_nodes,
+    describe_node_problems,
     describe_upgrade_blockers,
     level_fact,
 )
@@ -39,7 +39,7 @@ from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.part import Handlers, Job, Part, immediate_handler
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.membership import Heartbeat, LevelPrepared, PrepareLevel
-from dynamo.storage.level_lock import LevelLock
+from dynamo.storage.level_lock import FeatureLevelLock
 from dynamo.version import VERSION
 
 log = logging.getLogger(__name__)
@@ -49,7 +49,7 @@ PREPARE_S_MAX = 5.0
 RETRY_S = 1.0
 
 
-def own_release_info(level_lock: LevelLock, level_max: int) -> ReleaseInfo:
+def own_release_info(level_lock: FeatureLevelLock, level_max: int) -> ReleaseInfo:
     """This node's release version and feature levels, as it states them in handshakes."""
     return ReleaseInfo(VERSION, level_max, level_lock.level)
 
@@ -65,7 +65,7 @@ class LevelUpgrader(Part):
     def __init__(
         self,
         view: ClusterView,
-        level_lock: LevelLock,
+        level_lock: FeatureLevelLock,
         send: Send,
         publisher: FactPublisher,
         instances: PeerProcessRegistry,
@@ -146,7 +146,8 @@ class LevelUpgrader(Part):
             )
         if failures := await self._prepare_all():
             raise OutcomeUnknown(
-                f"the upgrade has begun and is not complete: {describe_nodes(failures)}. The"
+                f"the upgrade has begun and is not complete:"
+                f" {describe_node_problems(failures)}. The"
                 f" cluster serves at level {self._view.level}; run the upgrade again"
             )
         await self._publisher.publish(level_fact(self.level_max), peers_max=FACTS_MAX)

@@ -14,7 +14,7 @@ from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.part import Handler, IncomingCall
 from dynamo.node.peers.large_states import BYTES_PER_S_MIN, LARGE_BYTES
 from dynamo.rpc.messages.base import Precondition, Reply, Request
-from dynamo.rpc.messages.chunks import FillTries
+from dynamo.rpc.messages.chunks import StoreChunks
 from dynamo.rpc.messages.replicas import (
     LargeCopyReply,
     ReplicaGet,
@@ -22,8 +22,8 @@ from dynamo.rpc.messages.replicas import (
     ReplicaPutPart,
     ReplicaPuts,
 )
-from dynamo.storage.fetcher import Fetcher
-from dynamo.storage.free_space import FreeSpace
+from dynamo.storage.fetcher import ObjectPrefetcher
+from dynamo.storage.free_space import FreeSpaceTracker
 
 _AWAITS_OBJECTS: Final = (Precondition.CLOCKS, Precondition.STATES)
 
@@ -36,7 +36,7 @@ def _own_keys(request: Request[Any]) -> Sequence[bytes]:
 
 
 def handle_when_fetched(
-    fetcher: Fetcher,
+    fetcher: ObjectPrefetcher,
     request: Request[Any],
     asked: IncomingCall,
     handle: Handler,
@@ -68,7 +68,11 @@ def handle_when_fetched(
 
 
 def _fetch_and_handle(
-    fetcher: Fetcher, handle: Handler, is_own: bool, request: Request[Any], asked: IncomingCall
+    fetcher: ObjectPrefetcher,
+    handle: Handler,
+    is_own: bool,
+    request: Request[Any],
+    asked: IncomingCall,
 ) -> None:
     large: Sequence[bytes] = ()
     if request.awaits in _AWAITS_OBJECTS:
@@ -93,8 +97,8 @@ def _fetch_and_handle(
     fetcher.fetch(large, asked.deadline_s, fetched)
 
 
-def waits_for_space(
-    space: FreeSpace, request: Request[Any], asked: IncomingCall, handle: Handler
+def defer_if_space_short(
+    space: FreeSpaceTracker, request: Request[Any], asked: IncomingCall, handle: Handler
 ) -> bool:
     """Whether a write must wait until disk space is freed. If so, `handle` is called later."""
     size_bytes = _stored_bytes(request)
@@ -108,7 +112,7 @@ def waits_for_space(
 
 def _stored_bytes(request: Request[Any]) -> int:
     """The size of the states in a write. Tombstones free space, so they do not count."""
-    if type(request) is FillTries:
+    if type(request) is StoreChunks:
         return sum(map(len, request.chunks))
     if type(request) is ReplicaPutPart:
         return 0 if request.offset else max(request.size_bytes, 0)

@@ -21,7 +21,7 @@ from dynamo.node.calls import Send
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.part import Handlers, IncomingCall
-from dynamo.node.peers.cold_reads import handle_when_fetched, waits_for_space
+from dynamo.node.peers.cold_reads import defer_if_space_short, handle_when_fetched
 from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Request
@@ -61,7 +61,9 @@ class RequestDispatcher:
             self._send_to_peer(node, request, timeout_s, on_reply)
             return
         asked = IncomingCall(node, self._loop.time() + timeout_s, partial(on_reply, node))
-        if self._space.is_near and waits_for_space(self._space, request, asked, self._fetch_own):
+        if self._space.is_near and defer_if_space_short(
+            self._space, request, asked, self._fetch_own
+        ):
             return
         try:
             self._fetch_own(request, asked)

@@ -149,7 +149,7 @@ class EpochSynchroniser(Part):
     def on_fact_stored(self, fact: Fact) -> None:
         """Called when a gossiped fact is on disk. If it is a placement, begin to use it."""
         if fact.name[:1] == PLACEMENT:
-            self._view.placement_is_stored(decode_placement(fact))
+            self._view.adopt_stored_placement(decode_placement(fact))
 
     def _on_placement(self) -> None:
         in_use = self._view.ring.epoch

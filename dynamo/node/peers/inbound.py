@@ -5,11 +5,11 @@ from typing import Any, Final
 
 from dynamo.errors import NotReady
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.own_record import OwnRecord
+from dynamo.node.membership.own_record import OwnMemberRecord
 from dynamo.node.membership.restore import BackupCheck
 from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.part import Handler, Handlers, IncomingCall
-from dynamo.node.peers.cold_reads import handle_when_fetched, waits_for_space
+from dynamo.node.peers.cold_reads import defer_if_space_short, handle_when_fetched
 from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.rpc.messages.base import EpochCheck, Request
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
@@ -33,7 +33,7 @@ class InboundRequestGate:
         objects: ObjectStore,
         epochs: EpochSynchroniser,
         witnesses: RollbackCheck,
-        own: OwnRecord,
+        own: OwnMemberRecord,
         restore: BackupCheck,
         handlers: Handlers,
         *,
@@ -58,7 +58,9 @@ class InboundRequestGate:
 
     def handle(self, request: Request[Any], asked: IncomingCall) -> None:
         """Answer a peer. If this raises an error, it becomes the answer."""
-        if not (self._space.is_near and waits_for_space(self._space, request, asked, self._fetch)):
+        if not (
+            self._space.is_near and defer_if_space_short(self._space, request, asked, self._fetch)
+        ):
             self._fetch(request, asked)
 
     def _fetch(self, request: Request[Any], asked: IncomingCall) -> None:

@@ -181,7 +181,7 @@ class LargeStateTransfer:
         ask()
 
 
-class LargeStateAnswers(Part):
+class LargeStateRequestHandler(Part):
     """Handles peers' requests to read or store a key's state, in several parts if it is large."""
 
     def __init__(

@@ -22,7 +22,7 @@ from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.part import Handlers, HandlerTable, IncomingCall, Job, Part, immediate_handler
 from dynamo.rpc.caller import PeersLimits
-from dynamo.rpc.handshake import HANDSHAKE_S_MAX, Identity
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX, ClusterHandshakeParty
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.link import REDIALS_AT_ONCE
 from dynamo.rpc.messages.base import Request
@@ -70,7 +70,7 @@ class PeerLinks(Part):
         self._config = ctx.config
         self._dials: Counter[NodeId] = Counter()
         self.seeds = {seed.node_id: seed.address for seed in ctx.config.seeds}
-        identity = Identity(
+        identity = ClusterHandshakeParty(
             node_id=view.me,
             cluster=ctx.cluster.name,
             cluster_fingerprint=ctx.cluster.fingerprint(),

@@ -51,7 +51,7 @@ class _PutBatch:
                 log.exception("a reply could not be handled", extra={"peer": node})
 
 
-class PutBatches:
+class ReplicaPutBatcher:
     """Batches the replica writes to each peer. Hints and other requests are sent unchanged."""
 
     def __init__(self, me: NodeId, send: Send, *, state_bytes_max: int) -> None:

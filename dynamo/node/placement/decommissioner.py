@@ -69,7 +69,7 @@ class Decommissioner(Part):
         view.on_placement.append(self._on_placement)
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"leaving": self.step}
+        return {"leaving": self.hand_over_remaining_data}
 
     def _on_placement(self) -> None:
         placement, me = self._view.placement, self._view.me
@@ -84,7 +84,7 @@ class Decommissioner(Part):
             self._dismissed.clear()
             self.should_close = self.is_empty = False
 
-    async def step(self) -> None:
+    async def hand_over_remaining_data(self) -> None:
         """Once this leaving node has no partition, hand over its hints and check for leftovers."""
         await self._dismissed.wait()
         await asyncio.sleep(CHECK_S)

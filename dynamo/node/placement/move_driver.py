@@ -82,14 +82,14 @@ class MoveDriver(Part):
         view.on_return.append(self._wakeup.set)
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"steering": self.step}
+        return {"steering": self.propose_next_placement}
 
     def _on_placement(self) -> None:
         self.obstacle = ""
         self._changed_s = self._clock_s()
         self._wakeup.set()
 
-    async def step(self) -> None:
+    async def propose_next_placement(self) -> None:
         """Propose the placement that is due, if any, and wait until another may be."""
         await asyncio.sleep(max(BUSY_S, BUSY_S_PER_NODE * len(self._view.reachable)))
         self._wakeup.clear()
@@ -157,7 +157,7 @@ def _is_under_way(survey: ClusterMoveProgress) -> bool:
     placement = survey.placement
     return (
         bool(placement.targets)
-        or not survey.is_unanimous
+        or not survey.has_gossip_converged
         or any(seat.state is PlacementRole.LEAVES for seat in placement.members.values())
         or any(
             not one.seat.voter or one.epoch != placement.epoch

@@ -14,10 +14,10 @@ import msgspec
 from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.rebalancing import transitions
-from dynamo.core.rebalancing.changes import Changes, check_can_decide, planned_placement
+from dynamo.core.rebalancing.changes import MembershipChanges, check_can_decide, planned_placement
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
 from dynamo.core.rebalancing.next_placement import lacks_replica_counts
-from dynamo.core.rebalancing.report import MoveStatus, Preview, preview_of, status_of
+from dynamo.core.rebalancing.report import MoveStatus, PlanPreview, move_status_of, preview_of
 from dynamo.core.rebalancing.waves import split_into_waves
 from dynamo.errors import BadRequest, Overloaded, StaleEpoch
 from dynamo.node.context import NodeContext
@@ -68,11 +68,11 @@ class MembershipPlanner(Part):
     async def status(self) -> MoveStatus:
         """How far the current move is."""
         survey = await self._progress_poller.poll_cluster()
-        return status_of(
+        return move_status_of(
             survey, resize_due=lacks_replica_counts(survey.placement, self._view.n_vals)
         )
 
-    async def plan(self, changes: Changes) -> Preview:
+    async def plan(self, changes: MembershipChanges) -> PlanPreview:
         """Preview membership changes, and remember the plan for `commit`.
 
         Raises:
@@ -87,7 +87,7 @@ class MembershipPlanner(Part):
             del self._plans[next(iter(self._plans))]
         return preview
 
-    async def commit(self, plan: str) -> Preview:
+    async def commit(self, plan: str) -> PlanPreview:
         """Start to carry out the plan with this id, whichever node has made it.
 
         Raises:
@@ -117,11 +117,11 @@ class MembershipPlanner(Part):
         return await self.status()
 
     async def _compute_plan(
-        self, changes: Changes, survey: ClusterMoveProgress
-    ) -> tuple[Placement, Preview]:
+        self, changes: MembershipChanges, survey: ClusterMoveProgress
+    ) -> tuple[Placement, PlanPreview]:
         """The placement that starts the membership changes, and a preview of their effect."""
 
-        def compute() -> tuple[Placement, Preview]:
+        def compute() -> tuple[Placement, PlanPreview]:
             after = planned_placement(changes, survey)
             preview = preview_of(
                 _id_of(changes, survey.placement, after), after, survey.progress_by_node
@@ -138,11 +138,11 @@ class MembershipPlanner(Part):
         finally:
             self._planning_count -= 1
 
-    async def _changes_of(self, plan: str) -> Changes:
+    async def _changes_of(self, plan: str) -> MembershipChanges:
         for reply in (await self._progress_poller.call_all(ReadPlan(plan[:40]))).values():
             if isinstance(reply, PlanReply) and len(reply.changes) <= CHANGES_BYTES_MAX:
                 with contextlib.suppress(msgspec.DecodeError, RecursionError, UnicodeError):
-                    return msgspec.json.decode(reply.changes, type=Changes)
+                    return msgspec.json.decode(reply.changes, type=MembershipChanges)
         raise BadRequest(f"no node that answers knows a plan {plan!r:.40}: plan again")
 
     async def _decide(self, now: Placement, wanted: Placement) -> None:
@@ -152,7 +152,7 @@ class MembershipPlanner(Part):
             raise BadRequest(f"{error}: look at the cluster's status, and try again") from error
 
 
-def _id_of(changes: Changes, now: Placement, after: Placement) -> str:
+def _id_of(changes: MembershipChanges, now: Placement, after: Placement) -> str:
     seats = [
         (placement is now, node, seat.weight, seat.zone, seat.state, *filter(None, [seat.machine]))
         for placement in (now, after)

@@ -56,14 +56,14 @@ class MoveProgressPoller(Part):
             for n, progress in told.items()
             if progress.born_ms in (None, placement.born_ms)
         }
-        if not placement.has_grown and self.lacks_seeds(ours):
+        if not placement.has_grown and self.has_no_seed_answered(ours):
             why = f"waits until {self._view.me} reaches another of its seeds"
             for node in ours.keys() - placement.members.keys():
                 seat = ours[node].seat._replace(state=PlacementRole.WAITS)
                 ours[node] = replace(ours[node], seat=seat, obstacle=why)
         return ClusterMoveProgress(placement, ours, self._view.removed_members())
 
-    def lacks_seeds(self, told: Mapping[NodeId, MoveProgress]) -> bool:
+    def has_no_seed_answered(self, told: Mapping[NodeId, MoveProgress]) -> bool:
         """Whether this node has other seeds, and none of them has answered.
 
         A founder then admits no other node. It may have lost its disk while its real cluster is out

@@ -20,13 +20,13 @@ from dynamo.core.rebalancing.paxos import (
     Ballot,
     Vote,
     VoteRequest,
-    decode_promises,
-    encode_promises,
+    decode_acceptor_state,
+    encode_acceptor_state,
 )
 from dynamo.errors import CodecError, Overloaded, StaleEpoch, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.refill import Refill
+from dynamo.node.membership.refill import RefillTracker
 from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.placement import AskVote, VoteReply
@@ -58,7 +58,7 @@ class VoteRecord:
         self._engine = engine
         row = engine.get(Table.META, _KEY) or b""
         try:
-            self.disk_id, self.promises = row[:_ID_BYTES], decode_promises(row[_HEAD_BYTES:])
+            self.disk_id, self.promises = row[:_ID_BYTES], decode_acceptor_state(row[_HEAD_BYTES:])
         except CodecError:
             self.disk_id, self.promises = b"", AcceptorState()
         self.born_ms = int.from_bytes(row[_ID_BYTES:_HEAD_BYTES], "big")
@@ -71,7 +71,7 @@ class VoteRecord:
                 self.disk_id = disk_id
             on_commit(error)
 
-        row = disk_id + self.born_ms.to_bytes(8, "big") + encode_promises(self.promises)
+        row = disk_id + self.born_ms.to_bytes(8, "big") + encode_acceptor_state(self.promises)
         self._engine.commit([PutRow(Table.META, _KEY, row)], ended)
 
 
@@ -82,13 +82,13 @@ class Voter(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        refill: Refill,
+        refill: RefillTracker,
         witnesses: RollbackCheck,
         record: VoteRecord,
     ) -> None:
         self.record = record
         self._view = view
-        self._disk_was_lost = refill.disk_was_lost
+        self._disk_was_lost = refill.begin_after_disk_loss
         self._witnesses = witnesses
         self._drawn = record.disk_id or ctx.rng.randbytes(_ID_BYTES)
         view.on_placement.append(self._check_seat)
@@ -102,7 +102,7 @@ class Voter(Part):
         return self.record.disk_id
 
     @property
-    def is_undecided(self) -> bool:
+    def has_pending_proposal(self) -> bool:
         """Whether this node has accepted a proposal for the next epoch that is not in use yet."""
         promises = self.record.promises
         return bool(promises.value) and promises.epoch == self._view.ring.epoch + 1

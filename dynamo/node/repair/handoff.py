@@ -31,7 +31,7 @@ from itertools import accumulate
 from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.local_copies import HintsWaited
+from dynamo.core.reports.local_copies import HandoffWaitResult
 from dynamo.errors import DynamoError, Overloaded, PeerError
 from dynamo.node.calls import Send, has_stored_state
 from dynamo.node.context import NodeContext
@@ -112,7 +112,7 @@ class Handoff(Part):
         send: Send,
         deliver_collection_hint: DeliverCollectionHint,
     ) -> None:
-        """Prepare the deliveries; `step` starts them.
+        """Prepare the deliveries; `start_deliveries` starts them.
 
         Args:
             ctx: the node.
@@ -143,9 +143,9 @@ class Handoff(Part):
         view.on_return.append(self._wake.set)
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"handoff": self.step}
+        return {"handoff": self.start_deliveries}
 
-    async def step(self) -> None:
+    async def start_deliveries(self) -> None:
         """Start all possible deliveries. Then wait for the interval or until a node returns."""
         self._wake.clear()
         if self._delivers:
@@ -153,7 +153,7 @@ class Handoff(Part):
                 self._begin(target)
         await wait_for_event(self._wake, self._interval_s)
 
-    async def wait_for_delivery(self, timeout_s: float) -> HintsWaited:
+    async def wait_for_delivery(self, timeout_s: float) -> HandoffWaitResult:
         """Wait until all hints that are held now are delivered, or until the time limit.
 
         If later writes are merged into a hint, it is waited for until it is gone.
@@ -178,7 +178,7 @@ class Handoff(Part):
             self._hints.untrack_backlog(backlog)
             self._waiters -= 1
         left = dict(backlog.left)
-        return HintsWaited(
+        return HandoffWaitResult(
             node=self._view.me, waited_for=waited_for, held=sum(left.values()), targets=left
         )
 
@@ -188,7 +188,7 @@ class Handoff(Part):
     def _begin(self, target: NodeId) -> None:
         """Start delivering the hints for `target`, unless that is running or it is unreachable."""
         if self._can_deliver(target) and target not in self._active_targets:
-            with contextlib.suppress(Overloaded):  # the next call of `step` tries again
+            with contextlib.suppress(Overloaded):  # the next call of `start_deliveries` tries again
                 self._tasks.spawn(self._deliver_all(target), f"hints for {target}")
                 self._active_targets.add(target)
 
@@ -275,7 +275,7 @@ class Handoff(Part):
 
     def _begin_collection_hints(self, target: NodeId) -> None:
         if target not in self._collection_hint_targets:
-            with contextlib.suppress(Overloaded):  # the next call of `step` tries again
+            with contextlib.suppress(Overloaded):  # the next call of `start_deliveries` tries again
                 self._tasks.spawn(
                     self._deliver_collection_hints(target), f"large collections for {target}"
                 )

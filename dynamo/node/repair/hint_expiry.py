@@ -53,7 +53,7 @@ _TIME_SLICES: Final = 100
 """The wall clock's offset from the loop's clock is tracked in this many slices of the age limit."""
 
 
-class HintAge:
+class HintAgeCutoff:
     """Finds out which hints are too old, even if the wall clock is changed.
 
     It tracks the smallest offset of the wall clock from the loop's clock over the last `age_s_max`.
@@ -95,7 +95,7 @@ class HintExpiry(Part):
     """Drops the hints of this node that are not needed any more."""
 
     def __init__(self, ctx: NodeContext, view: ClusterView, stores: Stores, send: Send) -> None:
-        """Prepare the checks; `step` starts them."""
+        """Prepare the checks; `start_expiry_scan` starts them."""
         self._view = view
         self._hints = stores.hints
         self._steps = stores.hints.steps
@@ -107,21 +107,23 @@ class HintExpiry(Part):
         self._delivers = ctx.config.hinted_handoff
         self._interval_s = ctx.config.handoff_interval_s
         self._replica_timeout_s = ctx.config.replica_timeout_s
-        self._age = HintAge(ctx.config.hint_age_s_max)
+        self._age = HintAgeCutoff(ctx.config.hint_age_s_max)
         # Only one state is transferred at a time, because states may be large.
         self._transfer_lock = asyncio.Lock()
         self._is_running = False
         self._paused_until_s = 0.0
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"hint expiry": self.step}
+        return {"hint expiry": self.start_expiry_scan}
 
-    async def step(self) -> None:
+    async def start_expiry_scan(self) -> None:
         """Start a search for hints to drop, unless one is running or was recent. Then sleep."""
         now_s = self._clock_s()
         before_ms = self._age.cutoff_ms(now_s, self._wall_ms()) or 0
         if self._hints.hint_count and not self._is_running and now_s >= self._paused_until_s:
-            with contextlib.suppress(Overloaded):  # the next call of `step` tries again
+            with contextlib.suppress(
+                Overloaded
+            ):  # the next call of `start_expiry_scan` tries again
                 self._tasks.spawn(self._run(before_ms), "hints that expire")
                 self._is_running = True
         await asyncio.sleep(self._interval_s)
@@ -131,7 +133,7 @@ class HintExpiry(Part):
         began_s, expired_before = self._clock_s(), self._hints.counts.expired
         oldest = self._hints.oldest_rows()
         try:
-            while rows := await self._steps.take_items(oldest, HINTS_AT_ONCE):
+            while rows := await self._steps.read_items(oldest, HINTS_AT_ONCE):
                 is_full = self._hints.quota.fullness > FULLNESS_MAX
                 if rows[0].hinted_at_ms >= before_ms and not is_full:
                     break
@@ -152,7 +154,7 @@ class HintExpiry(Part):
         hint to a primary that lacks it.
         """
         oldest = self._hints.oldest_rows()
-        while is_needed() and (rows := await self._steps.take_items(oldest, 4 * HINTS_AT_ONCE)):
+        while is_needed() and (rows := await self._steps.read_items(oldest, 4 * HINTS_AT_ONCE)):
             # Includes hints for a reachable target, which may be too full to take them.
             await self._expire_some(rows, is_urgent=True)
 

@@ -139,7 +139,7 @@ class Scrubber(Part):
                 if self._trees.trees_of(partition) is not None:  # loaded before the check
                     self._trees.unload([partition])
             except DynamoError:
-                self._trees.recheck([partition, *suspects])
+                self._trees.recheck_partitions([partition, *suspects])
                 raise
 
     async def _load(self) -> None:
@@ -220,7 +220,7 @@ class Scrubber(Part):
         while storage_keys := await self._run_step(
             objects.storage_keys, partition, after, OBJECTS_AT_ONCE
         ):
-            keys = [await objects.key_at(storage_key) for storage_key in storage_keys]
+            keys = [await objects.fetch_key_at(storage_key) for storage_key in storage_keys]
             if unindexed := await self._run_step(self._unindexed, [*filter(None, keys)]):
                 await self._fetch(unindexed)
             for key in unindexed:
@@ -235,12 +235,12 @@ class Scrubber(Part):
     def _inspect(self, key: bytes) -> tuple[bytes | None, bool]:
         """The durable state of a key, and whether its index entry matches it."""
         self._objects.fetcher.require_index_cached([key])
-        state = self._objects.get_and_repair_index(key)
+        state = self._objects.get_and_repair_large_entry(key)
         return state, self._trees.index.is_up_to_date(key, state)
 
     async def _fetch(self, keys: Sequence[bytes]) -> None:
         until_s = asyncio.get_running_loop().time() + FETCH_S_MAX
-        if not await self._objects.fetcher.await_fetch(keys, until_s):
+        if not await self._objects.fetcher.fetch_for_write(keys, until_s):
             raise StorageError(f"the disk has not answered for {FETCH_S_MAX:.0f} s")
 
     async def _pace(self, rows: int, rate_max: float) -> None:

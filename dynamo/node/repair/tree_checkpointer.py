@@ -96,9 +96,9 @@ class TreeCheckpointer(Part):
         self._journal.new_bytes = max(self._journal.new_bytes - JOURNAL_BYTES, 0)
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"tree checkpoints": self.step}
+        return {"tree checkpoints": self.checkpoint_when_due}
 
-    async def step(self) -> None:
+    async def checkpoint_when_due(self) -> None:
         """Wait until a checkpoint may be due, and make it."""
         await self._is_due.wait()
         self._is_due.clear()
@@ -153,7 +153,9 @@ class TreeCheckpointer(Part):
         await await_commit(trees.call_when_durable)
         storage_keys = [key for one in partitions for key in journal.storage_keys_in(one)]
         for at in range(0, len(storage_keys), rows_max):
-            await self._store_entries(journal.index_rows(storage_keys[at : at + rows_max]))
+            await self._store_entries(
+                journal.index_write_operations(storage_keys[at : at + rows_max])
+            )
         if number < journal.valid_from:
             snapshots = dict.fromkeys(partitions, TreeSnapshot(number))
         batch: list[Operation] = [
@@ -163,7 +165,7 @@ class TreeCheckpointer(Part):
             batch.append(header_row)
         await self._commit(batch + self._incompleteness())
         self._header_row = header_row
-        trees.stored.note_stored(snapshots)
+        trees.stored.note_snapshots_stored(snapshots)
         stop = row_key(min(trees.stored.numbers))
         while old := await self._first_rows(stop, 4 * rows_max, _PAGE_BYTES):
             await self._remove_rows(old)
@@ -175,7 +177,7 @@ class TreeCheckpointer(Part):
         rows = await self._first_rows(row_key(journal.next_number), ROWS_AT_ONCE, _SHORT_PAGE_BYTES)
         if not rows:
             return False
-        entries = journal.index_rows(journal.storage_keys_of(rows))
+        entries = journal.index_write_operations(journal.storage_keys_of(rows))
         stores = [
             self._store_entries(RemovalBatch(entries[at : at + _SHORT_ROWS_AT_ONCE]))
             for at in range(0, len(entries), _SHORT_ROWS_AT_ONCE)
@@ -210,7 +212,7 @@ class TreeCheckpointer(Part):
 
     async def _store_entries(self, entries: Batch) -> None:
         await self._commit(entries)
-        self._journal.forget_stored(entries)
+        self._journal.forget_stored_entries(entries)
 
     async def _remove_rows(self, rows: Sequence[_Row], further: Batch = ()) -> None:
         await self._commit([*(DeleteRow(Table.META, key) for key, _ in rows), *further])

@@ -20,7 +20,7 @@ _BACKLOG_KEYS_MIN = 16
 """A batch of this many hints suggests a backlog. A batch holds hints if it has no epoch."""
 
 
-class BatchAnswers(Part):
+class BatchRequestHandler(Part):
     """Answers batched reads and writes of this node's copies."""
 
     def __init__(

@@ -222,7 +222,7 @@ class Replica(Part):
         is_plain = self._refill.is_over and not self._unverified
         if self.fetcher.is_cold and not self.fetcher.steps.may_restart:
             is_plain = is_plain and not self.fetcher.uncached_keys(keys, ())
-        if not is_plain or (states := self._objects.get_page(keys)) is None:
+        if not is_plain or (states := self._objects.get_states_at_once(keys)) is None:
             return [*map(self.own_copy, keys, version_only)]
         self._counters.vnode_gets += len(keys)
         return [
@@ -296,7 +296,7 @@ class Replica(Part):
             target = _primary_of(request)
             found, more = self._hints.keys(target, partition, bucket, after, limit)
         elif request.buckets_only:
-            found, more = objects.buckets(
+            found, more = objects.list_buckets_page(
                 partition,
                 bucket,
                 after,

@@ -9,7 +9,7 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.ids import Key, decode_key
 from dynamo.core.objects.hidden_writes import hidden_by_merge
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.reports.fields import name_of
+from dynamo.core.reports.fields import key_as_text
 from dynamo.core.reports.hidden_writes import BUCKETS_MAX, KEPT_S, NodeHiddenWrites
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.core.values import Value
@@ -72,7 +72,9 @@ class HiddenWriteLog(Part):
         """The buckets that hid a write lately, except those whose conflict policy has changed."""
         now_s = self._clock_s()
         return [
-            NodeHiddenWrites(name=name_of(key), writes=writes, age_ms=round(1000 * (now_s - at_s)))
+            NodeHiddenWrites(
+                name=key_as_text(key), writes=writes, age_ms=round(1000 * (now_s - at_s))
+            )
             for writes, key, at_s in self._buckets.values()
             if now_s - at_s < KEPT_S and self._properties_if_hiding(key) is not None
         ]

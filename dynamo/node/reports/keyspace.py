@@ -20,7 +20,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
-from dynamo.storage.records import after_prefix, partition_prefix
+from dynamo.storage.records import partition_prefix, prefix_range_end
 from dynamo.storage.tables import Table
 
 KEYS_MAX = 2048
@@ -71,7 +71,7 @@ class KeySampler:
             partitions = (
                 counted(n, view.replica_count_overrides.override_for(prefix, n)) if n else []
             )
-            end = after_prefix(prefix) or b""
+            end = prefix_range_end(prefix) or b""
             ranges = [(one + prefix, one + end) for one in map(partition_prefix, partitions)]
             held = self._engine.may_hold(Table.OBJECTS, ranges)
             filled = [one if may else None for one, may in zip(ranges, held, strict=True)]

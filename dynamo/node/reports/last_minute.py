@@ -11,7 +11,7 @@ from dynamo.core.support.metrics import CounterMetric, Metric
 MINUTE_S = 60
 
 
-class LastMinute:
+class LastMinuteCounts:
     """By how much counts have grown in the last minute."""
 
     def __init__(self, metrics: Iterable[Metric], names: frozenset[str]) -> None:

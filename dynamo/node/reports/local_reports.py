@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import NodeId, decode_key, type_prefix
-from dynamo.core.reports.key_copies import Excerpt, summarize_copy
+from dynamo.core.reports.key_copies import CopyExcerpt, summarize_copy
 from dynamo.core.reports.local_copies import Hints, KeptHints
 from dynamo.core.reports.node_health import RECENT_MIN, LocalHealthReport
 from dynamo.core.reports.regions import Regions
@@ -23,7 +23,7 @@ from dynamo.node.reports.recorder import MetricsRecorder
 from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired_keys import ExpiredKeyCollector
-from dynamo.storage.records import after_prefix, partition_prefix
+from dynamo.storage.records import partition_prefix, prefix_range_end
 from dynamo.storage.tables import Table
 
 
@@ -111,7 +111,7 @@ class LocalReports:
         if self.recorder.read("redis_connections") or self.recorder.read("redis_commands"):
             return True
         start = type_prefix(REDIS_TYPE)
-        end = after_prefix(start) or b""
+        end = prefix_range_end(start) or b""
         partitions = map(partition_prefix, range(self._view.ring.partitions))
         ranges = [(one + start, one + end) for one in partitions]
         try:
@@ -149,7 +149,7 @@ class LocalReports:
         expired = self._expired.waiting
         return replace(self._tombstones.report(), expired=expired)
 
-    def copy_excerpts(self, key: bytes) -> list[Excerpt]:
+    def copy_excerpts(self, key: bytes) -> list[CopyExcerpt]:
         """This node's copy of an encoded key, and its hints for it."""
         decode_key(key)  # a peer may send anything
         own, hints = self._stores.copy_and_hints_of(key)

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from dynamo.core.reports.history import STEP_MS, STEPS, NodeStep
-from dynamo.core.reports.node_health import CURRENT_S, Counts, Latencies
+from dynamo.core.reports.history import STEP_MS, STEPS, NodeIntervalStats
+from dynamo.core.reports.node_health import CURRENT_S, EventCounts, Latencies
 from dynamo.core.support.metrics import Histogram, Metric
 from dynamo.node.part import Job, Part
 from dynamo.node.stats import Stats
@@ -29,8 +29,10 @@ class _Sample(NamedTuple):
     latencies: Latencies
     cpu_s: float = 0.0
 
-    def since(self, before: "_Sample") -> Counts:
-        return Counts(**{name: n - before.totals.get(name, 0) for name, n in self.totals.items()})
+    def since(self, before: "_Sample") -> EventCounts:
+        return EventCounts(
+            **{name: n - before.totals.get(name, 0) for name, n in self.totals.items()}
+        )
 
 
 class MetricsRecorder(Part):
@@ -72,13 +74,13 @@ class MetricsRecorder(Part):
         self._samples.append(self._sample())
 
     def _mark(self) -> _Sample:
-        totals = {name: int(self.read(name)) for name in Counts.__struct_fields__}
+        totals = {name: int(self.read(name)) for name in EventCounts.__struct_fields__}
         return _Sample(self._clock_s(), totals, Latencies())
 
     def _sample(self) -> _Sample:
         return self._mark()._replace(latencies=self.latencies(), cpu_s=self.read("cpu_seconds"))
 
-    def current_counts(self) -> Counts:
+    def current_counts(self) -> EventCounts:
         """The counts of about the last `CURRENT_S` seconds."""
         return self._mark().since(self._marks[0])
 
@@ -95,7 +97,7 @@ class MetricsRecorder(Part):
             self._latencies = self._clock_s() + _LATENCIES_FRESH_S, now
         return self._latencies[1]
 
-    def counts_within(self, period_s: float) -> tuple[Counts, float]:
+    def counts_within(self, period_s: float) -> tuple[EventCounts, float]:
         """The counts since the first sample within a period, and the seconds since then."""
         now = self._sample()
         first = self._first_since(now.at_s - period_s)
@@ -112,14 +114,14 @@ class MetricsRecorder(Part):
     def _first_since(self, at_s: float) -> _Sample:
         return next((one for one in self._samples if one.at_s >= at_s), self._samples[-1])
 
-    def interval_statistics(self) -> list[NodeStep]:
+    def interval_statistics(self) -> list[NodeIntervalStats]:
         """The rates and latencies of each sampling interval, including the current one."""
         now = self._sample()
         steps = []
         for before, after in pairwise([*self._samples, now]):
             if (took_s := after.at_s - before.at_s) >= _STEP_S_MIN:
                 counts = after.since(before)
-                step = NodeStep(
+                step = NodeIntervalStats(
                     age_ms=round(1000 * (now.at_s - after.at_s + took_s / 2)),
                     gets_s=round(counts.node_gets / took_s, 2),
                     puts_s=round(counts.node_puts / took_s, 2),

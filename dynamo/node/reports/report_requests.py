@@ -32,7 +32,7 @@ _TIMES_KEPT: Final = 3
 _TIMES_S: Final = 10.0
 
 
-class ReportRequests(Part):
+class ReportCollector(Part):
     """Requests reports from all members, and answers their requests for this node's reports.
 
     Attributes:
@@ -94,7 +94,7 @@ class ReportRequests(Part):
 
         self._send(node, request, timeout_s, answered)
 
-    def answer_ms(self, node: NodeId) -> float | None:
+    def best_response_time_ms(self, node: NodeId) -> float | None:
         """The shortest of a node's recent response times, so that one pause does not count."""
         since_s = self._clock_s() - _TIMES_S
         took_s = [end_s - at_s for at_s, end_s in self._times_s.get(node, ()) if end_s > since_s]

@@ -15,23 +15,23 @@ from dynamo.core.rebalancing.report import MoveStatus
 from dynamo.core.reports.dots import ActorOwners
 from dynamo.core.reports.gossip import GossipReport, PeerStatusReport
 from dynamo.core.reports.hidden_writes import HiddenWrites, NodeHiddenWrites, add_up_hidden_writes
-from dynamo.core.reports.history import History, NodeStep, history_of
-from dynamo.core.reports.key_copies import Excerpt, KeyCopies, compare_copies
+from dynamo.core.reports.history import History, NodeIntervalStats, history_of
+from dynamo.core.reports.key_copies import CopyExcerpt, KeyCopies, compare_copies
 from dynamo.core.reports.keyspace import KeyCount, KeySample, extrapolate_count
 from dynamo.core.reports.node_health import (
     ClusterHealthInput,
     LocalHealthReport,
-    Moving,
+    MoveSummary,
     NodeHealth,
 )
 from dynamo.core.reports.partitions import (
     Partitions,
     buckets_in_use,
     fewest_replicas_by_n_val,
-    partitions_of,
+    node_state_of,
+    partitions_report_of,
     quorums_in_use,
     replica_sets,
-    state_of,
 )
 from dynamo.core.reports.traffic import NodeTraffic, Traffic, traffic_of
 from dynamo.core.reports.verdict import Health, judge_health
@@ -42,7 +42,7 @@ from dynamo.node.part import Handlers, Job, Part
 from dynamo.node.reports.journal import EventJournal
 from dynamo.node.reports.keyspace import KeySampler
 from dynamo.node.reports.local_reports import LocalReports
-from dynamo.node.reports.report_requests import ANSWER_S_MAX, ReportRequests
+from dynamo.node.reports.report_requests import ANSWER_S_MAX, ReportCollector
 from dynamo.node.reports.single_flight import SingleFlight
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.coordinator import Coordinator
@@ -68,7 +68,7 @@ class ClusterReports(Part):
         self,
         ctx: NodeContext,
         view: ClusterView,
-        report_requests: ReportRequests,
+        report_requests: ReportCollector,
         sampler: KeySampler,
         own: LocalReports,
         coordinator: Coordinator,
@@ -162,7 +162,7 @@ class ClusterReports(Part):
         return [
             NodeHealth(
                 node=node,
-                state=state_of(ring, node),
+                state=node_state_of(ring, node),
                 opinion=str(self._heartbeats.peer_status(node)),
                 is_lagging=node in self._view.lagging,
                 zone=record.zone if seat is None else seat.zone,
@@ -170,7 +170,7 @@ class ClusterReports(Part):
                 http=str(record.http),
                 partitions=sum(count for nodes, count in sets.items() if node in nodes),
                 away_since_ms=self.journal.away_since_ms.get(node),
-                answer_ms=self.report_requests.answer_ms(node),
+                answer_ms=self.report_requests.best_response_time_ms(node),
                 duplicate=duplicates.get(node),
                 version=program.version if (program := programs.get(node)) else None,
                 vitals=vitals.get(node),
@@ -180,32 +180,37 @@ class ClusterReports(Part):
             for seat in [ring.placement.members.get(node) if ring.placement else None]
         ]
 
-    async def _current_move(self) -> Moving:
+    async def _current_move(self) -> MoveSummary:
         ring, nodes = self._view.ring, (self._view.me, *self._view.peers())
         placement = ring.placement
         if placement is None:
-            return Moving()
-        if not placement.targets and {state_of(ring, n) for n in nodes} <= {"member", "gateway"}:
-            return Moving()
+            return MoveSummary()
+        if not placement.targets and {node_state_of(ring, n) for n in nodes} <= {
+            "member",
+            "gateway",
+        }:
+            return MoveSummary()
         # Do not let a slow node delay the health report, which names it as slow anyway.
         with suppress(TimeoutError, DynamoError):
             async with asyncio.timeout(ANSWER_S_MAX):
                 status = await self.moves.get()
-            return Moving(
+            return MoveSummary(
                 partitions=len(status.moves),
                 waits={wait.node: wait.reason for wait in status.waits},
                 lacks_majority=status.majority.reached < status.majority.needed,
             )
-        return Moving(partitions=len(placement.targets))
+        return MoveSummary(partitions=len(placement.targets))
 
     async def partitions(self) -> Partitions:
         """The nodes of each partition."""
-        return partitions_of(self._view.ring, self._n_val(), self._count(), self._view.reachable)
+        return partitions_report_of(
+            self._view.ring, self._n_val(), self._count(), self._view.reachable
+        )
 
     async def history(self) -> History:
         """The cluster's request rates, latencies and events of the last half hour."""
         now_ms = self._wall_ms()
-        steps = await self.report_requests.ask("history", list[NodeStep])
+        steps = await self.report_requests.ask("history", list[NodeIntervalStats])
         return history_of(steps, self.journal.events, now_ms)
 
     async def traffic(self) -> Traffic:
@@ -233,7 +238,7 @@ class ClusterReports(Part):
     async def copies(self, key: bytes, properties: Properties) -> KeyCopies:
         """All copies of an encoded key. Unlike a read, this repairs nothing."""
         return compare_copies(
-            await self.report_requests.ask("copies", list[Excerpt], key),
+            await self.report_requests.ask("copies", list[CopyExcerpt], key),
             self._view.route(key, properties.n_val, sloppy=properties.read_quorum().sloppy),
             properties.conflicts,
             self.actor_owners(),

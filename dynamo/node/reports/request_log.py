@@ -26,7 +26,7 @@ from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.observers import SlowOrFailedRequest
 from dynamo.rpc.messages.replicas import ReplicaGet
-from dynamo.rpc.messages.reports import REQUEST_ID_CHARS_MAX, LogRequest
+from dynamo.rpc.messages.reports import REQUEST_ID_CHARS_MAX, LogClientRequestId
 
 log = logging.getLogger(__name__)
 
@@ -67,7 +67,7 @@ class RequestLog(Part):
         self._skipped_count = 0
 
     def handlers(self) -> Handlers:
-        return {LogRequest: self._log_replica}
+        return {LogClientRequestId: self._log_replica}
 
     def metrics(self) -> Sequence[Metric]:
         meaning = "slow, failed or identified requests beyond the log's limit for a second"
@@ -116,10 +116,10 @@ class RequestLog(Part):
         return lines <= per_s_max
 
     def _tell_replicas(self, request_id: str, key: Key) -> None:
-        if self._view.level >= LogRequest.level:
+        if self._view.level >= LogClientRequestId.level:
             for node, stands_in_for in self._slots(key):
                 encoded = self._view.generations.encode_key(key)
-                message = LogRequest(request_id, encoded, stands_in_for or "")
+                message = LogClientRequestId(request_id, encoded, stands_in_for or "")
                 self._send(node, message, _TELL_S_MAX, lambda _node, _reply: None)
 
     def _slots(self, key: Key) -> Sequence[Slot]:
@@ -129,7 +129,7 @@ class RequestLog(Part):
         sloppy = properties.read_quorum().sloppy
         return self._view.route(encoded, properties.n_val, sloppy=sloppy).slots
 
-    def _log_replica(self, request: LogRequest, asked: IncomingCall) -> None:
+    def _log_replica(self, request: LogClientRequestId, asked: IncomingCall) -> None:
         fields = {"request_id": request.request_id, "via": asked.node}
         fields |= _key_fields(decode_key(request.key))
         if request.stands_in_for:

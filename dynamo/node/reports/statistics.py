@@ -12,7 +12,7 @@ from dynamo.core.support.metrics import Metric, values_by_name
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.links import PeerLinks
-from dynamo.node.reports.last_minute import LastMinute
+from dynamo.node.reports.last_minute import LastMinuteCounts
 from dynamo.node.reports.machine import machine_metrics
 from dynamo.node.reports.recorder import MetricsRecorder
 from dynamo.version import VERSION
@@ -73,7 +73,7 @@ class Statistics:
         self, ctx: NodeContext, view: ClusterView, links: PeerLinks, recorder: MetricsRecorder
     ) -> None:
         self.metrics: list[Metric] = []
-        self.last_minute = LastMinute((), _LAST_MINUTE_COUNTS)
+        self.last_minute = LastMinuteCounts((), _LAST_MINUTE_COUNTS)
         self._view = view
         self._links = links
         self._stats = ctx.stats
@@ -84,7 +84,7 @@ class Statistics:
     def add(self, metrics: Sequence[Metric]) -> None:
         """Add metrics, before the node serves."""
         self.metrics += metrics
-        self.last_minute = LastMinute(self.metrics, _LAST_MINUTE_COUNTS)
+        self.last_minute = LastMinuteCounts(self.metrics, _LAST_MINUTE_COUNTS)
         self._recorder.register_metrics(metrics)
 
     def read(self) -> dict[str, object]:

@@ -6,12 +6,12 @@ from typing import Final, NamedTuple
 
 from dynamo.core.ids import Key
 from dynamo.core.receipts import Receipt, encode_receipt
-from dynamo.core.reports.fields import name_of
+from dynamo.core.reports.fields import key_as_text
 from dynamo.core.reports.traffic import (
     HOT_KEYS_MAX,
     REQUESTS_MAX,
     FrequentKeys,
-    NodeRequest,
+    NodeNotableRequest,
     NodeTraffic,
 )
 from dynamo.node.requests.observers import SAMPLE_EVERY, Kind, SlowOrFailedRequest
@@ -91,16 +91,16 @@ class TrafficLog:
         return NodeTraffic(
             requests_s=per_s * (old.samples + new.samples),
             hot=[
-                (name_of(key), per_s * gets[key], per_s * puts[key])
+                (key_as_text(key), per_s * gets[key], per_s * puts[key])
                 # Send more keys than are shown: one may be among the hottest only when summed over
                 # all nodes.
                 for key, samples in (gets + puts).most_common(2 * HOT_KEYS_MAX)
                 if samples >= _SAMPLES_MIN
             ],
             notable=[
-                NodeRequest(
+                NodeNotableRequest(
                     age_ms=round(1000 * (now_s - kept.at_s)),
-                    name=name_of(kept.key),
+                    name=key_as_text(kept.key),
                     kind=kept.kind,
                     took_ms=kept.took_ms,
                     error=kept.error,

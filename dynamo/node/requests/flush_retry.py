@@ -19,7 +19,9 @@ _PROGRESS_FIELDS: Final = _FIELDS[_FIELDS.index("on_done") : _FIELDS.index("erro
 _OnDone = Callable[[AnyKeyRequest], None]
 
 
-def retry_flushed(generations: GenerationRegistry, ending: Iterable[AnyKeyRequest]) -> None:
+def retry_flushed_requests(
+    generations: GenerationRegistry, ending: Iterable[AnyKeyRequest]
+) -> None:
     """Retry each key request whose bucket was flushed while it ran, in the emptied bucket.
 
     A forwarded key request is retried by the node that forwarded it.
@@ -42,7 +44,7 @@ def _retry(generations: GenerationRegistry, on_done: _OnDone, first: AnyKeyReque
     again = type(first)(**{name: getattr(first, name) for name in asked})
     again.encoded, again.owner = generations.encode_key(first.key), first.owner
     if isinstance(again, WriteRequest):
-        again.steps.rekey(again)
+        again.steps.rekey_after_flush(again)
     first.on_done = on_done
     again.begin(partial(_conclude, first))
 

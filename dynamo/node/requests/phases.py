@@ -10,8 +10,8 @@ slow path continues from its phase. If messages are in flight or answered, the p
 of SENT.
 
 Example: a batch has sent a put, and a replica refuses it. The batch gives the replies so far to a
-`Write`, and sets the phase `WritingPhase`. So the slow path only waits for the quorum, and does not
-make a second version.
+`SlowPathWrite`, and sets the phase `WritingPhase`. So the slow path only waits for the quorum, and
+does not make a second version.
 """
 
 import enum
@@ -21,8 +21,8 @@ from msgspec import Struct
 
 from dynamo.core.cluster.ring import Route
 from dynamo.errors import DynamoError
-from dynamo.node.requests.reads.read import Read
-from dynamo.node.requests.writes.write import Write
+from dynamo.node.requests.reads.read import SlowPathRead
+from dynamo.node.requests.writes.write import SlowPathWrite
 from dynamo.rpc.messages.replicas import WriteDone
 
 
@@ -54,13 +54,13 @@ class ForwardedPhase(Struct, frozen=True):
 class ReadingPhase(Struct, frozen=True):
     """A read of all replicas is in flight."""
 
-    read: Read
+    read: SlowPathRead
 
 
 class WritingPhase(Struct, frozen=True):
     """The write is in flight, so its change must not be applied again."""
 
-    write: Write
+    write: SlowPathWrite
 
 
 Phase = PlainPhase | ForwardedPhase | ReadingPhase | WritingPhase

@@ -56,7 +56,7 @@ class Trace:
         """Drop the record of a write that turns out to send nothing."""
         self._write = None
 
-    def is_write_quorum_met(self) -> None:
+    def record_write_quorum_met(self) -> None:
         """Record the time at which the write has met its quorum."""
         assert self._write is not None, "begin_write comes first"
         self._write.record_quorum_met()

@@ -19,14 +19,14 @@ from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.refill import Refill
+from dynamo.node.membership.refill import RefillTracker
 from dynamo.node.part import Part
 from dynamo.node.stores.catch_up import CatchUpTracker
 from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.storage.engine import Engine
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.promises import PromiseStore
+from dynamo.storage.promises import PaxosPromiseStore
 from dynamo.storage.secondary_index import SecondaryIndex
 from dynamo.storage.tombstones import TombstoneStore
 from dynamo.storage.trees import MerkleTrees
@@ -73,7 +73,7 @@ class Stores(Part):
             engine, view.ring.partitions, partition_of, self._n_of, self._n_vals_hash
         )
         self.terms = SecondaryIndex(engine)
-        self.promises = PromiseStore(engine, view.ring.partitions, _REDIS_KEY_PREFIX)
+        self.promises = PaxosPromiseStore(engine, view.ring.partitions, _REDIS_KEY_PREFIX)
         derived_tables = self.deleted, self.trees, self.terms, self.promises
         owner = f"{ctx.cluster.name}/{view.me}"
         self.objects = ObjectStore(
@@ -93,7 +93,7 @@ class Stores(Part):
         )
         self.objects.fetcher.hint_rows = self.hints.storage_keys_of
         self.catch_up_tracker = CatchUpTracker(ctx.clock_s)
-        self.refill = Refill(
+        self.refill = RefillTracker(
             engine,
             view,
             has_anti_entropy=ctx.config.anti_entropy,

@@ -76,7 +76,7 @@ class IncomingMoves(Part):
         view.on_placement.append(self._on_placement)
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"copying": self.step}
+        return {"copying": self.copy_pending_partitions}
 
     def metrics(self) -> Sequence[Metric]:
         return [
@@ -148,7 +148,7 @@ class IncomingMoves(Part):
         others = [node for node in copy_sources_of(placement, partition) if node != self._view.me]
         return sorted(others, key=lambda node: node not in dropping)
 
-    async def step(self) -> None:
+    async def copy_pending_partitions(self) -> None:
         """Try each partition that is left once, those with the fewest live replicas first."""
         self._changed.clear()
         left = [partition for partition, copy in self._incoming.items() if copy.sources]

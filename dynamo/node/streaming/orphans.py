@@ -33,8 +33,14 @@ from dynamo.node.part import Handlers, IncomingCall, Job, Part, immediate_handle
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.partition_inventory import durable_digests, partition_root_digest
 from dynamo.node.streaming.primaries import primaries_of
-from dynamo.rpc.messages.anti_entropy import DigestsReply, ReadDigests, ReadRoot
-from dynamo.storage.ranges import DROP_KEYS_MAX, DroppedPage, Range, drop_page, range_of
+from dynamo.rpc.messages.anti_entropy import DigestsReply, ReadDigests, ReadPartitionDigest
+from dynamo.storage.ranges import (
+    DROP_KEYS_MAX,
+    DroppedPage,
+    StorageKeyRange,
+    drop_page,
+    range_with_prefix,
+)
 from dynamo.storage.records import partition_prefix
 
 log = logging.getLogger(__name__)
@@ -85,9 +91,9 @@ class OrphanCleaner(Part):
         )
 
     def handlers(self) -> Handlers:
-        return {ReadDigests: immediate_handler(self._digests), ReadRoot: self._on_root}
+        return {ReadDigests: immediate_handler(self._digests), ReadPartitionDigest: self._on_root}
 
-    def _on_root(self, request: ReadRoot, asked: IncomingCall) -> None:
+    def _on_root(self, request: ReadPartitionDigest, asked: IncomingCall) -> None:
         """Answer with a partition's root hash, once all writes in it are durable.
 
         A root includes uncommitted changes. If their commit fails, the trees are unloaded.
@@ -108,7 +114,7 @@ class OrphanCleaner(Part):
         )
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"orphans": self.step}
+        return {"orphans": self.drop_due_orphans}
 
     def metrics(self) -> Sequence[Metric]:
         return [
@@ -122,7 +128,7 @@ class OrphanCleaner(Part):
             )
         ]
 
-    async def step(self) -> None:
+    async def drop_due_orphans(self) -> None:
         """Look for orphans, and drop those whose primaries can be reached."""
         await asyncio.sleep(CHECK_S)
         while self._recent_epochs and self._recent_epochs[0][0] <= self._clock_s():
@@ -151,8 +157,8 @@ class OrphanCleaner(Part):
             if ring.placement is None or partition >= ring.partitions:
                 return
             if self._is_due(partition, ring.placement.n_max):
-                bounds = range_of(partition_prefix(partition))
-                await await_commit(partial(self._objects.drop_lost, *bounds))
+                bounds = range_with_prefix(partition_prefix(partition))
+                await await_commit(partial(self._objects.drop_lost_records, *bounds))
 
     def partitions_with_orphans(self) -> list[tuple[int, int]]:
         """The pairs of partition and `n_val` in which this node may hold keys as a non-replica."""
@@ -208,7 +214,7 @@ class OrphanCleaner(Part):
         if not await self._is_confirmed(partition, root, primaries):
             return
 
-        def drop(storage_keys: Range, root: int) -> DroppedPage | None:
+        def drop(storage_keys: StorageKeyRange, root: int) -> DroppedPage | None:
             is_same = self._view.ring.last_change_epoch(partition) == stage
             if (
                 not is_same
@@ -218,7 +224,7 @@ class OrphanCleaner(Part):
                 return None
             return drop_page(self._objects, trees, storage_keys, lambda _error: None)
 
-        rest: Range | None = range_of(partition_prefix(partition))
+        rest: StorageKeyRange | None = range_with_prefix(partition_prefix(partition))
         while rest and root and (page := await self._objects.steps.run(drop, rest, root)):
             keys, kept, rest = page
             root = 0 if kept else partition_root_digest(trees, partition)
@@ -239,9 +245,9 @@ class OrphanCleaner(Part):
         return True
 
     async def _has_root(self, node: NodeId, partition: int, root: int) -> bool:
-        if self._view.level < ReadRoot.level:
+        if self._view.level < ReadPartitionDigest.level:
             return False
-        held = await call(self._send, node, ReadRoot(partition), self._call_timeout_s)
+        held = await call(self._send, node, ReadPartitionDigest(partition), self._call_timeout_s)
         return held.digests == [root]
 
     async def _drop_by_key(self, partition: int, n: int) -> None:
@@ -295,7 +301,7 @@ class OrphanCleaner(Part):
         )
         readable = {key: digest for _, key, digest in entries if key and digest}
         if len(readable) < len(entries):
-            self._trees.recheck([partition])
+            self._trees.recheck_partitions([partition])
         replicas = self._view.placement.replicas[partition]
         rows = zip(readable.items(), primaries_of(self._view, readable), strict=True)
         digests = dict(row for row, theirs in rows if (theirs or replicas) == primaries)

@@ -25,11 +25,11 @@ from dynamo.node.streaming.partition_inventory import (
     durable_digests,
     partition_root_digest,
 )
-from dynamo.node.streaming.primaries import is_primary_of_all
+from dynamo.node.streaming.primaries import is_primary_per_key
 from dynamo.node.streaming.range_streamer import RangeStreamer, range_to_stream
 from dynamo.node.streaming.state_puller import StatePuller
 from dynamo.rpc.messages.anti_entropy import ListPartition, PartitionPage, ReadRange
-from dynamo.storage.ranges import Range, range_of
+from dynamo.storage.ranges import StorageKeyRange, range_with_prefix
 from dynamo.storage.records import partition_prefix
 
 FetchPromises = Callable[[NodeId, Sequence[int]], Awaitable[None]]
@@ -48,7 +48,7 @@ class CopyCursor:
     """
 
     is_sampled: bool = False
-    to_stream: Range | None = None
+    to_stream: StorageKeyRange | None = None
     after: bytes = b""
     is_compared: bool = False
 
@@ -126,9 +126,9 @@ class PartitionCopier:
         cursor.after, cursor.is_compared = page.last, not page.last
         return fetched
 
-    def _to_stream(self, partition: int, sample: PartitionPage) -> Range | None:
+    def _to_stream(self, partition: int, sample: PartitionPage) -> StorageKeyRange | None:
         if not self._objects.storage_keys(partition, b"", 1):
-            return range_of(partition_prefix(partition))
+            return range_with_prefix(partition_prefix(partition))
         return range_to_stream(partition, zip(sample.keys, self._are_lacking(sample), strict=True))
 
     async def _listed(self, partition: int, source: NodeId, after: bytes) -> PartitionPage:
@@ -152,7 +152,7 @@ class PartitionCopier:
     def _are_lacking(self, page: PartitionPage) -> list[bool]:
         ours = durable_digests(self._trees, self._objects, page.keys)
         rows = zip(
-            page.keys, is_primary_of_all(self._view, page.keys), ours, page.digests, strict=True
+            page.keys, is_primary_per_key(self._view, page.keys), ours, page.digests, strict=True
         )
         return [
             is_held_here and digest != theirs and not self._objects.is_flushed(key)

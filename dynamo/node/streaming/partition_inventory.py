@@ -68,7 +68,7 @@ class PartitionInventory(Part):
         keys, digests = [], []
         for _, key, digest in entries:
             if key is None or digest is None:
-                self._trees.recheck([request.partition])
+                self._trees.recheck_partitions([request.partition])
                 raise NotReady(f"the index of partition {request.partition} is being repaired")
             keys.append(key)
             digests.append(digest)

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from dynamo.core.ids import NodeId, prefixes_of
+from dynamo.core.ids import NodeId, bucket_and_type_prefixes
 from dynamo.node.membership.cluster_view import ClusterView
 
 
@@ -16,14 +16,18 @@ def primaries_of(view: ClusterView, keys: Iterable[bytes]) -> Iterator[tuple[Nod
     bucket = b""
     for key in keys:
         if not (bucket and key.startswith(bucket)):
-            bucket = key and prefixes_of(key)[0]
+            bucket = key and bucket_and_type_prefixes(key)[0]
             if bucket not in known:
                 known[bucket] = view.primaries(key)
         yield known[bucket]
 
 
-def is_primary_of_all(view: ClusterView, keys: Sequence[bytes]) -> list[bool]:
+def is_primary_per_key(view: ClusterView, keys: Sequence[bytes]) -> list[bool]:
     """For each key, whether this node is a primary, or may be as the bucket type is unknown."""
-    if len(keys) > 1 and (first := min(keys)) and max(keys).startswith(prefixes_of(first)[0]):
-        return is_primary_of_all(view, [first]) * len(keys)  # all are of one bucket
+    if (
+        len(keys) > 1
+        and (first := min(keys))
+        and max(keys).startswith(bucket_and_type_prefixes(first)[0])
+    ):
+        return is_primary_per_key(view, [first]) * len(keys)  # all are of one bucket
     return [view.me in primaries or not primaries for primaries in primaries_of(view, keys)]

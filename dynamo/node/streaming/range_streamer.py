@@ -14,7 +14,7 @@ from functools import partial
 from itertools import compress
 from typing import Final
 
-from dynamo.core.ids import NodeId, prefixes_of
+from dynamo.core.ids import NodeId, bucket_and_type_prefixes
 from dynamo.errors import DynamoError, ProtocolError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
@@ -25,18 +25,18 @@ from dynamo.node.streaming.copy_budget import (
     PAGE_BYTES_MIN,
     CopyBudget,
 )
-from dynamo.node.streaming.primaries import is_primary_of_all
+from dynamo.node.streaming.primaries import is_primary_per_key
 from dynamo.node.streaming.state_puller import StatePuller, state_cost_units
 from dynamo.rpc.messages.anti_entropy import RangePage, ReadRange
 from dynamo.rpc.messages.replicas import MISSING
 from dynamo.storage.engine import KEY_BYTES_MAX
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.ranges import Range
+from dynamo.storage.ranges import StorageKeyRange
 from dynamo.storage.records import (
     PARTITION_BYTES,
-    after_prefix,
     next_storage_key,
     partition_prefix,
+    prefix_range_end,
     storage_key_of,
 )
 
@@ -50,7 +50,7 @@ A smaller difference is probably chance.
 """
 
 
-def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Range | None:
+def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> StorageKeyRange | None:
     """The range in which missing keys most outnumber present ones; None if only by a few.
 
     That is the whole of a new partition, or the remainder of one whose stream was interrupted.
@@ -61,7 +61,7 @@ def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Ran
     """
     prefix = partition_prefix(partition)
     rows = sorted((storage_key_of(prefix, key), is_lacking) for key, is_lacking in sample)
-    stops = [*(storage_key for storage_key, _ in rows), after_prefix(prefix) or b""][1:]
+    stops = [*(storage_key for storage_key, _ in rows), prefix_range_end(prefix) or b""][1:]
     best, best_gain = None, _GAIN_MIN * len(rows)
     start, gain = prefix, 0
     for (storage_key, is_lacking), stop in zip(rows, stops, strict=True):
@@ -69,7 +69,7 @@ def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Ran
         if gain < 0:
             start, gain = next_storage_key(storage_key), 0
         elif gain > best_gain:
-            best, best_gain = Range(start, stop), gain
+            best, best_gain = StorageKeyRange(start, stop), gain
     return best
 
 
@@ -130,7 +130,9 @@ class RangeStreamer(Part):
 
     # -- the receiver ----------------------------------------------------------------------------
 
-    async def fetch_page(self, source: NodeId, wanted: Range) -> tuple[int, Range | None]:
+    async def fetch_page(
+        self, source: NodeId, wanted: StorageKeyRange
+    ) -> tuple[int, StorageKeyRange | None]:
         """Store the first page of a range, durably. Returns its number of keys, and what is left.
 
         Raises:
@@ -161,21 +163,21 @@ class RangeStreamer(Part):
         states, rest = [state for _, state in own], page.rest
         if last := page.keys[-1:]:
             if not all(
-                is_primary_of_all(self._view, last)
+                is_primary_per_key(self._view, last)
             ):  # skip the rest of a bucket not held here
-                bucket = wanted.start[:PARTITION_BYTES] + prefixes_of(last[0])[0]
-                rest = rest and max(rest, after_prefix(bucket) or b"")
+                bucket = wanted.start[:PARTITION_BYTES] + bucket_and_type_prefixes(last[0])[0]
+                rest = rest and max(rest, prefix_range_end(bucket) or b"")
             elif page.states[-1] == MISSING:
                 states.append(await self._puller.pull_large(source, last[0], pace))
         await self._budget.pause(partition, state_cost_units(states), page.pause_ms)
         # A damaged storage key at the source may point backwards. The stream then ends, and the
         # comparison that follows fetches the remaining keys.
-        return len(states), Range(rest, wanted.stop) if rest > wanted.start else None
+        return len(states), StorageKeyRange(rest, wanted.stop) if rest > wanted.start else None
 
     def _own_states(self, page: RangePage) -> list[tuple[bytes, bytes]]:
         if len(page.keys) != len(page.states):
             raise ProtocolError("not a page of keys with their states")
         rows = compress(
-            zip(page.keys, page.states, strict=True), is_primary_of_all(self._view, page.keys)
+            zip(page.keys, page.states, strict=True), is_primary_per_key(self._view, page.keys)
         )
         return [row for row in rows if row[1] != MISSING]

@@ -42,7 +42,7 @@ class _PartitionRefill:
 
 
 class Refiller(Part):
-    """Copies lost data back from the nodes that `Refill` lists, and tells it when each is done."""
+    """Copies lost data back from the nodes that `RefillTracker` lists, and reports each to it."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class Refiller(Part):
         self._partitions: dict[int, _PartitionRefill] = {}
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"refill": self.step}
+        return {"refill": self.copy_from_sources}
 
     def metrics(self) -> Sequence[Metric]:
         return [
@@ -92,7 +92,7 @@ class Refiller(Part):
         keys = sum(filled) + sum(left)
         return self._meter.remaining_s(keys, sum(filled) * len(left) // len(filled) - sum(left))
 
-    async def step(self) -> None:
+    async def copy_from_sources(self) -> None:
         """Try once to copy each partition from each source that is not finished yet."""
         left = await self._refill.wait_for_sources()
         ring, sources = self._view.ring, defaultdict[int, list[NodeId]](list)

@@ -133,7 +133,7 @@ class StatePuller(Part):
     def _charge_ms(self, request: ReadStates, states: Sequence[bytes]) -> int:
         """Charge a page to this node's pacer. Returns how long to wait before the next one."""
         pace = TransferKind.REFILL if request.is_refill else TransferKind.REPAIR
-        return charge_ms(self._ctx, pace, state_cost_units(states))
+        return charge_transfer_ms(self._ctx, pace, state_cost_units(states))
 
     async def ask_and_merge(
         self,
@@ -200,7 +200,7 @@ def _states_in(keys: Sequence[bytes], held: StatesReply) -> _States:
     return [(key, state) for key, state in zip(keys, held.states, strict=False) if state != MISSING]
 
 
-def charge_ms(ctx: NodeContext, pace: TransferKind, units: float) -> int:
+def charge_transfer_ms(ctx: NodeContext, pace: TransferKind, units: float) -> int:
     """Charge a page of states or chunks to the pacer. Returns how long to wait before the next."""
     if pace is TransferKind.REPAIR:
         return ctx.pacer.charge_ms(units)

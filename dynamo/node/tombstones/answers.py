@@ -17,11 +17,11 @@ from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.tombstones import (
     HeldPartitions,
+    ReadHeldPartitions,
     TombstoneCheck,
     TombstoneClock,
     TombstoneClockPoll,
     TombstoneCollect,
-    TombstonePartitions,
     TombstonesKept,
     TombstoneStates,
 )
@@ -75,7 +75,7 @@ def digest_of(state: bytes | None) -> bytes:
     return digest.digest()
 
 
-class TombstoneAnswers(Part):
+class TombstoneRequestHandler(Part):
     """Tells collectors what this node holds of deleted keys, and removes the keys on request."""
 
     def __init__(
@@ -102,14 +102,14 @@ class TombstoneAnswers(Part):
         self._hints = stores.hints
         self._trees = stores.trees
         self._watch = stores.watch
-        self._cluster_ms = time.majority_passed_ms
+        self._cluster_ms = time.majority_lower_bound_ms
         self._forget_detached = forget_detached
         self._has_detached = has_detached
 
     def handlers(self) -> Handlers:
         return {
             TombstoneClockPoll: lambda _, asked: self._when_durable(asked.respond, self._clock()),
-            TombstonePartitions: lambda request, asked: self._partitions(request, asked.respond),
+            ReadHeldPartitions: lambda request, asked: self._partitions(request, asked.respond),
             TombstoneCheck: immediate_handler(self._statements),
             TombstoneCollect: lambda request, asked: self._collect(request, asked.respond),
         }
@@ -118,7 +118,7 @@ class TombstoneAnswers(Part):
         since = self._watch.now()
         return lambda: TombstoneClock(self._view.members_hash, *since)
 
-    def _partitions(self, request: TombstonePartitions, respond: Respond) -> None:
+    def _partitions(self, request: ReadHeldPartitions, respond: Respond) -> None:
         _check_count(request.partitions, PARTITIONS_MAX, "partitions")
         if any(not 0 <= one < self._view.ring.partitions for one in request.partitions):
             raise BadRequest(f"partitions are 0 to {self._view.ring.partitions - 1}")
@@ -135,7 +135,7 @@ class TombstoneAnswers(Part):
 
         self._trees.call_when_durable(on_commit)
 
-    def _held_partitions(self, request: TombstonePartitions) -> list[int]:
+    def _held_partitions(self, request: ReadHeldPartitions) -> list[int]:
         """The partitions in which this node may have held data since the request's `since_ms`."""
         if self._has_detached():
             return request.partitions
@@ -221,7 +221,9 @@ class TombstoneAnswers(Part):
             respond(TombstonesKept(sorted(digests if error else kept)))
 
         try:
-            kept = self._objects.collect_batch(digests, partial(_is_agreed, digests, now_ms), ended)
+            kept = self._objects.collect_dead_objects(
+                digests, partial(_is_agreed, digests, now_ms), ended
+            )
         except DynamoError as error:  # the collector asks again later
             ended(error)
 

@@ -104,10 +104,10 @@ from dynamo.node.pacing import MinimumRate
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
-from dynamo.node.tombstones.questions import SETTLING, CollectableKey, TombstoneQuestions
+from dynamo.node.tombstones.questions import SETTLING, CollectableKey, LocalTombstoneInquiry
 from dynamo.node.tombstones.rounds import ClockPoll, ClockPoller
 from dynamo.storage.tables import Table
-from dynamo.storage.tombstones import DeadKeyList, DuePage
+from dynamo.storage.tombstones import DeadKeyList, DueEntriesPage
 
 log = logging.getLogger(__name__)
 
@@ -175,10 +175,10 @@ class TombstoneCollector(Part):
         stores: Stores,
         store: DeadKeyList,
         rounds: ClockPoller,
-        questions: Callable[[Sequence[int], ClockPoll], TombstoneQuestions],
+        questions: Callable[[Sequence[int], ClockPoll], LocalTombstoneInquiry],
         allowance: MinimumRate,
     ) -> None:
-        """Prepare the collector; `step` runs it.
+        """Prepare the collector; `scan_and_sleep` runs it.
 
         Args:
             ctx: the node.
@@ -202,12 +202,12 @@ class TombstoneCollector(Part):
         self._pacer = ctx.pacer
         self._allowance = allowance
         self._counters = ctx.counters
-        self._cluster_ms = time.majority_passed_ms
+        self._cluster_ms = time.majority_lower_bound_ms
         self._collects = ctx.config.tombstone_collection
         self._waiting: TombstoneTally | None = None
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"tombstones": self.step}
+        return {"tombstones": self.scan_and_sleep}
 
     @property
     def tombstone_count(self) -> int:
@@ -229,7 +229,7 @@ class TombstoneCollector(Part):
             held=held,
             owned=owned,
             oldest_ms=waiting.oldest_ms,
-            settling_s_max=round(self._rounds.settling_s_max, 1),
+            settling_s_max=round(self._rounds.grace_period_s_max, 1),
             waits=waits,
         )
 
@@ -245,7 +245,7 @@ class TombstoneCollector(Part):
         primaries = self._view.ring.preference_list(partition, 1).primaries
         return primaries == (self._view.me,)
 
-    async def step(self) -> None:
+    async def scan_and_sleep(self) -> None:
         """Check all tombstones, collect what is possible, and pause."""
         try:
             await self.scan()
@@ -264,7 +264,7 @@ class TombstoneCollector(Part):
         """
         found, left = TombstoneTally(), Counter[SharedBucketCheck | None]()
         owned = filter(self._owns, self._store.partitions()) if self._store.entry_count else None
-        while owned and (partitions := await self._steps.take_items(owned, PARTITIONS_MAX)):
+        while owned and (partitions := await self._steps.read_items(owned, PARTITIONS_MAX)):
             await self._check(partitions, found, left)
         self._waiting, self.waiting_for = found, left
         if found.collected:
@@ -333,7 +333,7 @@ class TombstoneCollector(Part):
         questions = (proof.new_inquiry if proof else self._questions)(partitions, settled)
         return _CollectionBatch(questions, settled, [])
 
-    async def _paced(self, partitions: Iterable[int]) -> AsyncIterator[tuple[int, DuePage]]:
+    async def _paced(self, partitions: Iterable[int]) -> AsyncIterator[tuple[int, DueEntriesPage]]:
         """The deleted or expired keys of some partitions, read page by page with pauses."""
         checked = 0
         for partition in partitions:
@@ -380,7 +380,7 @@ class TombstoneCollector(Part):
         for storage_key, state in zip(quiet, self._objects.newest_states_at(quiet), strict=True):
             key, at_ms = keys[storage_key], death_ms(state) if state else None
             # the key does not belong in this list
-            if at_ms is None or not self._store.is_entry_for(at_ms):
+            if at_ms is None or not self._store.is_list_for_death_time(at_ms):
                 found.owned -= 1
                 if state == (self._objects.get(key) or b""):
                     self._store.remove_wrong_entry(key, _removed)

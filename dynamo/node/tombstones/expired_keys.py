@@ -35,7 +35,7 @@ class ExpiredKeyCollector(TombstoneCollector):
     _skips = 0
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"expired keys": self.step}
+        return {"expired keys": self.scan_and_sleep}
 
     def metrics(self) -> Sequence[Metric]:
         return [
@@ -67,7 +67,7 @@ class ExpiredKeyCollector(TombstoneCollector):
 
     async def _count_waiting(self) -> ExpiredKeys:
         partitions = (
-            await self._steps.take_items(self._store.partitions()) if self.tombstone_count else []
+            await self._steps.read_items(self._store.partitions()) if self.tombstone_count else []
         )
         sample = partitions[:: 1 + self.tombstone_count // COUNTED_ENTRIES]
         keys = size_bytes = 0

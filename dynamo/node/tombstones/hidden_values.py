@@ -11,7 +11,7 @@ from functools import partial
 
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings, has_one_sibling
 from dynamo.core.ids import decode_key
-from dynamo.core.objects.conflicts import values_hidden_by_dead_ones
+from dynamo.core.objects.conflicts import context_of_hidden_values
 from dynamo.errors import CodecError
 from dynamo.node.calls import await_commit
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -30,8 +30,8 @@ async def drop_hidden_values(
             decode_siblings(encoded),
             view.properties.properties_of(decode_key(key)[:2]),
         )
-        hidden = properties and values_hidden_by_dead_ones(
-            state, properties.conflicts, time.majority_passed_ms()
+        hidden = properties and context_of_hidden_values(
+            state, properties.conflicts, time.majority_lower_bound_ms()
         )
         if hidden and objects.newest_state(key) == encoded:
             await await_commit(

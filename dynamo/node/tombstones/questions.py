@@ -6,7 +6,7 @@ from itertools import groupby, repeat, takewhile
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from dynamo.core.ids import NodeId, prefixes_of
+from dynamo.core.ids import NodeId, bucket_and_type_prefixes
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
@@ -15,9 +15,9 @@ from dynamo.node.tombstones.rounds import ClockPoll
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.tombstones import (
     HeldPartitions,
+    ReadHeldPartitions,
     TombstoneCheck,
     TombstoneCollect,
-    TombstonePartitions,
     TombstonesKept,
     TombstoneStates,
 )
@@ -61,7 +61,7 @@ COLLECT_TRIES = 3
 """How often a silent node is asked to remove tombstones. After that the grace period restarts."""
 
 
-class TombstoneQuestions:
+class LocalTombstoneInquiry:
     """Collects deleted keys of some partitions, if all nodes confirm that this is possible."""
 
     def __init__(
@@ -114,7 +114,7 @@ class TombstoneQuestions:
         for partition, run in groupby(collectable, attrgetter("partition")):
             keys, _, digests = zip(*run, strict=True)
             while keys:
-                bucket = prefixes_of(keys[0])[0]
+                bucket = bucket_and_type_prefixes(keys[0])[0]
                 end = sum(takewhile(bool, map(bytes.startswith, keys, repeat(bucket))))
                 yield _KeyGroup(partition, self._view.primaries(keys[0]), keys[:end], digests[:end])
                 keys, digests = keys[end:], digests[end:]
@@ -122,7 +122,7 @@ class TombstoneQuestions:
     async def _find_holders(self) -> dict[int, list[NodeId]]:
         """By partition, the nodes that may hold data in it, including those that did not answer."""
         requests = {
-            node: TombstonePartitions(self._partitions, *since)
+            node: ReadHeldPartitions(self._partitions, *since)
             for node, since in self._settled_round.clocks.items()
         }
         holders = defaultdict[int, list[NodeId]](list)

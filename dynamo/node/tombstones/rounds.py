@@ -82,7 +82,7 @@ class ClockPoller(Part):
         self._past: deque[ClockPoll] = deque(maxlen=ROUNDS_MAX)
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"rounds for tombstones": self.step}
+        return {"rounds for tombstones": self.poll_clocks_if_needed}
 
     @property
     def _interval_s(self) -> float:
@@ -90,11 +90,11 @@ class ClockPoller(Part):
         return stretch * self._settle_ms / 1000 / ROUNDS_PER_WAIT
 
     @property
-    def settling_s_max(self) -> float:
+    def grace_period_s_max(self) -> float:
         """The longest grace period before a tombstone can be collected, if all nodes answer."""
         return 2 * self._settle_ms / 1000 + (2 * TURNS + 2) * self._interval_s
 
-    async def step(self) -> None:
+    async def poll_clocks_if_needed(self) -> None:
         """Poll the clocks of all nodes if there are keys to collect, then sleep."""
         if self._is_needed():
             await self.poll_clocks()

@@ -19,7 +19,7 @@ from dynamo.core.users.permissions import ANY, Permission, Scope
 from dynamo.core.users.rates import RateLimiter
 from dynamo.resp.activity import CommandStats
 from dynamo.resp.error_stats import ErrorStats
-from dynamo.resp.mailbox import Mailbox, MailboxMemory, SubscriberConnection
+from dynamo.resp.mailbox import SubscriberBuffer, SubscriberBufferMemory, SubscriberConnection
 
 TIMEOUT_S: Final = 4.0
 """The timeout of a command with keys. redis-py and go-redis give up after 5 s, and retry."""
@@ -51,7 +51,7 @@ class ConnectionTotals:
     activity: CommandStats = field(default_factory=CommandStats)
     errors: ErrorStats = field(default_factory=ErrorStats)
     log_rates: RateLimiter = field(default_factory=lambda: RateLimiter(LOG_PAUSE_S))
-    mailboxes: MailboxMemory = field(default_factory=MailboxMemory)
+    mailboxes: SubscriberBufferMemory = field(default_factory=SubscriberBufferMemory)
     accepted: int = 0
     rejected: int = 0
     commands: int = 0
@@ -115,7 +115,7 @@ class RedisClient:
     work_counter: WorkBudget = field(default_factory=WorkBudget)
     subscriptions: dict[Topic, None] = field(default_factory=dict)
     outlet: SubscriberConnection | None = None
-    mailbox: Mailbox | None = None
+    mailbox: SubscriberBuffer | None = None
     published: int = 0
     has_failed_write: bool = False  # whether an earlier write of the current batch failed
     deliveries: list[asyncio.Event] = field(default_factory=list)
@@ -125,10 +125,10 @@ class RedisClient:
         """Whether the client has subscribed in RESP2, where messages look like replies."""
         return bool(self.subscriptions) and self.protocol == 2
 
-    def open_mailbox(self) -> Mailbox:
+    def open_mailbox(self) -> SubscriberBuffer:
         """The client's mailbox, which is created on first use."""
         assert self.outlet is not None, "only a connection subscribes"
-        self.mailbox = self.mailbox or Mailbox(self.outlet, self.totals.mailboxes)
+        self.mailbox = self.mailbox or SubscriberBuffer(self.outlet, self.totals.mailboxes)
         return self.mailbox
 
     def publish(self, channel: bytes, message: bytes) -> int:

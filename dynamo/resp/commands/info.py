@@ -42,7 +42,7 @@ def info(client: RedisClient, words: Words) -> CommandPlan:
     return CommandPlan((), render)
 
 
-def prefetch_counts(
+def prefetch_key_counts(
     client: RedisClient, words: Words, check: Awaitable[None] | None
 ) -> Awaitable[None] | None:
     """What INFO must await: the login check, and then the key counts if it shows them."""

@@ -63,6 +63,6 @@ async def _matching_names(
     for name in names:
         if pattern.matches_key(name):
             found.append(name)
-        if client.work_counter.is_due:
+        if client.work_counter.is_pause_due:
             await client.work_counter.pause()
     return found

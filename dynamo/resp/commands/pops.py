@@ -3,20 +3,20 @@
 from functools import partial
 
 from dynamo.api.pops import PopClient, Waiter
-from dynamo.core.commands.command import Caller, CommandSpec, Words
+from dynamo.core.commands.command import CommandCaller, CommandSpec, Words
 from dynamo.core.commands.pops import PARSERS, PopParser
 from dynamo.core.commands.replies import NO_ARRAY, Reply
 from dynamo.errors import NotReady
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient, Runner, hang_up
 
 
-def pop_runner_for(row: CommandSpec[Caller]) -> Runner | None:
+def pop_runner_for(row: CommandSpec[CommandCaller]) -> Runner | None:
     """The runner for a blocking or multi-key pop; None for any other command."""
     return partial(_run, row, PARSERS[row.name]) if row.name in PARSERS else None
 
 
 async def _run(
-    row: CommandSpec[Caller], parse: PopParser, client: RedisClient, words: Words
+    row: CommandSpec[CommandCaller], parse: PopParser, client: RedisClient, words: Words
 ) -> Reply:
     request, logins, waiter = parse(client, words), client.api.logins, Waiter()
     login = client.credentials, client.origin

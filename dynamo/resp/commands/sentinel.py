@@ -137,7 +137,10 @@ def send_events(
 
     `+switch-master` is always sent, even if the node to use has not changed.
     """
-    send, name = partial(subscriptions.send_event, client), client.api.cluster_name.encode()
+    send, name = (
+        partial(subscriptions.send_sentinel_event, client),
+        client.api.cluster_name.encode(),
+    )
     old, new = (_ranked_servers(client, nodes)[: 1 + OTHERS_MAX] for nodes in (before, now))
     old_master = [name, *old[0].host_and_port]
     if old[0].node not in now:

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from dynamo.api.pipeline_order import withheld_error
+from dynamo.api.pipeline_order import earlier_write_failed_error
 from dynamo.api.pubsub import Delivery, Recipient
 from dynamo.core.commands import channels
 from dynamo.core.commands.channels import SENTINEL_CHANNELS, SENTINEL_EVENTS, Topic
@@ -27,7 +27,7 @@ from dynamo.core.commands.replies import (
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import Overloaded, PermissionDenied
 from dynamo.resp.commands.command import RedisClient, Runner
-from dynamo.resp.failures import reply_to
+from dynamo.resp.failures import error_reply_for
 
 _SENTINEL_NAMES: Final = SENTINEL_CHANNELS | {b"[-+]" + event for event in SENTINEL_EVENTS}
 
@@ -80,11 +80,11 @@ def publish(client: RedisClient, words: Words) -> CommandPlan:
 
     def render(_: object) -> Reply:
         if client.has_failed_write:
-            return reply_to(withheld_error())
+            return error_reply_for(earlier_write_failed_error())
         try:
             client.api.pubsub.require_capacity()
         except Overloaded as error:
-            return reply_to(error)
+            return error_reply_for(error)
         return client.publish(words[1], words[2])
 
     return CommandPlan((), render)
@@ -150,7 +150,7 @@ def _is_cluster_topic(client: RedisClient, topic: Topic) -> bool:
             " notifications; PUBLISH after the write instead"
         )
     pubsub.require_usable()
-    channels.require_short_name(topic.name)
+    channels.require_channel_name_length(topic.name)
     pubsub.check_subscribe(client.credentials, client.origin, topic)
     return True
 
@@ -203,7 +203,7 @@ def require_allowed_for_subscriber(client: RedisClient, command: str) -> None:
         )
 
 
-def needs_no_quorum(client: RedisClient) -> bool:
+def is_used_for_pubsub(client: RedisClient) -> bool:
     """Whether a connection is used for pub/sub, which also works on a node without a quorum."""
     return client.last_command in ("publish", "pubsub|numsub") or any(
         topic.name not in _SENTINEL_NAMES and topic not in _DUAL_USE_TOPICS
@@ -211,7 +211,7 @@ def needs_no_quorum(client: RedisClient) -> bool:
     )
 
 
-def send_event(client: RedisClient, channel: bytes, *words: bytes) -> None:
+def send_sentinel_event(client: RedisClient, channel: bytes, *words: bytes) -> None:
     """Send a Sentinel event to the client, once for each of its subscriptions that matches."""
     patterns = (channel, b"[-+]" + channel[1:], b"*")
     for topic in (Topic(channel, False), *(Topic(one, True) for one in patterns)):

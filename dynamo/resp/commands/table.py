@@ -78,7 +78,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("watch", -2, _GET, run=watching.watch, keys=(1, -1, 1), changes_connection=True),
     Command("unwatch", 1, _LOGIN, watching.unwatch),
     # for operators and their tools
-    Command("info", -1, _LOGIN, info.info, waits_for=info.prefetch_counts),
+    Command("info", -1, _LOGIN, info.info, waits_for=info.prefetch_key_counts),
     Command("client|info", 2, _LOGIN, clients.info),
     Command("client|list", -2, _LOGIN, run=clients.list_clients),
     Command("slowlog|get", -2, _OBSERVE, slowlog.get, is_for_all=True),

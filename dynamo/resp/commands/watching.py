@@ -34,7 +34,9 @@ async def watch(client: RedisClient, words: Words) -> Reply:
         raise unsupported_error(f"a connection can WATCH only one key, {_ACROSS_KEYS}")
     if kept is None:
         deadline_s = asyncio.get_running_loop().time() + TIMEOUT_S
-        [found] = await client.api.databases.run_steps([(key, [CheckVersion()])], deadline_s)
+        [found] = await client.api.databases.run_key_operations(
+            [(key, [CheckVersion()])], deadline_s
+        )
         kept = WatchedKey(key, found.number)
     client.watched = kept
     return OK

@@ -200,7 +200,7 @@ class ReadRange(Request[RangePage]):
 
 
 @request(225, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
-class ReadRoot(Request[DigestsReply]):
+class ReadPartitionDigest(Request[DigestsReply]):
     """Reads one digest of all that the peer durably holds of a partition; none if it is unknown."""
 
     partition: int

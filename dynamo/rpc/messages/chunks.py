@@ -39,7 +39,7 @@ class OfferChunks(Request[Done]):
 
 @reply(211)
 class MissingChunksReply(Reply):
-    """The reply to `FillTries`: which chunks of a large collection the peer still needs.
+    """The reply to `StoreChunks`: which chunks of a large collection the peer still needs.
 
     Attributes:
         is_complete: the peer has stored all chunks under the request's `roots`, so it will accept a
@@ -58,7 +58,7 @@ class MissingChunksReply(Reply):
 @request(
     212, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.STATES, is_step=True, level=4
 )
-class FillTries(Request[MissingChunksReply]):
+class StoreChunks(Request[MissingChunksReply]):
     """Sends chunks of a large collection to the peer, before the root record that needs them.
 
     The peer stores them, and keeps the tries under `roots` from being freed for `pin_s` seconds.
@@ -117,8 +117,8 @@ class StoreCollectionHint(Request[Done]):
 
 
 @request(215, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=4)
-class RegionFillTries(Request[MissingChunksReply]):
-    """`FillTries` for a key of the shared bucket `origin`, at one primary in another region."""
+class RegionStoreChunks(Request[MissingChunksReply]):
+    """`StoreChunks` for a key of the shared bucket `origin`, at one primary in another region."""
 
     origin: bytes
     key: bytes

@@ -95,7 +95,7 @@ class BucketTypeReply(Reply):
 
 
 @request(16, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING)
-class ConfirmType(Request[BucketTypeReply]):
+class StoreBucketType(Request[BucketTypeReply]):
     """Asks the peer to store this bucket type on its disk.
 
     Attributes:

@@ -26,7 +26,7 @@ from dynamo.rpc.messages.tombstones import TombstonesKept
 
 
 @reply(180)
-class Pong(Reply):
+class RegionPingReply(Reply):
     """The status of the contact's region, and of the shares that both regions have.
 
     Attributes:
@@ -50,7 +50,7 @@ class Pong(Reply):
 
 
 @request(160, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
-class RegionPing(Request[Pong]):
+class RegionPing(Request[RegionPingReply]):
     """Shows whether the link works."""
 
 
@@ -100,7 +100,7 @@ class RegionPut(Request[Done | RegionStored]):
 
 
 @reply(201)
-class AssemblyProgress(Reply):
+class LargeStateProgress(Reply):
     """How much of a large state has arrived.
 
     Attributes:
@@ -115,7 +115,7 @@ class AssemblyProgress(Reply):
 
 
 @request(202, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=4)
-class RegionPiece(Request[AssemblyProgress]):
+class RegionPutPiece(Request[LargeStateProgress]):
     """A piece of a large state (`regions/sending/pieces.py`), which the receiving node relays.
 
     Attributes:
@@ -138,7 +138,7 @@ class RegionPiece(Request[AssemblyProgress]):
 
 
 @request(163, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
-class RegionSearch(Request[CopyReply]):
+class RegionSessionSearch(Request[CopyReply]):
     """Searches another region for a version of a key that a session saw; see `SessionEntry`."""
 
     origin: bytes
@@ -175,7 +175,7 @@ class RegionOwners(Request[OwnersReply]):
 
 
 @request(165, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.NOTHING, level=3)
-class RegionTrees(Request[DigestsReply]):
+class RegionReadTrees(Request[DigestsReply]):
     """Like `ReadTrees`, for a shared bucket in another region. The receiver relays it to `node`.
 
     `node` and `epoch` are from `OwnersReply`. Where the nodes of a quorum differ, a placeholder
@@ -192,7 +192,7 @@ class RegionTrees(Request[DigestsReply]):
 @request(
     166, fence=EpochCheck.KEYS, is_write=False, awaits=Precondition.NOTHING, is_step=True, level=3
 )
-class RegionDigests(Request[DigestsReply]):
+class RegionReadDigests(Request[DigestsReply]):
     """Reads the digests of a node's copies of some keys. The receiver relays it to `node`.
 
     If `node` is "", each is the digest that a write quorum holds, or 0.
@@ -273,7 +273,7 @@ class RegionTombstoneCheck(Request[CollectionBlockers]):
 
 
 @request(170, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=3)
-class RegionCollect(Request[TombstonesKept]):
+class RegionCollectTombstones(Request[TombstonesKept]):
     """`TombstoneCollect` for all primaries in a region."""
 
     origin: bytes

@@ -30,7 +30,7 @@ class AskReport(Request[ReportReply]):
 
 
 @request(51, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=2)
-class LogRequest(Request[Done]):
+class LogClientRequestId(Request[Done]):
     """Asks a replica to log the id of a client's request, with the version that it holds.
 
     Attributes:

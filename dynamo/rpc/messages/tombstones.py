@@ -31,7 +31,7 @@ class HeldPartitions(Reply):
 
 
 @request(19, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
-class TombstonePartitions(Request[HeldPartitions]):
+class ReadHeldPartitions(Request[HeldPartitions]):
     """Asks in which of these partitions the peer holds any key.
 
     Attributes:

@@ -16,7 +16,7 @@ from dynamo.errors import ConfigError
 from dynamo.rpc.wire import ListeningPort, ProtocolFactory, TcpWire, Wire
 from dynamo.settings.schema import NodeConfig, is_loopback
 from dynamo.tls.certificates import Certificates
-from dynamo.tls.regions import RegionTrust, authority_until_s, renewed_authority
+from dynamo.tls.regions import RegionTrust, authority_expires_at_s, renewed_authority
 
 
 class RegionWire(Wire, Protocol):
@@ -94,7 +94,7 @@ class TlsRegionWire(TcpWire):
         return renewed_authority(card, offered)
 
     def valid_until_s(self, card: Card) -> int | None:
-        return authority_until_s(card.authority)
+        return authority_expires_at_s(card.authority)
 
     def proven_names(self, transport: asyncio.BaseTransport) -> str | None:
         return self._trust.proven_names(transport)

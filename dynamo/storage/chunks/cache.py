@@ -88,7 +88,7 @@ class ChunkCache:
                 self._decoded_bytes -= self._decoded.popitem(last=False)[1][1]
         return chunk
 
-    def take_unsent(self, roots: Iterable[ChunkId], to: str, bytes_max: int) -> list[bytes]:
+    def take_unsent_chunks(self, roots: Iterable[ChunkId], to: str, bytes_max: int) -> list[bytes]:
         """Take the new chunks under `roots` that a node or region lacks, up to `bytes_max`.
 
         Chunks that do not fit must be copied separately: later calls do not offer them again.

@@ -31,7 +31,7 @@ from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.rows import chunk_in, row_of, row_prefix
 from dynamo.storage.chunks.walks import TrieSet, TrieWalk
 from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, RemovalBatch
-from dynamo.storage.free_space import FreeSpace
+from dynamo.storage.free_space import FreeSpaceTracker
 from dynamo.storage.steps import PageMiss
 from dynamo.storage.tables import Table
 
@@ -45,7 +45,10 @@ RECEIVED_MAX: Final = 256
 """The most received chunks to commit with their root record. More are stored in earlier commits."""
 
 PINS_MAX: Final = 16
-"""The most `Pin`s on one key's chunks. A further pin replaces the one that would expire first."""
+"""The most `ChunkPin`s on one key's chunks.
+
+A further pin replaces the one that would expire first.
+"""
 
 Roots: TypeAlias = Sequence[ChunkId]
 
@@ -70,7 +73,7 @@ class ChunkBatch:
 
 
 @dataclass(slots=True, eq=False)
-class Pin:
+class ChunkPin:
     """Keeps tries of chunks on disk until a deadline (loop time) or their root record is stored."""
 
     walk: TrieWalk
@@ -81,11 +84,11 @@ class Pin:
     @property
     def is_complete(self) -> bool:
         """Whether all its chunks are on the disk."""
-        return self.walk.is_over and not self.batches
+        return self.walk.has_visited_all and not self.batches
 
 
 @dataclass(slots=True)
-class ChunkTable:
+class ChunkStoreContext:
     """The engine, cache and callbacks that all `KeyChunks` of a node share.
 
     Attributes:
@@ -96,7 +99,7 @@ class ChunkTable:
     """
 
     engine: Engine
-    space: FreeSpace
+    space: FreeSpaceTracker
     cache: ChunkCache
     durable_roots: Callable[[bytes], Roots]
     sweep_later: Callable[[bytes], None]
@@ -111,12 +114,12 @@ class KeyChunks:
         last_copy: the pin of the last completed copy to this node, until a head is stored.
     """
 
-    def __init__(self, table: ChunkTable, storage_key: bytes) -> None:
+    def __init__(self, table: ChunkStoreContext, storage_key: bytes) -> None:
         self.storage_key = storage_key
         self.prefix = row_prefix(storage_key)
-        self.pins: dict[tuple[ChunkId, ...], Pin] = {}
+        self.pins: dict[tuple[ChunkId, ...], ChunkPin] = {}
         self.garbage = TrieWalk()
-        self.last_copy: Pin | None = None
+        self.last_copy: ChunkPin | None = None
         self._table = table
         self._cache = table.cache
         self._pending: list[ChunkBatch] = []
@@ -161,7 +164,7 @@ class KeyChunks:
             raise ChunksMissing(ids=(chunk_id,))
         return self._cache.decode(chunk_id, data)
 
-    def next_slice(self, walk: TrieWalk, others: TrieSet) -> dict[ChunkId, bytes]:
+    def next_chunks_of_walk(self, walk: TrieWalk, others: TrieSet) -> dict[ChunkId, bytes]:
         """Continue a walk for one event loop iteration. Returns the chunks that `others` lack."""
         found: dict[ChunkId, bytes] = {}
         self._require_walk_cached(walk, others, SLICE_CHUNKS)
@@ -222,7 +225,7 @@ class KeyChunks:
         """The tries known to lack no chunk: those of the newest record and of complete pins."""
         return TrieSet(self.load, partial=[*newest, *self._pinned_roots(are_complete=True)])
 
-    def needed_roots(self) -> TrieSet:
+    def tries_to_keep(self) -> TrieSet:
         """The tries that must be kept: those of the durable and pending records, and of pins."""
         heads = [self._table.durable_roots(self.storage_key), *self._pending_heads()]
         whole = [root for roots in heads for root in roots] + self._pinned_roots(are_complete=True)
@@ -230,7 +233,7 @@ class KeyChunks:
 
     # -- heads -----------------------------------------------------------------------------------
 
-    def batch_for_head(self, before: Roots, after: Roots) -> ChunkBatch:
+    def plan_batch_for_roots(self, before: Roots, after: Roots) -> ChunkBatch:
         """Plan the chunk writes and deletes for a new root record. This changes nothing yet.
 
         Raises:
@@ -246,7 +249,7 @@ class KeyChunks:
             return batch
         walk = TrieWalk(before)
         try:
-            batch.deletes = [*self.next_slice(walk, TrieSet(self.load, after))]
+            batch.deletes = [*self.next_chunks_of_walk(walk, TrieSet(self.load, after))]
         except DynamoError:
             walk = TrieWalk(before)
         if walk.lacking:
@@ -272,13 +275,13 @@ class KeyChunks:
             foreign += chunk_id not in self._cache.receivers
             if walk.lacking or foreign > RECEIVED_MAX:
                 break
-        if not walk.is_over:
+        if not walk.has_visited_all:
             raise ChunksMissing(ids=tuple(walk.lacking))
         return added
 
     # -- pins ------------------------------------------------------------------------------------
 
-    def pin(self, roots: Roots, for_s: float, *, awaits_head: bool) -> Pin:
+    def pin(self, roots: Roots, for_s: float, *, awaits_head: bool) -> ChunkPin:
         """Create or renew a pin.
 
         It keeps the chunks below `roots` from deletion; `store_pinned_slice` stores missing ones.
@@ -286,7 +289,7 @@ class KeyChunks:
         if (pin := self.pins.get(name := tuple(roots))) is None:
             if len(self.pins) >= PINS_MAX:
                 self.unpin(min(self.pins, key=lambda one: self.pins[one].until_s))
-            pin = self.pins[name] = Pin(TrieWalk(roots))
+            pin = self.pins[name] = ChunkPin(TrieWalk(roots))
             self._table.on_change(self)
         pin.until_s = max(pin.until_s, asyncio.get_running_loop().time() + for_s)
         pin.awaits_head &= awaits_head
@@ -313,7 +316,10 @@ class KeyChunks:
             self._after(pin, on_done)
             return
         try:
-            puts = self.next_slice(pin.walk, self._trusted(self.newest_roots())) | self._unconfirmed
+            puts = (
+                self.next_chunks_of_walk(pin.walk, self._trusted(self.newest_roots()))
+                | self._unconfirmed
+            )
             if puts:
                 self.commit(ChunkBatch(None, puts), ended)
                 pin.batches += 1
@@ -323,7 +329,7 @@ class KeyChunks:
         if not puts:
             self._after(pin, on_done)
 
-    def _after(self, pin: Pin, on_done: OnCommit) -> None:
+    def _after(self, pin: ChunkPin, on_done: OnCommit) -> None:
         if pin.batches:
             self.commit(ChunkBatch(None), on_done)
         else:
@@ -331,7 +337,7 @@ class KeyChunks:
 
     def unpin(self, roots: tuple[ChunkId, ...]) -> None:
         """Remove the pin on these roots, and queue its chunks for garbage collection."""
-        if not self.pins.pop(roots).walk.is_over:
+        if not self.pins.pop(roots).walk.has_visited_all:
             # The pin may have protected chunks whose parents were only in the cache.
             self.sweep_later()
         self._retire(roots)
@@ -353,7 +359,7 @@ class KeyChunks:
         """
         walk = self.garbage
         try:
-            ids = [*self.next_slice(walk, self.needed_roots())]
+            ids = [*self.next_chunks_of_walk(walk, self.tries_to_keep())]
             if ids:
                 self.commit(ChunkBatch(None, deletes=ids), on_done)
         except DynamoError:

@@ -9,12 +9,12 @@ from weakref import WeakValueDictionary
 from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.errors import StorageError
 from dynamo.storage.chunks.cache import ChunkCache
-from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkTable, KeyChunks, Roots
+from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkStoreContext, KeyChunks, Roots
 from dynamo.storage.chunks.rows import row_prefix
 from dynamo.storage.derived_tables import UNREAD, ObjectChange, OnQueued
 from dynamo.storage.engine import Engine, Operation, RemovalBatch
-from dynamo.storage.free_space import FreeSpace
-from dynamo.storage.records import PARTITION_BYTES, after_prefix, unseal
+from dynamo.storage.free_space import FreeSpaceTracker
+from dynamo.storage.records import PARTITION_BYTES, prefix_range_end, unseal
 from dynamo.storage.tables import KeyRange, Table
 
 SWEEPS_MAX: Final = 10_000
@@ -38,7 +38,7 @@ class ChunkStore:
     """
 
     def __init__(
-        self, engine: Engine, storage_key_of: Callable[[bytes], bytes], space: FreeSpace
+        self, engine: Engine, storage_key_of: Callable[[bytes], bytes], space: FreeSpaceTracker
     ) -> None:
         """Raises `StorageError` if the disk cannot be read."""
         self.engine = engine
@@ -49,7 +49,7 @@ class ChunkStore:
         self.has_work = asyncio.Event()
         self.exist = bool(engine.keys(Table.CHUNKS, b"", None, 1))
         self._storage_key_of = storage_key_of
-        self._table = ChunkTable(
+        self._table = ChunkStoreContext(
             engine, space, self.cache, self._roots_at, self.sweep_later, self._note
         )
         self._keys: WeakValueDictionary[bytes, KeyChunks] = WeakValueDictionary()
@@ -120,7 +120,10 @@ class ChunkStore:
         if self.exist and self.engine.steps.may_restart:
             unread = [row_prefix(one.storage_key) for one in changes if one.before is UNREAD]
             self.engine.steps.require_ranges_cached(
-                *[KeyRange(Table.CHUNKS, one, after_prefix(one), 1, values=False) for one in unread]
+                *[
+                    KeyRange(Table.CHUNKS, one, prefix_range_end(one), 1, values=False)
+                    for one in unread
+                ]
             )
         planned: _Planned = []
         for change in changes:
@@ -131,14 +134,16 @@ class ChunkStore:
             is_unknown = change.before is UNREAD and self._has_rows(change.storage_key)
             if after or before or is_unknown or change.storage_key in self.busy:
                 chunks = self.chunks_at(change.storage_key)
-                planned.append((chunks, own := chunks.batch_for_head(before, after), is_unknown))
+                planned.append(
+                    (chunks, own := chunks.plan_batch_for_roots(before, after), is_unknown)
+                )
                 own.is_removal = isinstance(batch, RemovalBatch)
                 batch += chunks.engine_operations(own)
         return partial(self._on_queued, id(changes), planned) if planned else None
 
     def _has_rows(self, storage_key: bytes) -> bool:
         prefix = row_prefix(storage_key)
-        return bool(self.engine.keys(Table.CHUNKS, prefix, after_prefix(prefix), 1))
+        return bool(self.engine.keys(Table.CHUNKS, prefix, prefix_range_end(prefix), 1))
 
     def _on_queued(self, name: int, planned: _Planned) -> None:
         for chunks, batch, _ in planned:

@@ -84,7 +84,7 @@ def missing_roots(chunks: KeyChunks) -> list[MissingChunk]:
 def _garbage_among(
     rows: Iterable[tuple[bytes, bytes]], chunks: KeyChunks, missing: list[MissingChunk]
 ) -> list[ChunkId]:
-    needed, garbage = chunks.needed_roots(), []
+    needed, garbage = chunks.tries_to_keep(), []
     missing += missing_roots(chunks)
     for row_key, value in rows:
         chunk_id = row_key[-CHUNK_ID_BYTES:]

@@ -96,7 +96,7 @@ class TrieWalk:
         self.lacking: dict[ChunkId, str] = {}
 
     @property
-    def is_over(self) -> bool:
+    def has_visited_all(self) -> bool:
         """Whether all chunks were visited."""
         return not (self.waiting or self.lacking)
 

@@ -5,18 +5,18 @@ from typing import Final
 
 import msgspec
 
-from dynamo.core.cluster.backups import Backup
+from dynamo.core.cluster.backups import BackupInterval
 from dynamo.errors import StartupError
 
 BACKUP_FILE: Final = "backup.json"
 
 
-def encode_backup(backup: Backup) -> bytes:
+def encode_backup(backup: BackupInterval) -> bytes:
     """The content of the file."""
     return msgspec.json.format(msgspec.json.encode(backup)) + b"\n"
 
 
-def read_backup(directory: Path) -> Backup | None:
+def read_backup(directory: Path) -> BackupInterval | None:
     """The backup that a data directory came from; None if it did not come from one.
 
     Raises:
@@ -24,7 +24,7 @@ def read_backup(directory: Path) -> Backup | None:
     """
     path = directory / BACKUP_FILE
     try:
-        return msgspec.json.decode(path.read_bytes(), type=Backup)
+        return msgspec.json.decode(path.read_bytes(), type=BackupInterval)
     except FileNotFoundError:
         return None
     except (OSError, msgspec.DecodeError, RecursionError, UnicodeError) as error:

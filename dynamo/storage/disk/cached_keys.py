@@ -24,7 +24,9 @@ class CachedKeys:
         cached = self._cached[table]
         if cached.issuperset(keys):
             return ()
-        stored = self._overlay.unchanged_keys(table, [*filterfalse(cached.__contains__, keys)])
+        stored = self._overlay.keys_not_in_memtables(
+            table, [*filterfalse(cached.__contains__, keys)]
+        )
         missing = stored and self._pages.uncached_keys(table, stored)
         cached.update(stored)
         cached.difference_update(missing)

@@ -38,7 +38,7 @@ class LineageStore(Protocol):
         """Like `write`, without stopping the event loop. A later `write` wins over it."""
 
 
-def store_new_start(store: LineageStore, drawn: bytes) -> Lineage:
+def record_process_start(store: LineageStore, drawn: bytes) -> Lineage:
     """Add this process start to the directory's history, before other nodes hear of it.
 
     `drawn` is `START_BYTES` random bytes. If the disk is full, the node uses its last start again.
@@ -70,15 +70,15 @@ def detached_lineage(lineage: Lineage | None, drawn: bytes) -> Lineage:
     return (lineage or OF_FORMAT_2).after_detach(drawn)
 
 
-class LineageMemory:
+class MemoryLineageStore:
     """A `LineageStore` in memory, for simulated disks."""
 
     def __init__(self, lineage: Lineage | None = None) -> None:
         self._lineage = lineage
 
-    def copy(self) -> "LineageMemory":
+    def copy(self) -> "MemoryLineageStore":
         """An independent copy."""
-        return LineageMemory(self._lineage)
+        return MemoryLineageStore(self._lineage)
 
     def read(self) -> Lineage | None:
         return self._lineage

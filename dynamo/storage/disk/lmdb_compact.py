@@ -27,7 +27,7 @@ from dynamo.storage.disk.lmdb_check import (
     open_without_lock,
     require_intact,
 )
-from dynamo.storage.disk.lmdb_copy import compact_bytes
+from dynamo.storage.disk.lmdb_copy import compacted_size_bytes
 from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.lmdb_files import COMPACTED_FILE, LOCK_FILE
 
@@ -71,7 +71,7 @@ def _copy(store: Path, new: Path) -> None:
     old = (store / DATA_FILE).stat()
     try:
         with open_without_lock(store) as env, new.open("xb") as file:
-            needed_bytes, free_bytes = compact_bytes(env), shutil.disk_usage(store).free
+            needed_bytes, free_bytes = compacted_size_bytes(env), shutil.disk_usage(store).free
             if needed_bytes > free_bytes:
                 raise StorageError(
                     f"compacting {store} needs {decimal(needed_bytes)} of free space, and the disk"

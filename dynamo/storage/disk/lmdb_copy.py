@@ -25,7 +25,7 @@ import lmdb
 
 from dynamo.errors import Corrupted, StorageError
 from dynamo.storage.disk.lmdb_check import DATA_FILE, TABLES_MAX
-from dynamo.storage.disk.lmdb_files import reserve_lock
+from dynamo.storage.disk.lmdb_files import preallocate_lock_file
 from dynamo.storage.disk.lmdb_space import pages_bytes
 from dynamo.storage.disk.lmdb_store import read_position
 from dynamo.storage.disk.log.frames import BLOCK_BYTES
@@ -36,7 +36,7 @@ _ATTEMPTS_MAX: Final = 100
 _OTHER_BYTES: Final = 2**20  # LMDB's own pages, and what a writer changes while a copy begins
 
 
-def compact_bytes(env: lmdb.Environment) -> int:
+def compacted_size_bytes(env: lmdb.Environment) -> int:
     """An upper bound on the size of a copy of a store without its unused pages."""
     with env.begin() as reading:
         names = [*reading.cursor().iternext(values=False)]
@@ -70,7 +70,7 @@ class Snapshot:
         try:
             with ExitStack() as opened:
                 if not is_idle:
-                    reserve_lock(store)
+                    preallocate_lock_file(store)
                 self._env = opened.enter_context(
                     lmdb.open(
                         str(store),
@@ -84,7 +84,7 @@ class Snapshot:
                 opened.enter_context(self._take_snapshot(compact=compact))
                 self.bytes_max = (store / DATA_FILE).stat().st_size
                 if compact:
-                    self.bytes_max = min(self.bytes_max, compact_bytes(self._env))
+                    self.bytes_max = min(self.bytes_max, compacted_size_bytes(self._env))
                 self.changed_at_ms = _changed_at_ms(store)
                 self._exit_stack = opened.pop_all()
         except (lmdb.Error, OSError) as error:

@@ -29,7 +29,7 @@ from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
 from dynamo.storage.disk.log.memtable import Memtable
 from dynamo.storage.disk.readers import ReaderThreads
 from dynamo.storage.engine import Batch, CommitCounts, OnCommit, StoreSize
-from dynamo.storage.steps import StepRunner
+from dynamo.storage.steps import RestartableReadRunner
 from dynamo.storage.tables import KeyRange, Table, TableKeys
 
 Durability = Literal["fsync", "os"]
@@ -100,7 +100,7 @@ class LmdbEngine:
         self.get, self.scan, self.count = overlay.get, overlay.scan, overlay.count
         self.get_all, self.keys, self.may_hold = overlay.get_all, overlay.keys, overlay.may_hold
         self.is_cold = False
-        self.steps = StepRunner(self, time.thread_time)
+        self.steps = RestartableReadRunner(self, time.thread_time)
         self._cached_keys = CachedKeys(overlay, self._lmdb.pages)
         sys.setswitchinterval(min(_SWITCH_INTERVAL_S, sys.getswitchinterval()))
         self._loop = asyncio.get_running_loop()
@@ -131,7 +131,7 @@ class LmdbEngine:
 
     def is_range_cached(self, rows: KeyRange) -> bool:
         return not self.is_cold or self._lmdb.pages.is_range_cached(
-            self._overlay.stored_range(rows)
+            self._overlay.lmdb_range_for_scan(rows)
         )
 
     def prefetch(self, keys: TableKeys, bytes_max: int, on_done: Callable[[], None]) -> None:
@@ -139,14 +139,14 @@ class LmdbEngine:
             self._cached_keys.add(touched or stored)  # or the read reports the error
             on_done()
 
-        unchanged = self._overlay.unchanged_keys
+        unchanged = self._overlay.keys_not_in_memtables
         if stored := {table: some for table in keys if (some := unchanged(table, keys[table]))}:
             self._readers.run(partial(self._lmdb.load_into_cache, stored, bytes_max), end)
         else:
             on_done()
 
     def prefetch_ranges(self, ranges: Sequence[KeyRange], on_done: Callable[[], None]) -> None:
-        stored = [*map(self._overlay.stored_range, ranges)]
+        stored = [*map(self._overlay.lmdb_range_for_scan, ranges)]
         self._readers.run(partial(self._lmdb.load_ranges_into_cache, stored), lambda _: on_done())
 
     def read(
@@ -185,7 +185,7 @@ class LmdbEngine:
         held_bytes = space.used_bytes + fresh_bytes
         return StoreSize(
             held_bytes,
-            max(space.data_bytes - fresh_bytes, 0),
+            max(space.free_bytes_for_data - fresh_bytes, 0),
             max(space.file_bytes - held_bytes, 0),
         )
 
@@ -208,7 +208,7 @@ class LmdbEngine:
         self._lmdb.close()
 
     def _start_group(self) -> None:
-        self._groups.put(self._queue.take_group(_GROUP_BYTES_MAX))
+        self._groups.put(self._queue.take_commit_group(_GROUP_BYTES_MAX))
 
     def _end_group(self, group: list[QueuedCommit], stored: list[Batch], errors: Errors) -> None:
         self._overlay.make_visible(stored)
@@ -223,11 +223,11 @@ class LmdbEngine:
             self._is_group_under_way = False
             if self._is_closing:
                 self._groups.put(None)
-        self._queue.finish_group(group, errors)
+        self._queue.finish_commit_group(group, errors)
 
     def _free_memtables(self, memtables: list[Memtable]) -> None:
         """Free memtables piece by piece. All at once would block the event loop for over 10 ms."""
-        if any(memtable.free_one_run() for memtable in memtables):
+        if any(memtable.free_some_keys() for memtable in memtables):
             self._loop.call_soon(self._free_memtables, memtables)
         else:
             memtables.clear()
@@ -254,7 +254,7 @@ class LmdbEngine:
     def _write(self, group: list[QueuedCommit]) -> tuple[list[Batch], Errors]:
         """Store a group; returns the batches that are durable, and the error of each commit."""
         if not group:
-            self._store.do_idle_step()
+            self._store.advance_idle_checkpoint()
         batches = [commit.batch for commit in group]
         errors = self._store.write(batches)
         if any(errors):

@@ -55,7 +55,7 @@ def create_store(path: Path) -> None:
     sync_directory(path)
 
 
-def reserve_lock(path: Path) -> None:
+def preallocate_lock_file(path: Path) -> None:
     """Give the lock file its full size.
 
     LMDB maps it, and each read writes to the map. If the disk has no free space for a page then,

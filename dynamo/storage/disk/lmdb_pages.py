@@ -22,7 +22,7 @@ from typing import Final
 
 import lmdb
 
-from dynamo.storage.disk.lmdb_read_ahead import PAGE_NUMBER, address_of, read_side_by_side
+from dynamo.storage.disk.lmdb_read_ahead import PAGE_NUMBER, address_of, read_extents_concurrently
 from dynamo.storage.disk.lmdb_tree import LAYOUT_ERRORS, Extent, TreeWalker
 from dynamo.storage.tables import KeyRange, Table, TableKeys
 
@@ -122,7 +122,7 @@ class PageLoader:
         size = self._page_bytes
         self._pages_read += len(extents)
         parts = [range(first * size, (first + count) * size) for first, count in sorted(extents)]
-        read_side_by_side(self._file, parts)
+        read_extents_concurrently(self._file, parts)
 
 
 def _map_address(env: lmdb.Environment) -> int:

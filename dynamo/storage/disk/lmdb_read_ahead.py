@@ -63,10 +63,10 @@ def read_all_ahead(file: int, extents: Iterable[range], page_bytes: int) -> None
         is_neighbour = runs and extent.start <= runs[-1].stop + 2 * page_bytes
         start = runs.pop().start if is_neighbour else extent.start
         runs.append(range(start, extent.stop + PAGE_HEADER_BYTES))
-    read_side_by_side(file, runs)
+    read_extents_concurrently(file, runs)
 
 
-def read_side_by_side(file: int, extents: Sequence[range]) -> None:
+def read_extents_concurrently(file: int, extents: Sequence[range]) -> None:
     """`read_ahead` for several parts of a file, which the disk is asked for at the same time."""
     if sys.platform == "linux":
         for extent in extents:

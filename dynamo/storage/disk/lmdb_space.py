@@ -48,7 +48,7 @@ if _fallocate is not None:
     _fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_long, ctypes.c_long)
 
 
-def map_bytes(store: Path, bytes_max: int) -> int:
+def choose_map_size_bytes(store: Path, bytes_max: int) -> int:
     """The address space to take for a store, beyond which it cannot grow while it is open.
 
     Without a configured limit this is twice the size of the disk, which may be enlarged meanwhile.
@@ -90,7 +90,7 @@ class LmdbSpace:
         wanted_bytes = max(size_bytes // _MAP_RESERVE_ONE_IN, _MAP_RESERVE_BYTES_MIN)
         self._map_reserve_bytes = min(wanted_bytes, size_bytes // 4, _MAP_RESERVE_BYTES_MAX)
         self._end_in_map = (
-            size_bytes - self._map_reserve_bytes - reserve.placements_bytes(partitions)
+            size_bytes - self._map_reserve_bytes - reserve.placement_reserve_bytes(partitions)
         )
         self._reserved_end = 0
         self._allocated_end = 0
@@ -112,13 +112,13 @@ class LmdbSpace:
         return max(end - self.file_bytes, 0)
 
     @property
-    def data_bytes(self) -> int:
+    def free_bytes_for_data(self) -> int:
         """How much more data fits, in unused pages and in new ones."""
         return max(self._end_of_data - self.used_bytes, 0)
 
     @property
     def spare_bytes(self) -> int:
-        """The bytes that a removal may add: `data_bytes` plus up to half of the reserve.
+        """The bytes that a removal may add: `free_bytes_for_data` plus up to half of the reserve.
 
         If the disk fills up before LMDB's map does, the reserve file provides the half that stays
         free.
@@ -140,7 +140,7 @@ class LmdbSpace:
         Each key copies a leaf and a branch page, which LMDB reuses only after three transactions.
         Scattered over the reserve, they would leave no adjacent pages to store a ring placement.
         """
-        return (self.data_bytes + self._map_reserve_bytes) // (2 * 3 * self._page_bytes)
+        return (self.free_bytes_for_data + self._map_reserve_bytes) // (2 * 3 * self._page_bytes)
 
     def needed_bytes(self, keys: int, size_bytes: int) -> int:
         """The most that the file may grow when `keys` keys of `size_bytes` in all are written.

@@ -23,11 +23,11 @@ from dynamo.storage.disk.lmdb_files import (
     COMPACTED_FILE,
     POSITION_TABLE,
     create_store,
-    reserve_lock,
+    preallocate_lock_file,
 )
 from dynamo.storage.disk.lmdb_pages import PageLoader
 from dynamo.storage.disk.lmdb_read_ahead import extent_of, read_ahead, read_all_ahead
-from dynamo.storage.disk.lmdb_space import LmdbSpace, map_bytes, pages_bytes
+from dynamo.storage.disk.lmdb_space import LmdbSpace, choose_map_size_bytes, pages_bytes
 from dynamo.storage.free_space import is_nearly_full, target_free_bytes
 from dynamo.storage.records import seal, unseal
 from dynamo.storage.tables import KeyRange, Table, TableKeys
@@ -116,10 +116,10 @@ class LmdbStore:
             mark_in_use(path)
             opened.callback(mark_unused, path)
             (path / COMPACTED_FILE).unlink(missing_ok=True)  # left by a killed compaction
-            reserve_lock(path)
+            preallocate_lock_file(path)
             self._env = lmdb.open(
                 str(path),
-                map_size=map_bytes(path, map_bytes_max),
+                map_size=choose_map_size_bytes(path, map_bytes_max),
                 max_dbs=len(Table) + 1,
                 sync=sync,
                 readahead=False,  # keys are hashed, so the next page is seldom needed
@@ -283,7 +283,7 @@ class LmdbStore:
             # Otherwise the pages that a killed backup was reading would never be reused.
             self._env.reader_check()
             # LMDB joins pages that are nearly empty after a delete, but not after a value shrinks.
-            free_bytes = self.space.data_bytes
+            free_bytes = self.space.free_bytes_for_data
             is_tight = is_nearly_full(
                 free_bytes, target_free_bytes(self.space.used_bytes + free_bytes)
             )
@@ -303,7 +303,10 @@ class LmdbStore:
                         db=self._positions,
                     )
                 used_bytes = self._used_bytes(writing)
-                if not use_reserve and used_bytes - self.space.used_bytes > self.space.data_bytes:
+                if (
+                    not use_reserve
+                    and used_bytes - self.space.used_bytes > self.space.free_bytes_for_data
+                ):
                     raise NoDiskSpace("no room on the disk, or within map_bytes_max")
         except lmdb.Error as error:
             if self._is_out_of_space(error):

@@ -16,9 +16,9 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_in_use, mark_unused
-from dynamo.storage.disk.lmdb_files import reserve_lock
-from dynamo.storage.disk.lmdb_space import map_bytes
-from dynamo.storage.hints.hint_format import hint_storage_key, prefix_of, unseal_row
+from dynamo.storage.disk.lmdb_files import preallocate_lock_file
+from dynamo.storage.disk.lmdb_space import choose_map_size_bytes
+from dynamo.storage.hints.hint_format import hint_storage_key, target_prefix, unseal_row
 from dynamo.storage.records import seal, storage_key_of, unseal
 from dynamo.storage.tables import Table
 
@@ -46,8 +46,8 @@ def move_hints(store: Path, partitions: int, *, map_bytes_max: int) -> Iterator[
         return
     mark_in_use(store)
     try:
-        reserve_lock(store)
-        map_size = map_bytes(store, map_bytes_max)
+        preallocate_lock_file(store)
+        map_size = choose_map_size_bytes(store, map_bytes_max)
         with lmdb.open(str(store), map_size=map_size, max_dbs=len(Table) + 1) as env:
             try:
                 move = _HintMigration(env, Ring(partitions).partition_of)
@@ -112,7 +112,7 @@ class _HintMigration:
 
     def _key_at(self, target: NodeId, storage_key: bytes) -> bytes | None:
         """Find the key of an unreadable record in its target's `HINT_ORDER` rows."""
-        prefix = prefix_of(target)
+        prefix = target_prefix(target)
         with self._env.begin(self._order) as reading, reading.cursor() as cursor:
             is_there = cursor.set_range(prefix)
             while is_there and cursor.key().startswith(prefix):

@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
-from dynamo.process.ticks import until_tick_s
+from dynamo.process.ticks import time_to_next_tick_s
 
 THREADS: Final = 16
 """The most concurrent reads. Threads are started on demand."""
@@ -114,7 +114,7 @@ class ReaderThreads:
         if has_missed or (is_slow and is_busy):
             self.run(partial(_time_page_read, self._data), self._on_probe)
         self._set_cold(is_slow or now_s < self._blocked_at_s + _COLD_S)
-        sample_s = _SAMPLE_S if is_busy else until_tick_s(_QUIET_SAMPLE_S)
+        sample_s = _SAMPLE_S if is_busy else time_to_next_tick_s(_QUIET_SAMPLE_S)
         self._timer = self._loop.call_later(sample_s, self._sample_misses, misses)
 
     def _on_probe(self, took_s: float | None) -> None:

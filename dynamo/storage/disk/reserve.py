@@ -27,14 +27,14 @@ LMDB keeps three of each, and each needs adjacent pages.
 _FILE: Final = "reserve"
 
 
-def placements_bytes(partitions: int) -> int:
+def placement_reserve_bytes(partitions: int) -> int:
     """The space that a store needs to keep storing new ring placements and their Paxos votes."""
     return _VERSIONS * _PARTITION_BYTES * partitions
 
 
 def reserved_disk_bytes(partitions: int) -> int:
     """The disk space that the store leaves free, which is also the size of the reserve file."""
-    return max(placements_bytes(partitions), BYTES_MIN)
+    return max(placement_reserve_bytes(partitions), BYTES_MIN)
 
 
 def require_space(map_bytes_max: int, partitions: int) -> None:
@@ -43,7 +43,7 @@ def require_space(map_bytes_max: int, partitions: int) -> None:
     Raises:
         ConfigError: `map_bytes_max` is too small.
     """
-    if map_bytes_max < (bytes_min := 2 * placements_bytes(partitions)):
+    if map_bytes_max < (bytes_min := 2 * placement_reserve_bytes(partitions)):
         raise ConfigError(
             f"[node] map_bytes_max is {map_bytes_max}, but must be at least {bytes_min}:"
             f" half of that is kept for the placement of {partitions} partitions"

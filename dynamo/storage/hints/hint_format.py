@@ -77,7 +77,7 @@ class HintCounts(NamedTuple):
 
 
 @lru_cache(maxsize=256)
-def prefix_of(target: NodeId) -> bytes:
+def target_prefix(target: NodeId) -> bytes:
     """What the storage keys of a target's hints begin with, in either table."""
     name = target.encode()
     return bytes([len(name)]) + name
@@ -86,7 +86,7 @@ def prefix_of(target: NodeId) -> bytes:
 @lru_cache(maxsize=4096)
 def hint_prefix(target: NodeId, partition: int) -> bytes:
     """What the storage keys of a target's hints in one partition begin with."""
-    return prefix_of(target) + partition_prefix(partition)
+    return target_prefix(target) + partition_prefix(partition)
 
 
 def hint_storage_key(target: NodeId, partition: int, key: bytes) -> bytes:
@@ -96,7 +96,7 @@ def hint_storage_key(target: NodeId, partition: int, key: bytes) -> bytes:
 
 def row_storage_key(target: NodeId, sequence: int) -> bytes:
     """The storage key of a hint's row in the delivery order (`Table.HINT_ORDER`)."""
-    return prefix_of(target) + sequence.to_bytes(_SEQUENCE_BYTES, "big")
+    return target_prefix(target) + sequence.to_bytes(_SEQUENCE_BYTES, "big")
 
 
 def seal_hint(storage_key: bytes, row: HintRow, state: bytes) -> bytes:

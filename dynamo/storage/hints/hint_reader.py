@@ -10,15 +10,15 @@ from dynamo.storage.hints.hint_format import (
     HintRow,
     hint_prefix,
     hint_storage_key,
-    prefix_of,
     row_storage_key,
     split_row_storage_key,
+    target_prefix,
     unseal_hint,
     unseal_row,
 )
 from dynamo.storage.hints.hint_totals import HintBacklog, HintChange, HintTotals, TargetTotals
 from dynamo.storage.pages import Page, read_page
-from dynamo.storage.records import CUT_BYTES, after_prefix
+from dynamo.storage.records import CUT_BYTES, prefix_range_end
 from dynamo.storage.tables import Table
 
 _OPENING_ROWS = 1000
@@ -153,7 +153,7 @@ class HintReader:
             StorageError: the disk cannot be read.
         """
         rows: list[HintRow] = []
-        stop = after_prefix(prefix_of(target))
+        stop = prefix_range_end(target_prefix(target))
         while not rows:
             found = self._engine.scan(
                 Table.HINT_ORDER, row_storage_key(target, after + 1), stop, limit
@@ -169,7 +169,7 @@ class HintReader:
         return rows
 
     def oldest_rows(self) -> Iterator[HintRow]:
-        """The hints for all nodes, oldest first, read lazily (`StepRunner.take_items`).
+        """The hints for all nodes, oldest first, read lazily (`RestartableReadRunner.read_items`).
 
         Raises:
             StorageError: the disk cannot be read.
@@ -224,5 +224,5 @@ class HintReader:
         bounds = (hint_prefix(target, partition) + bucket)[:CUT_BYTES]
         start = hint_storage_key(target, partition, after) if after else bounds
         return read_page(
-            self._engine, Table.HINTS, start, after_prefix(bounds), limit, key_and_state
+            self._engine, Table.HINTS, start, prefix_range_end(bounds), limit, key_and_state
         )

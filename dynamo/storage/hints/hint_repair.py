@@ -13,15 +13,15 @@ from dynamo.errors import Corrupted
 from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow
 from dynamo.storage.hints.hint_format import (
     HintRow,
-    prefix_of,
     row_storage_key,
     seal_row,
     split_row_storage_key,
+    target_prefix,
     unseal_hint,
     unseal_row,
 )
 from dynamo.storage.pages import PAGE_BYTES_MAX, rows_after
-from dynamo.storage.records import after_prefix
+from dynamo.storage.records import prefix_range_end
 from dynamo.storage.tables import Table
 
 _ROWS_AT_ONCE = 256
@@ -109,8 +109,8 @@ def _is_unreadable(storage_key: bytes, record: bytes | None) -> bool:
 
 
 def _all(engine: Engine, table: Table, target: NodeId) -> Iterator[tuple[bytes, bytes]]:
-    start = prefix_of(target)
-    stop = after_prefix(start)
+    start = target_prefix(target)
+    stop = prefix_range_end(start)
     while rows := rows_after(engine, table, start, stop, _ROWS_AT_ONCE, PAGE_BYTES_MAX):
         yield from rows
         start = rows[-1][0]

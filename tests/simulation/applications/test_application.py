@@ -24,14 +24,14 @@ from chaos.simulation.application import CLIENT, application
 from chaos.simulation.front_ends import redis_url, serve_clients, url
 from chaos.simulation.io_guard import RealIoError
 from chaos.simulation.loop import simulate
-from chaos.simulation.world import EPOCH_MS, Options, World
+from chaos.simulation.world import EPOCH_MS, World, WorldOptions
 from dynamo import Client
 from tests.simulation.applications.signatures import assert_takes_the_same
 
 
 def in_application(program, seed=0):
     async def main(loop):
-        world = World(loop, seed, Options(partitions=8))
+        world = World(loop, seed, WorldOptions(partitions=8))
         serve_clients(world)
         await world.start_all()
         with application(world) as app:

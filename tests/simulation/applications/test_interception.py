@@ -15,12 +15,12 @@ import pytest
 from chaos.simulation.application import Application, application
 from chaos.simulation.io_guard import GUARDED_SITES, RealIoError
 from chaos.simulation.loop import simulate
-from chaos.simulation.world import Options, World
+from chaos.simulation.world import World, WorldOptions
 
 
 def in_application(function, seed=0):
     async def main(loop):
-        with application(World(loop, seed, Options(partitions=8))):
+        with application(World(loop, seed, WorldOptions(partitions=8))):
             return function()
 
     return simulate(main)
@@ -34,7 +34,10 @@ def in_seal(function):
 
 
 async def all_sites(loop):
-    return [*GUARDED_SITES, *Application(World(loop, 0, Options(partitions=8))).socket_handlers()]
+    return [
+        *GUARDED_SITES,
+        *Application(World(loop, 0, WorldOptions(partitions=8))).socket_handlers(),
+    ]
 
 
 @pytest.fixture

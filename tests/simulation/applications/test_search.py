@@ -192,7 +192,7 @@ def test_fixed_ports_lead_to_the_nodes_on_virtual_time():
             await cluster.under_faults(store.set("k", 1))
 
     done = passes(test, base_port=8098)
-    assert done.is_exact
+    assert done.is_deterministic
     assert [one.node for one in done.work] == ["n2"]
 
 

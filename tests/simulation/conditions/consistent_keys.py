@@ -227,7 +227,7 @@ class ConsistentKey:
                 one.status = 204
             self.counts[f"consistent {one.how} {one.status}"] += 1
         self.counts[f"consistent {one.outcome.value}"] += 1
-        self._world.trace.note(f"{self.name} {one} {reply.failure}")
+        self._world.trace.note_readable_event(f"{self.name} {one} {reply.failure}")
         if reply.status == 500:
             self._report("intact", f"{one}: {reply.failure}")
         self.on_reply(one, began_s, reply.failure)

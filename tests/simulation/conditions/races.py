@@ -104,7 +104,9 @@ class RaceClients(FeatureClients):
         node, began_s = self._any_node(), self.world.loop.time()
         headers = {"Content-Type": "text/plain", **conditions}
         reply = await self._ports.ask(node, "PUT", path_of(key), headers, body)
-        self.world.trace.note(f"{key} = {body} if {conditions} at {node} from {began_s}: {reply}")
+        self.world.trace.note_readable_event(
+            f"{key} = {body} if {conditions} at {node} from {began_s}: {reply}"
+        )
         if key.bucket_type.decode() == ALWAYS_WRITABLE:
             self.world.service.note("conditional write", node, began_s, reply.failure, spare=ANY)
         return reply

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from chaos.simulation.world import Options
-from dynamo.core.rebalancing.changes import Changes
+from chaos.simulation.world import WorldOptions
+from dynamo.core.rebalancing.changes import MembershipChanges
 from tests.planted.condition_bugs import any_primary_decides, clocks_decide_after_check
 from tests.simulation.conditions.clients import with_bucket_types
 from tests.simulation.conditions.races import RACE_TYPES, RaceClients
@@ -15,7 +15,7 @@ from tests.simulation.support.service import SETTLED_S
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
-OPTIONS = with_bucket_types(Options(nodes=5, partitions=16, clocks_ms=400), RACE_TYPES)
+OPTIONS = with_bucket_types(WorldOptions(nodes=5, partitions=16, clocks_ms=400), RACE_TYPES)
 
 
 def race(seed, down=(), *, joins=False):
@@ -29,7 +29,7 @@ def race(seed, down=(), *, joins=False):
         clients = RaceClients(world, None)
         racing = asyncio.gather(*(keep_racing(clients) for _ in range(3)))
         if joins:
-            await changed(world, Changes(join=world.names[-1:]))
+            await changed(world, MembershipChanges(join=world.names[-1:]))
         await racing
         return clients
 

@@ -10,7 +10,7 @@ from itertools import product
 import pytest
 
 from chaos.simulation.links import Cut
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from tests.planted.condition_bugs import coordinator_is_not_probed
 from tests.simulation.conditions.clients import with_bucket_types
@@ -19,7 +19,7 @@ from tests.simulation.support.scenario import in_world
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
-OPTIONS = with_bucket_types(Options(nodes=5, partitions=16), {"carts": {"allow_mult": True}})
+OPTIONS = with_bucket_types(WorldOptions(nodes=5, partitions=16), {"carts": {"allow_mult": True}})
 
 CUTS = {
     "two sides": [

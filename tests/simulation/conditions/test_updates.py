@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.application import application
 from chaos.simulation.front_ends import serve_clients, url
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo import JSON, Client, DynamoError
 from tests.planted.condition_bugs import client_tries_again
 from tests.simulation.conditions.clients import with_bucket_types
@@ -16,7 +16,7 @@ from tests.simulation.support.scenario import in_world
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 BUCKET_TYPES = {"consistent": {"consistent": True}, "ordinary": {"allow_mult": True}}
-OPTIONS = with_bucket_types(Options(nodes=5, partitions=8), BUCKET_TYPES)
+OPTIONS = with_bucket_types(WorldOptions(nodes=5, partitions=8), BUCKET_TYPES)
 
 
 def with_buckets(seed, count, bucket_type, program):

@@ -73,7 +73,7 @@ class ConditionsTrial(OrderingTrial):
         if not self.plan.past:
             await super()._prepare()
             return
-        world.trace.note(str(self.plan))
+        world.trace.note_readable_event(str(self.plan))
         for level_max in (LEVEL - 1, LEVEL_MAX):
             for machine in world.machines.values():
                 if machine.process:

@@ -56,7 +56,9 @@ class FeatureClients:
         failure = next((reply for reply in replies if isinstance(reply, Error)), None)
         if kind:
             world.service.note(kind, node, began_s, failure)
-        world.trace.note(f"{commands!s:.300} at {node} from {began_s:.6f}: {replies!s:.300}")
+        world.trace.note_readable_event(
+            f"{commands!s:.300} at {node} from {began_s:.6f}: {replies!s:.300}"
+        )
         return replies
 
     async def try_at(self, request):

@@ -139,7 +139,7 @@ class PubSubClients(FeatureClients):
 
     def _on_push(self, held, push):
         kind, one, now_s = push[0].removeprefix("p"), held.get(push[1]), self._now_s()
-        self.world.trace.note(f"{push} at {one and one.socket.node}")
+        self.world.trace.note_readable_event(f"{push} at {one and one.socket.node}")
         if kind == "subscribe":
             one.confirmed_s = now_s
         elif kind == "unsubscribe":
@@ -173,7 +173,9 @@ class PubSubClients(FeatureClients):
             commands += _FORMS[form](sent.channel, number)
             by_reply[len(commands) - 1] = sent
         replies = await socket.pipeline(*commands)
-        self.world.trace.note(f"messages up to {number} at {socket.node}: {replies!s:.300}")
+        self.world.trace.note_readable_event(
+            f"messages up to {number} at {socket.node}: {replies!s:.300}"
+        )
         for at, sent in by_reply.items():
             self._answered(sent, replies[at][0] if isinstance(replies[at], list) else replies[at])
         if len(forms) == 1:

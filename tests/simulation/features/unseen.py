@@ -81,7 +81,7 @@ class UnseenClients(FeatureClients):
 
     async def take(self, step, node, name):
         """One step at a node. A failure breaks no rule."""
-        self.world.trace.note(f"{step.__name__} {name} at {node}")
+        self.world.trace.note_readable_event(f"{step.__name__} {name} at {node}")
         with suppress(DynamoError, ProcessDied, TimeoutError):
             if node in self.world.machines and self.world.machines[node].is_serving:
                 await asyncio.wait_for(self.world.ask(node, lambda api: step(api, name)), 10)

@@ -59,7 +59,7 @@ class GuardClients:
 
     def broken(self, rule, key, text):
         """Keep the first violation."""
-        self.world.trace.note(f"{rule} {key}: {text}")
+        self.world.trace.note_readable_event(f"{rule} {key}: {text}")
         self.violations = self.violations or [Violation(rule=rule, key=key, text=text)]
 
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from chaos.simulation.application import application
 from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.links import LatencyProfile
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.cluster.lag import PROBATION_S_MAX
 from dynamo.settings.schema import ClusterConfig
@@ -23,12 +23,12 @@ from tests.simulation.support.trial import BAD_DISK_ERRORS, Result
 QUEUED_BYTES_MAX = 2**18
 """The queue of a disk that hangs is full within seconds."""
 
-OPTIONS = Options(
+OPTIONS = WorldOptions(
     partitions=16,
     weather=LatencyProfile(spike_share=0),
     cluster=ClusterConfig(bucket_types=TYPES),
     settings=replace(
-        Options().settings,
+        WorldOptions().settings,
         queued_bytes_max=QUEUED_BYTES_MAX,
         object_bytes_max=QUEUED_BYTES_MAX,
         siblings_bytes_max=QUEUED_BYTES_MAX,
@@ -43,7 +43,7 @@ def follow(seed, plan, *, keep_all=False, read_s=None):
 
 
 async def _run(world, plan):
-    world.trace.note(str(plan))
+    world.trace.note_readable_event(str(plan))
     await _build(world, plan)
     triggers = Triggers(world, plan)
     clients = [kind(world, plan, triggers) for kind in CLIENTS]

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import until
-from dynamo.storage.memory_engine import Disk
+from dynamo.storage.memory_engine import SimulatedDisk
 from tests.simulation.support.service import SETTLED_S
 
 LASTS_S = 40.0
@@ -97,7 +97,7 @@ class Triggers:
     async def _short(self, machine, lasts_s, free_share=0.25):
         machine.disk.bytes_max = int(machine.disk.held_bytes * (1 + free_share))
         await asyncio.sleep(lasts_s)
-        machine.disk.bytes_max = Disk().bytes_max
+        machine.disk.bytes_max = SimulatedDisk().bytes_max
 
     async def _full(self, machine, lasts_s):
         await self._short(machine, lasts_s, free_share=0)

@@ -8,7 +8,7 @@ import asyncio
 from contextlib import suppress
 
 from chaos.simulation.process import ProcessDied
-from chaos.simulation.world import Options, World, with_slow_heartbeats
+from chaos.simulation.world import World, WorldOptions, with_slow_heartbeats
 from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
 from dynamo.errors import DynamoError
 from dynamo.storage.tables import Table
@@ -31,7 +31,7 @@ class KeyEvents:
     async def prepare(self):
         """Start another cluster, which makes foreign dumps and tells what a dump holds."""
         if {"restore", "migrate"} & {*self._clients.plan.keys.events}:
-            options = with_slow_heartbeats(Options(partitions=8))
+            options = with_slow_heartbeats(WorldOptions(partitions=8))
             self._other = World(self._world.loop, self._rng.getrandbits(32), options)
             await self._other.start_all()
 

@@ -52,7 +52,9 @@ class QueueClients:
             [data, evaluate(CALL, queue.name, one.kind, *one.bit)],
         )
         reply = await clients.last_reply(queue, one.node, *(lines := self._rng.choice(ways)))
-        queue.finish_group(one, reply[lines.index(push) - 1] if isinstance(reply, list) else reply)
+        queue.finish_commit_group(
+            one, reply[lines.index(push) - 1] if isinstance(reply, list) else reply
+        )
 
     async def _work(self):
         clients, [first, *others] = self._clients, self._queues()
@@ -69,7 +71,7 @@ class QueueClients:
         reply = await clients.last_reply(first, node, (f"b{kind}", *names, str(wait_s)))
         for queue, one in pops.items():
             if isinstance(reply, Error):
-                queue.finish_group(one, reply)
+                queue.finish_commit_group(one, reply)
             elif reply and reply[0] == queue.name:
                 await self._popped(queue, one, reply[1:])
             else:
@@ -99,7 +101,7 @@ class QueueClients:
 
     async def _popped(self, queue, one, reply):
         clients = self._clients
-        queue.finish_group(one, reply)
+        queue.finish_commit_group(one, reply)
         for job in () if clients.plan.keys.may_drop_keys else one.reply or ():
             name = self._data.get((queue, (job,)))
             if name and await clients.last_reply(queue, None, f"GET {name}") is None:

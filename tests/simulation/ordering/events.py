@@ -6,7 +6,7 @@ from statistics import median_low
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import until
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError
 from tests.simulation.support.reshaping import changed
 
@@ -43,7 +43,7 @@ class ClusterEvents:
         """In one direction or both, until somebody heals it."""
         link, mode = self._rng.sample(self._world.names, 2), self._rng.choice([*Cut])
         for source, target in (link, link[::-1])[: self._rng.choice([1, 2, 2])]:
-            self._world.trace.note(f"{mode.value} {source}>{target}")
+            self._world.trace.note_readable_event(f"{mode.value} {source}>{target}")
             self._world.network.cut(source, target, mode)
 
     async def clock(self):
@@ -87,5 +87,7 @@ class ClusterEvents:
             await world.start(world.add_machine())
         else:
             with suppress(DynamoError):  # these weights may change nothing
-                await changed(world, Changes(weight={n: rng.randint(1, 5) for n in world.names}))
+                await changed(
+                    world, MembershipChanges(weight={n: rng.randint(1, 5) for n in world.names})
+                )
         await until(lambda: not world.disagreements(), within_s=120, every_s=0.05)

@@ -164,7 +164,7 @@ class JudgedKey:
             self._last_seen = one.reply if one.is_read else one.bit or None
             self.counts[f"ordering {one.kind}"] += 1
         self.counts[f"ordering {one.outcome.value}"] += 1
-        self._world.trace.note(f"{self.name:.12} {one} {error or ''}")
+        self._world.trace.note_readable_event(f"{self.name:.12} {one} {error or ''}")
         self.on_reply(one, one.sent_s, error)
 
     def withdraw(self, one):

@@ -57,7 +57,9 @@ class FaultyMessages:
         lost = PeerLost(f"the connection to {node} has ended")
         if fault := self._draw(source, request):
             self.counts[f"message {fault}"] += 1
-            self._world.trace.note(f"{type(request).__name__} {source}>{node}: {fault}")
+            self._world.trace.note_readable_event(
+                f"{type(request).__name__} {source}>{node}: {fault}"
+            )
         match fault:
             case "unforwarded":
                 later(0, on_reply, node, PeerUnreachable(f"{node} is being dialled"))

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from chaos.simulation.links import LatencyProfile
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.ordering.keys import LINEARIZABLE_READS, MIXES, PLAIN_READS
 from tests.simulation.ordering.messages import MessageFaults
@@ -57,7 +57,7 @@ class OrderingPlan:
 
     @property
     def options(self):
-        return Options(
+        return WorldOptions(
             nodes=self.nodes,
             seeds=self.nodes,
             partitions=8,
@@ -65,7 +65,7 @@ class OrderingPlan:
             weather=LatencyProfile(spike_share=0, split_share=0),
             cluster=ClusterConfig(stragglers_s_max=1.0),
             settings=replace(
-                Options().settings,
+                WorldOptions().settings,
                 replica_timeout_s=1.0,
                 gossip_interval_s=1.0,
                 read_repair=self.repairs,

@@ -29,7 +29,7 @@ from chaos.simulation.world import until
 from dynamo.api.databases import DATABASES
 from dynamo.core.ids import encode_key
 from dynamo.core.objects.dead_keys import is_dead
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import PeerLost, PeerUnreachable
 from dynamo.node.calls import await_commit
 from dynamo.rpc.messages.anti_entropy import ReadStates
@@ -125,7 +125,7 @@ class SchedulePlayer:
         names = dict.fromkeys([*self._primaries(), *self._world.names])
         self._names = dict(zip("abcd", names, strict=False))
         for step in [*schedule.split(", "), "release abc", "spread"]:
-            self._world.trace.note(step)
+            self._world.trace.note_readable_event(step)
             verb, *words = step.split()
             if verb in self._names:
                 await self._command(self._names[verb], *words)
@@ -255,7 +255,7 @@ class SchedulePlayer:
 
     async def _leave(self, letter):
         world, name = self._world, self._names[letter]
-        await changed(world, Changes(leave=[name]))
+        await changed(world, MembershipChanges(leave=[name]))
         if self._withholding:
             await asyncio.sleep(STUCK_AFTER_S)
             return
@@ -290,7 +290,7 @@ def _merge(key, state, node, on_done):
 
 
 def _collect(key, node, on_done):
-    node.stores.objects.collect_batch(
+    node.stores.objects.collect_dead_objects(
         [key], lambda _, state: is_dead(state, node.wall_ms()), on_done
     )
 

@@ -6,7 +6,7 @@ from collections import deque
 
 import pytest
 
-from chaos.simulation.world import Options, until
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Pop, Update
@@ -34,7 +34,7 @@ def story(scenario, level=None):
         await redis(world, "n1", "DEL k")  # begins the term
         await scenario(world, primaries(world.node("n1"), KEY))
 
-    in_world(0, Options(partitions=8), run, excused=["a write could not be stored"])
+    in_world(0, WorldOptions(partitions=8), run, excused=["a write could not be stored"])
 
 
 async def from_many(world, node, commands):
@@ -132,7 +132,7 @@ class TestMembers:
                 disk = world.machines[nodes[at]].disk
                 disk.full, disk.reserve_bytes = True, 2**20
             spaces = [world.node(nodes[at]).stores.objects.space for at in full]
-            await until(lambda: all(space.has_given_up for space in spaces), within_s=5)
+            await until(lambda: all(space.has_given_up_freeing for space in spaces), within_s=5)
             terms = terms_begun(world)
             for job in "abcdef":
                 pushed, popped = await send(world, nodes[rank], [f"RPUSH k {'x' * 900}", "LPOP k"])

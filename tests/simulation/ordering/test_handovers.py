@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.links import LatencyProfile
 from dynamo.api.databases import DATABASES
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from tests.simulation.ordering.pasts import LOOSE
 from tests.simulation.ordering.plans import OrderingPlan
 from tests.simulation.support.checks import Outcome
@@ -33,7 +33,7 @@ async def a_node_joins(world):
 
 
 async def weights_change(world):
-    await changed(world, Changes(weight={"n1": 1, "n2": 5, "n3": 1, "n4": 5}))
+    await changed(world, MembershipChanges(weight={"n1": 1, "n2": 5, "n3": 1, "n4": 5}))
 
 
 async def n_val_changes(world):

@@ -85,7 +85,7 @@ class OrderingTrial:
 
     async def _prepare(self):
         world, plan = self.world, self.plan
-        world.trace.note(str(plan))
+        world.trace.note_readable_event(str(plan))
         for machine in world.machines.values() if plan.past == "upgrade" else ():
             machine.level_max = 3
         await world.start_all()

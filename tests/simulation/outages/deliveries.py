@@ -56,7 +56,9 @@ class Deliveries(Application):
         with suppress(DynamoError, ProcessDied):
             await self._history.globe.wait(region, other, timeout_s=5)
             self._waits.append((region, other, began_s, self._history.now_s()))
-            self._history.globe.trace.note(f"{other} has what {region} had at {began_s:.3f} s")
+            self._history.globe.trace.note_readable_event(
+                f"{other} has what {region} had at {began_s:.3f} s"
+            )
             self._history.counts["waits"] += 1
 
     async def _read(self):

@@ -73,7 +73,7 @@ class Flushes(Application):
             if getattr(error, "definite", False):
                 self._flushes.flushes.remove(flush)
         flush.ended_s = history.now_s()
-        world.trace.note(f"a flush at {node}, {flush}: {failure}")
+        world.trace.note_readable_event(f"a flush at {node}, {flush}: {failure}")
         if not self._plan.has_regions or history.is_calm(0, flush.ended_s):
             world.service.note("flushes", node, flush.began_s, failure)
 

@@ -106,7 +106,7 @@ class History:
             reply,
         )
         self.counts[f"requests of {kind} {request.outcome.value}"] += 1
-        world.trace.note(str(request))
+        world.trace.note_readable_event(str(request))
         return request
 
     async def last_reads(self, *commands):

@@ -69,12 +69,12 @@ class Outages:
         globe, mode = self._globe, self._rng.choice([*Cut])
         rest = [one for world in globe.worlds.values() for one in world.names if one not in side]
         links = [*product(side, rest), *product(rest, side)]
-        globe.trace.note(f"{' '.join(side)} are cut off: {mode.value}")
+        globe.trace.note_readable_event(f"{' '.join(side)} are cut off: {mode.value}")
         self._history.outages.append(outage := Outage(self._history.now_s(), frozenset(side)))
         for link in links:
             globe.network.cut(*link, mode)
         yield
         for link in links:
             globe.network.heal(*link)
-        globe.trace.note("the cut is healed")
+        globe.trace.note_readable_event("the cut is healed")
         outage.ended_s = self._history.now_s()

@@ -55,7 +55,7 @@ def follow(seed, plan, *, keep_all=False, read_s=None):
 
 async def _run(world, seed, plan):
     globe = Globe(world, seed)
-    world.trace.note(str(plan))
+    world.trace.note_readable_event(str(plan))
     await _build(globe, world, plan)
     history = History(globe, plan)
     outages = asyncio.create_task(Outages(history).run())

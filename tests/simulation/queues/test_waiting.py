@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import until
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import PeerLost
 from dynamo.node.extensions.blocking_pops.wait_queues import LEASE_S, WaitQueues
 from dynamo.rpc.messages.replicas import ForwardUpdate
@@ -96,7 +96,7 @@ def test_a_waiter_follows_its_key_to_other_nodes():
     @story(replace(THREE, nodes=5))
     async def _(world, first, second, third):
         task = await waiting(world, third)
-        await changed(world, Changes(leave=(first, second)))
+        await changed(world, MembershipChanges(leave=(first, second)))
         await until(
             lambda: {first, second}.isdisjoint(primaries(world.node(third), KEY)), within_s=120
         )

@@ -84,7 +84,7 @@ class Clients:
                 continue
             request = rng.choice((*kinds, self._with_token))
             at, began_s = rng.choice(serving), self._now_s()
-            is_filled = not world.node(at).view.regions.region_config.closed_prefixes
+            is_filled = not world.node(at).view.regions.region_config.not_yet_served_prefixes
             try:
                 await request(at, self._deeds[region])
                 self.seen[f"requests{request.__name__.replace('_', ' ')}"] += 1

@@ -8,7 +8,7 @@ from functools import partial
 from itertools import permutations, product
 
 from chaos.simulation.links import Bottleneck, Cut, LatencyProfile
-from chaos.simulation.world import Options, World, until
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.operations import Update
 from dynamo.core.ids import Key, encode_key
@@ -27,7 +27,7 @@ TYPES = {CARTS: {"allow_mult": True}, "private-type": {"allow_mult": True}}
 
 def options_of(stragglers_s_max=1.0, *, nodes=3, weather=None, **settings):
     """Few partitions and rare heartbeats, so that minutes of several clusters are cheap."""
-    options = Options(
+    options = WorldOptions(
         nodes=nodes,
         prefix="eu",
         partitions=8,
@@ -139,7 +139,9 @@ class Globe:
     async def serving(self, *names, within_s=60):
         nodes = [node for name in names for node in self.worlds[name].running_nodes()]
         await until(
-            lambda: not any(node.view.regions.region_config.closed_prefixes for node in nodes),
+            lambda: (
+                not any(node.view.regions.region_config.not_yet_served_prefixes for node in nodes)
+            ),
             within_s=within_s,
             every_s=0.1,
         )
@@ -172,7 +174,9 @@ class Globe:
         return product(self.worlds[one].machines, self.worlds[other].machines)
 
     def cut(self, one, other, mode=Cut.DROP, *, both_ways=True):
-        self.trace.note(f"{one} to {other} is cut: {mode.value}, both ways: {both_ways}")
+        self.trace.note_readable_event(
+            f"{one} to {other} is cut: {mode.value}, both ways: {both_ways}"
+        )
         for source, target in self._pairs(one, other):
             self.network.cut(source, target, mode)
             if both_ways:
@@ -190,7 +194,7 @@ class Globe:
             deliver()
 
     def heal(self, one, other):
-        self.trace.note(f"{one} and {other} are healed")
+        self.trace.note_readable_event(f"{one} and {other} are healed")
         for source, target in self._pairs(one, other):
             self.network.heal(source, target)
             self.network.heal(target, source)

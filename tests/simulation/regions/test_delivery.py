@@ -80,7 +80,7 @@ def test_a_partition_that_moves_needs_a_quorum_of_its_old_and_its_new_replicas(m
     async def never(*_):
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(IncomingMoves, "step", never)
+    monkeypatch.setattr(IncomingMoves, "copy_pending_partitions", never)
 
     async def story(globe):
         await in_step(globe)

@@ -18,7 +18,7 @@ from dynamo.errors import BadRequest, DeadlineExceeded, NotReady
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.membership.cluster_time import REPAIR_S
 from dynamo.rpc.messages.base import REQUESTS
-from dynamo.rpc.messages.regions import RegionPut, RegionSearch
+from dynamo.rpc.messages.regions import RegionPut, RegionSessionSearch
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.storage.tree_index import state_digest
 from tests.simulation import swarm
@@ -283,7 +283,7 @@ def test_nothing_of_resident_data_crosses_the_link():
         assert globe.holders(RESIDENT[0])
         for request in (
             ReplicaGet(resident, "", False),
-            RegionSearch(origin, resident, b"", 0),
+            RegionSessionSearch(origin, resident, b"", 0),
             RegionPut(origin, [resident], [b""]),
         ):
             with pytest.raises((BadRequest, NotReady), match=r"cannot ask|does not share"):

@@ -15,7 +15,7 @@ from chaos.simulation.links import Cut
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import until
 from dynamo.core.objects.dead_keys import is_dead
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError
 from dynamo.storage.tree_index import state_digest
 from tests.simulation.regions.channels import ChannelClients
@@ -136,7 +136,7 @@ class Troubles:
         world = self._globe.worlds[one]
         if len(world.names) < 4 or not self._is_first("shrink", one):
             return False
-        await changed(world, Changes(leave=[world.names[1]]), at=world.names[0])
+        await changed(world, MembershipChanges(leave=[world.names[1]]), at=world.names[0])
 
     async def add_region(self, _one, _other):
         if len(self._globe.worlds) > 2 or len(self.members) < 2:
@@ -256,7 +256,7 @@ async def _calm(globe, troubles):
         await world.end_faults()
         for _ in range(120):  # a node that leaves is switched off meanwhile
             await asyncio.sleep(0.5)
-            await world.supervise()
+            await world.restart_exited_nodes()
             if not world.disagreements():
                 break
         await world.wait_until_healthy()

@@ -133,7 +133,7 @@ class Accidents:
         return True
 
     def _go_back(self, snapshot):
-        self._world.trace.note(f"{self._loser.name} goes back in time")
+        self._world.trace.note_readable_event(f"{self._loser.name} goes back in time")
         restore(self._loser, snapshot)
         self._loser.lost_s = self._world.loop.time()
 
@@ -178,7 +178,7 @@ class Accidents:
         if world.machines[name].process is None:
             return False
         world.crash(name, silent=self._rng.random() < 0.5)
-        world.trace.note(f"a stranger takes the address of {name}")
+        world.trace.note_readable_event(f"a stranger takes the address of {name}")
         await self._other.start(name)
         await asyncio.sleep(lasts_s)
         self._other.crash(name)

@@ -81,7 +81,7 @@ def replaced_by_next(world: World, name: str, quorum: WriteQuorum, node: NodeId)
     """
     key, asked = key_of(name), world.node(node)
     route = asked.view.route(encode_key(key), quorum.n, sloppy=quorum.sloppy)
-    takers = [slot.node for slot in route.slots if route.is_coordinator(slot.node)]
+    takers = [slot.node for slot in route.slots if route.can_coordinate(slot.node)]
     if takers and node not in takers:
         return frozenset()
     copy, hints = held(world, key)[node]

@@ -16,7 +16,7 @@ async def ask_patiently(world, what, request):
         try:
             return await request()
         except DynamoError as error:
-            world.trace.note(f"in the calm, {what} fails: {error!r}")
+            world.trace.note_readable_event(f"in the calm, {what} fails: {error!r}")
             await asyncio.sleep(PAUSE_S)
     return None
 

@@ -189,7 +189,7 @@ class DatatypeClients:
             outcome = Outcome.FAILED if error.definite else Outcome.UNKNOWN
         except (ProcessDied, TimeoutError):
             pass
-        world.trace.note(f"{what} at {at} r={read.r} w={write.w}: {outcome.value}")
+        world.trace.note_readable_event(f"{what} at {at} r={read.r} w={write.w}: {outcome.value}")
         return outcome, answer
 
     # -- rules -----------------------------------------------------------------------------------

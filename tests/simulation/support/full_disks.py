@@ -3,7 +3,7 @@
 import asyncio
 
 from chaos.simulation.world import until
-from dynamo.storage.memory_engine import Disk
+from dynamo.storage.memory_engine import SimulatedDisk
 from tests.simulation.support.reshaping import STAGES
 
 FULL_IN_MOVE = "full in move"
@@ -23,7 +23,7 @@ async def fill_in_move(world, rng, lasts_s):
         )
     except TimeoutError:
         return False
-    world.trace.note(f"a move is {stage}")
+    world.trace.note_readable_event(f"a move is {stage}")
     return await run_short(world, rng, lasts_s, free_share=0)
 
 
@@ -31,14 +31,14 @@ async def run_short(world, rng, lasts_s, free_share=None):
     """Leave some disks little or no free space for a while. They keep their reserves."""
     names = rng.sample(world.names, rng.randint(1, len(world.names)))
     free_share = rng.choice([0, 0.25]) if free_share is None else free_share
-    world.trace.note(f"the disks of {' '.join(names)} can grow by {free_share:.0%}")
+    world.trace.note_readable_event(f"the disks of {' '.join(names)} can grow by {free_share:.0%}")
     world.note_lack_of_space()
     disks = [world.machines[name].disk for name in names]
     for disk in disks:  # what a node drops frees space
         disk.bytes_max = int(disk.held_bytes * (1 + free_share)) + rng.choice([0, 0, 300])
     world.service.note_short_disks(2 * lasts_s)
     await asyncio.sleep(2 * lasts_s)
-    world.trace.note(f"the disks of {' '.join(names)} have free space")
+    world.trace.note_readable_event(f"the disks of {' '.join(names)} have free space")
     for disk in disks:
-        disk.bytes_max = Disk().bytes_max
+        disk.bytes_max = SimulatedDisk().bytes_max
     return True

@@ -236,4 +236,4 @@ class Judge:
         self.note(f"{rule}: {text}")
 
     def note(self, text: str) -> None:
-        self._world.trace.note(f"{self._name} {text}")
+        self._world.trace.note_readable_event(f"{self._name} {text}")

@@ -33,7 +33,7 @@ from chaos.simulation.world import SUPERVISED_S, Machine, World
 from dynamo.core.ids import NodeId
 from dynamo.storage.engine import TREES_PREFIX
 from dynamo.storage.memory_engine import CommitFault as DiskFault
-from dynamo.storage.records import after_prefix
+from dynamo.storage.records import prefix_range_end
 from dynamo.storage.tables import Table
 from tests.simulation.support.full_disks import FULL_IN_MOVE, fill_in_move, run_short
 from tests.simulation.support.sickness import SICKNESS, fall_sick
@@ -137,14 +137,14 @@ class Nemesis:
                 await self._cut(self._isolating(name), rng, lasts_s)
 
     async def _limit_rates(self, until_s: float) -> None:
-        self._world.network.limit_rates(self._troubles.link_bytes_per_s)
+        self._world.network.limit_bandwidth(self._troubles.link_bytes_per_s)
         await asyncio.sleep(until_s - self._world.loop.time())
-        self._world.network.limit_rates(math.inf)
+        self._world.network.limit_bandwidth(math.inf)
 
     async def _supervise(self, until_s: float) -> None:
         while self._world.loop.time() < until_s:
             await asyncio.sleep(SUPERVISED_S)
-            await self._world.supervise()
+            await self._world.restart_exited_nodes()
 
     async def _one_after_the_other(self, number: int, until_s: float) -> None:
         world, troubles = self._world, self._troubles
@@ -362,7 +362,7 @@ class Nemesis:
     async def _lose_tail(self, rng: random.Random, lasts_s: float) -> bool:
         """A disk lies for a while, until a power cut shows it."""
         machine = self._loser()
-        self._world.make_disk_lie(machine.name)
+        self._world.make_disk_ignore_syncs(machine.name)
         await asyncio.sleep(min(lasts_s, LIE_S_MAX))
         if machine.process is None:
             self._world.lose_unsynced_commits(machine.name)
@@ -380,7 +380,9 @@ class Nemesis:
             for key in rng.sample(keys, min(len(keys), rng.randint(1, 5))):
                 self._world.corrupt(machine.name, table, key, rng)
                 rotted += 1
-        of_trees = machine.disk.scan(Table.META, TREES_PREFIX, after_prefix(TREES_PREFIX), 10**6)
+        of_trees = machine.disk.scan(
+            Table.META, TREES_PREFIX, prefix_range_end(TREES_PREFIX), 10**6
+        )
         if of_trees and rng.random() < 0.5:
             self._world.corrupt(machine.name, Table.META, rng.choice(of_trees)[0], rng)
         return rotted > 0
@@ -403,7 +405,7 @@ class Nemesis:
         return rng.choice(running) if running else None
 
     def _note(self, text: str) -> None:
-        self._world.trace.note(text)
+        self._world.trace.note_readable_event(text)
 
 
 def _draw_crash(rng: random.Random) -> str:

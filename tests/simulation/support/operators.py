@@ -78,7 +78,7 @@ class Operators:
         saw = _shown(self._world, node, bucket, name)
         number = self.history.invoke(_key(bucket, name), value, saw, stamp_ms=0)
         what = f"{node} is told that {bucket_type} has {changes}"
-        self._world.trace.note(what)
+        self._world.trace.note_readable_event(what)
         try:
             await self._world.call(node, lambda n: n.bucket_properties.change(bucket, changes))
             outcome = Outcome.ACKNOWLEDGED
@@ -86,7 +86,7 @@ class Operators:
             outcome = Outcome.FAILED if error.definite else Outcome.UNKNOWN
         except ProcessDied:
             outcome = Outcome.UNKNOWN
-        self._world.trace.note(f"{what}: {outcome.value}")
+        self._world.trace.note_readable_event(f"{what}: {outcome.value}")
         self.history.ended(number, outcome, ALONE)
 
     def broken_rules(self) -> list[Violation]:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from chaos.simulation.links import LatencyProfile
-from chaos.simulation.world import Options
+from chaos.simulation.world import WorldOptions
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -93,7 +93,7 @@ class Plan:
         keys: what those of the shared keys do, if they are among them.
     """
 
-    options: Options
+    options: WorldOptions
     n: int
     mix: Mix
     changes: Changes
@@ -191,11 +191,13 @@ def _with_daily_troubles(rng: random.Random, plan: Plan) -> Plan:
     )
     options = replace(
         plan.options,
-        commit_s=Options().commit_s,
-        frame_bytes_max=Options().frame_bytes_max,
+        commit_s=WorldOptions().commit_s,
+        frame_bytes_max=WorldOptions().frame_bytes_max,
         weather=replace(plan.options.weather, spike_share=0.0),
         cluster=replace(plan.options.cluster, stragglers_s_max=2.0),
-        settings=replace(Options().settings, anti_entropy_interval_s=2.0, handoff_interval_s=2.0),
+        settings=replace(
+            WorldOptions().settings, anti_entropy_interval_s=2.0, handoff_interval_s=2.0
+        ),
     )
     styles = [style for style in plan.commands.styles if style != "contest"]
     commands = Commands(styles=styles, ttls_s=plan.commands.ttls_s, paused=0.0)
@@ -232,7 +234,7 @@ def draw_for(seed: int, feature: type) -> Plan:
     return feature.adapt(plan, rng)
 
 
-def _with_machines(rng: random.Random, options: Options) -> Options:
+def _with_machines(rng: random.Random, options: WorldOptions) -> WorldOptions:
     """In some worlds nodes say that they share machines, and in some planning takes time."""
     shared = rng.randint(1, 4) if rng.random() < 0.2 else 0
     return replace(options, shared=shared, planning_s=rng.choice([0.0, 0.0, 0.0, 0.0, 0.3]))
@@ -353,10 +355,10 @@ def _options(
     policies: list[str],
     *,
     w_min: int,
-) -> Options:
+) -> WorldOptions:
     slow_s = rng.choice([0.0005, 0.002, 0.02])
     stragglers_s = rng.choice([1.0, 1.0, 2.0, 5.0])
-    return Options(
+    return WorldOptions(
         nodes=nodes,
         seeds=rng.randint(1, nodes),
         partitions=rng.choice([16, 16, 32]),
@@ -394,7 +396,7 @@ def _options(
     )
 
 
-def with_small_limits(options: Options, scarce: Sequence[str]) -> Options:
+def with_small_limits(options: WorldOptions, scarce: Sequence[str]) -> WorldOptions:
     """The same, but for what is scarce."""
     settings, frame_bytes_max = options.settings, options.frame_bytes_max
     if "siblings" in scarce:

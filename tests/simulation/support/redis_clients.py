@@ -22,7 +22,7 @@ from dynamo.core.ids import Key
 from dynamo.errors import DynamoError
 from dynamo.resp.commands.command import RedisClient
 from dynamo.resp.session import RedisSession
-from dynamo.storage.memory_engine import Disk
+from dynamo.storage.memory_engine import SimulatedDisk
 from tests.simulation.support.calm import ask_patiently, count_primaries
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.copies import primaries
@@ -188,7 +188,7 @@ def _change(key, update, asked, api):
 
 
 def _has_space(disk):
-    return not disk.full and disk.bytes_max == Disk().bytes_max
+    return not disk.full and disk.bytes_max == SimulatedDisk().bytes_max
 
 
 def digits(number):
@@ -408,7 +408,7 @@ class RedisClients:
         failure = next((reply for reply in replies if isinstance(reply, Error)), None)
         kind = "script" if lines[0].startswith("EVAL") else "command"
         world.service.note(kind, node, began_s, failure)
-        world.trace.note(f"{'; '.join(lines)} at {node}: {replies}")
+        world.trace.note_readable_event(f"{'; '.join(lines)} at {node}: {replies}")
         return replies
 
     async def _ask(self, key):
@@ -559,7 +559,7 @@ class RedisClients:
                 home = None
             except (ProcessDied, TimeoutError):
                 return  # it may still give the key a TTL, after the last update has taken that away
-            world.trace.note(f"{change} shows {sorted(change.shown)}")
+            world.trace.note_readable_event(f"{change} shows {sorted(change.shown)}")
             await asyncio.sleep(rng.uniform(0.1, 0.6) if change.is_acknowledged else 0.05)
 
     # -- in the end --------------------------------------------------------------------------------

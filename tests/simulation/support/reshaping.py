@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import until
 from dynamo.core.ids import Bucket
-from dynamo.core.rebalancing.changes import Changes
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import BUCKET
@@ -41,7 +41,7 @@ def _copied(node):
 
 
 STAGES = {
-    "accepted": lambda node, epoch: node.rebalancing.voter.is_undecided,
+    "accepted": lambda node, epoch: node.rebalancing.voter.has_pending_proposal,
     "joint": lambda node, epoch: node.ring.epoch > epoch and node.ring.placement.targets,
     "half copied": lambda node, epoch: 0 < (_copied(node) or 0) < 1,
     "compared": lambda node, epoch: _copied(node) == 1,
@@ -106,14 +106,14 @@ class Reshaper:
         world = self._world
         async with asyncio.timeout(120):
             while self._reshapes.kinds:
-                await world.supervise()
+                await world.restart_exited_nodes()
                 if self._is_unburied():
                     await self._ask(
                         "remove", lambda n: n.removal.remove(self._loser, even_if_up=True)
                     )
                 status = await self._ask("status", lambda node: node.plans.status())
                 if status and status.waiting:
-                    await self._change(Changes(join=status.waiting))
+                    await self._change(MembershipChanges(join=status.waiting))
                 elif status and not world.disagreements() and not self._is_unburied():
                     return
                 await asyncio.sleep(1)
@@ -139,18 +139,18 @@ class Reshaper:
         if join == "auto" or not names:
             return bool(names)
         await asyncio.sleep(1)
-        return await self._change(Changes(join=names))
+        return await self._change(MembershipChanges(join=names))
 
     async def _leave(self):
-        return await self._change(Changes(leave=self._some(2)))
+        return await self._change(MembershipChanges(leave=self._some(2)))
 
     async def _weight(self):
         weights = {name: self._rng.randint(1, 5) for name in self._some(3)}
-        return await self._change(Changes(weight=weights))
+        return await self._change(MembershipChanges(weight=weights))
 
     async def _zone(self):
         zones = {name: self._rng.choice("abc") for name in self._some(9)}
-        return await self._change(Changes(zone=zones))
+        return await self._change(MembershipChanges(zone=zones))
 
     async def _abort(self):
         await self._rng.choice([self._join, self._leave, self._weight])()
@@ -174,11 +174,11 @@ class Reshaper:
 
     async def _replace(self):
         return await self._die("ask") and await self._change(
-            Changes(replace={self._loser: self._successor})
+            MembershipChanges(replace={self._loser: self._successor})
         )
 
     async def _dead(self):
-        return await self._die("auto") and await self._change(Changes(dead=[self._loser]))
+        return await self._die("auto") and await self._change(MembershipChanges(dead=[self._loser]))
 
     async def _die(self, join):
         """Returns whether the cluster has yet to be told. A new machine keeps enough for N."""
@@ -213,11 +213,11 @@ class Reshaper:
         if not serving:
             return None
         name = self._rng.choice(serving)
-        world.trace.note(f"{name} is asked for {what}")
+        world.trace.note_readable_event(f"{name} is asked for {what}")
         try:
             return await world.call(name, request)
         except (DynamoError, ProcessDied) as error:
-            world.trace.note(f"{name} answers {error!r}")
+            world.trace.note_readable_event(f"{name} answers {error!r}")
             return None
 
 

@@ -4,7 +4,7 @@ from collections import Counter
 from typing import NamedTuple
 
 from chaos.simulation.world import EPOCH_MS
-from dynamo.core.cluster.backups import Backup
+from dynamo.core.cluster.backups import BackupInterval
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.dumps.contents import (
     DumpCursor,
@@ -14,8 +14,8 @@ from dynamo.core.dumps.contents import (
     RestorePreparation,
 )
 from dynamo.errors import RequestError
-from dynamo.storage.disk.lineage import LineageMemory, detached_lineage
-from dynamo.storage.memory_engine import Disk
+from dynamo.storage.disk.lineage import MemoryLineageStore, detached_lineage
+from dynamo.storage.memory_engine import SimulatedDisk
 
 EVERYTHING = KeySelection()
 
@@ -23,9 +23,9 @@ EVERYTHING = KeySelection()
 class Copy(NamedTuple):
     """The directory that a backup makes."""
 
-    disk: Disk
-    lineage: LineageMemory
-    backup: Backup
+    disk: SimulatedDisk
+    lineage: MemoryLineageStore
+    backup: BackupInterval
 
 
 def backed_up(world, names):
@@ -34,8 +34,8 @@ def backed_up(world, names):
     copies = {}
     for name in names:
         machine, drawn = world.machines[name], world.rng(f"{name}/{now_ms}").randbytes(ID_BYTES)
-        lineage = LineageMemory(detached_lineage(machine.lineage.read(), drawn))
-        backup = Backup(changed_at_ms=now_ms, made_at_ms=now_ms)
+        lineage = MemoryLineageStore(detached_lineage(machine.lineage.read(), drawn))
+        backup = BackupInterval(changed_at_ms=now_ms, made_at_ms=now_ms)
         copies[name] = Copy(machine.disk.copy(), lineage, backup)
     return copies
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Coroutine
 from typing import Any, TypeVar
 
 from chaos.simulation.loop import VirtualLoop, simulate
-from chaos.simulation.world import Options, World
+from chaos.simulation.world import World, WorldOptions
 from tests.simulation.support.service import JudgedWorld
 
 T = TypeVar("T")
@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 def in_world(
     seed: int,
-    options: Options,
+    options: WorldOptions,
     scenario: Callable[[World], Coroutine[Any, Any, T]],
     *,
     limit_s: float = 3600.0,

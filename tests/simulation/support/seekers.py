@@ -24,7 +24,7 @@ from dynamo.core.expiry.expiry_times import values_with_expiry
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.queries.query import prefix_query, term_query
-from dynamo.core.queries.rows import name_in, term_in
+from dynamo.core.queries.rows import key_name_in, term_in
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from tests.simulation.support.asking import key_of
@@ -88,7 +88,7 @@ class Seekers:
             try:
                 await step(rng)
             except FAILURES as error:
-                self._world.trace.note(f"seeker {number}: {error!r:.200}")
+                self._world.trace.note_readable_event(f"seeker {number}: {error!r:.200}")
                 self.counts["seekers failed"] += 1
 
     async def _ask(self, rng, request, call=World.ask):
@@ -127,11 +127,11 @@ class Seekers:
 
         self._changes[name].append(change)
         what = f"{change.value} of {name:.20} over {sorted(change.saw)}: {_short(change.entries)}"
-        self._world.trace.note(what)
+        self._world.trace.note_readable_event(what)
         done = await self._ask(rng, write)
         if not deletes or done.was_there:
             change.acknowledged_s = now_s()
-            self._world.trace.note(f"{change.value} is acknowledged")
+            self._world.trace.note_readable_event(f"{change.value} is acknowledged")
 
     async def _query(self, rng, field, first, last):
         """Terms and keys, asked for in pages."""
@@ -155,7 +155,7 @@ class Seekers:
                 break
             rest = query.resume_after(query.continuation(some[-1]))
         kind = int if field.endswith("_int") else bytes.decode
-        return [(kind(term_in(query.field, r)), name_in(query.field, r).decode()) for r in rows]
+        return [(kind(term_in(query.field, r)), key_name_in(query.field, r).decode()) for r in rows]
 
     async def _seek(self, rng):
         field = rng.choice([*TERMS, ""])
@@ -164,7 +164,7 @@ class Seekers:
         found = await self._query(rng, field, first, last)
         self.counts["queries"] += 1
         what = f"a query of {field or 'keys'} from {began_s:.3f} s found {_short(found)}"
-        self._world.trace.note(what)
+        self._world.trace.note_readable_event(what)
         if found != sorted(set(found)) or not all(first <= term <= last for term, _ in found):
             self._violated("disorder", "*", what)
         for name in self._keys if self._quorums_meet else ():

@@ -17,7 +17,7 @@ from dynamo.node.repair import tree_checkpointer
 from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
 from dynamo.storage import trees as trees_module
 from dynamo.storage.memory_engine import MemoryEngine
-from dynamo.storage.records import PARTITION_BYTES, after_prefix, partition_prefix, unseal
+from dynamo.storage.records import PARTITION_BYTES, partition_prefix, prefix_range_end, unseal
 from dynamo.storage.tables import Table
 from dynamo.storage.trees import MerkleTrees
 from tests.planted.replacing import replaced
@@ -54,7 +54,7 @@ def wrong_partitions(engine, trees, partitions):
     for partition in range(partitions) if trees.complete else ():
         prefix = partition_prefix(partition)
         with suppress(Corrupted):  # a lost object is in the trees until it is noticed
-            rows = engine.scan(Table.OBJECTS, prefix, after_prefix(prefix), 10**9)
+            rows = engine.scan(Table.OBJECTS, prefix, prefix_range_end(prefix), 10**9)
             objects = (unseal(place, PARTITION_BYTES, record) for place, record in rows)
             digests = {key: digest_of(key, clock_of(state)) for key, state in objects}
             indexed = {key: digest for _, key, digest in trees.index.page(partition, b"", 10**9)[0]}

@@ -127,7 +127,7 @@ async def run_plan(world: World, seed: int, plan: Plan) -> Result:
     def held_in_the_end(name: str) -> Siblings:
         return _held_by_replicas(world, name, _n_of(world, plan, key_of(name)))
 
-    world.trace.note(f"{plan.troubles}, {plan.reshapes}, {plan.keys}")
+    world.trace.note_readable_event(f"{plan.troubles}, {plan.reshapes}, {plan.keys}")
     await world.start_all()
     history = History(
         world.loop.time, copies_may_go=plan.has_losses, losses_are_noticed=plan.losses_are_noticed
@@ -194,7 +194,7 @@ async def run_plan(world: World, seed: int, plan: Plan) -> Result:
         accidents.counts[f"accident {BOTH_SIDES}"] += 1
     violations = violations or world.stalls.broken_rules()
     for violation in violations:
-        world.trace.note(str(violation))
+        world.trace.note_readable_event(str(violation))
     return Result(
         violations=violations,
         digest=world.trace.digest(),

@@ -146,17 +146,19 @@ class Visitors:
         try:
             result, token = await asyncio.wait_for(world.ask(node, request), TIMEOUT_S + 1)
         except (DynamoError, ProcessDied, TimeoutError) as error:
-            world.trace.note(f"{what}: {error!r}")
+            world.trace.note_readable_event(f"{what}: {error!r}")
             self.counts["visits failed"] += 1
             return token
         self.counts[f"visits {change.step}"] += 1
         change.ended_s = world.loop.time()
         change.is_safe = not self._copies_may_go or asked.w >= 2
         if change.step == "get":
-            world.trace.note(f"{what}: {sorted(_bodies(result.state))}")
+            world.trace.note_readable_event(f"{what}: {sorted(_bodies(result.state))}")
             self._read(key, mine, result)
         elif change.step != "touch":
-            world.trace.note(f"{what} over {change.saw and sorted(change.saw)}, ttl {asked.ttl_s}")
+            world.trace.note_readable_event(
+                f"{what} over {change.saw and sorted(change.saw)}, ttl {asked.ttl_s}"
+            )
             if change.is_safe:  # a token promises nothing for a write whose only disk is lost
                 mine.gone |= change.saw or set()
                 if change.step == "put" and not _keeps_siblings(key):

@@ -41,7 +41,7 @@ class Node:
 
     def come(self, count):
         for _ in range(count):
-            if self.admission.is_closed:
+            if self.admission.is_at_adaptive_limit:
                 self.refused_s.append(self.now_s)
             else:
                 self.admission.count_started()
@@ -175,10 +175,10 @@ def test_a_process_that_stood_still_has_learned_nothing():
 def test_nobody_is_refused_at_the_start():
     admission = AdmissionControl(in_flight_max=1000, queue_s_max=0.5)
     for _ in range(1000):
-        assert not admission.is_closed
+        assert not admission.is_at_adaptive_limit
         admission.count_started()
-    assert admission.is_closed
-    assert admission.is_full
+    assert admission.is_at_adaptive_limit
+    assert admission.is_at_fixed_limit
 
 
 @given(st.lists(st.tuples(st.integers(0, 500), st.floats(0.001, 10)), max_size=60))

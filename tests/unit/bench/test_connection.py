@@ -173,7 +173,7 @@ async def test_a_lost_connection_fails_the_request_under_way_only() -> None:
 
 async def test_a_connection_that_is_given_up_reports_the_reason() -> None:
     made = rig(READ_0)
-    made.connection.give_up("timeout")
+    made.connection.abort_request("timeout")
     assert made.wire.aborted
     made.connection.connection_lost(None)
     assert made.answers()["read"][1] == {"timeout": 1}

@@ -339,7 +339,7 @@ def test_a_result_that_cannot_be_written_prevents_the_run(tmp_path: Path, where:
 def test_more_connections_than_files_may_be_open_are_refused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(command, "raise_limit", lambda wanted: 100)
+    monkeypatch.setattr(command, "raise_open_file_limit", lambda wanted: 100)
     url = f"http://127.0.0.1:{unused_port()}"
     result = CliRunner().invoke(bench, ["--node", url, *SHORT, "--connections", "200"])
     assert result.exit_code == 1

@@ -9,7 +9,7 @@ from rich.console import Console
 
 from dynamo.bench.plan import BenchPlan, NodeAddress
 from dynamo.bench.report import to_json, to_table
-from dynamo.bench.summary import BenchSummary, CpuUse, SecondCounts, summarize
+from dynamo.bench.summary import AnswersInSecond, BenchSummary, CpuUse, summarize
 from dynamo.bench.tally import BenchResults
 
 NO_CPU = CpuUse(node_pids=(), nodes_s=None, unknown="not asked", load_s=0.0)
@@ -56,10 +56,10 @@ def test_every_second_has_its_line_even_if_nothing_happened_in_it() -> None:
     tally.record_answer(False, 200, 100.0, 100.9)
     tally.record_no_answer(True, "timeout", 100.0, 103.0)
     assert sum_up(tally, duration_s=2.0).seconds == (
-        SecondCounts(second=0, ok=1, failed=0),
-        SecondCounts(second=1, ok=0, failed=0),
-        SecondCounts(second=2, ok=0, failed=0),
-        SecondCounts(second=3, ok=0, failed=1),
+        AnswersInSecond(second=0, ok=1, failed=0),
+        AnswersInSecond(second=1, ok=0, failed=0),
+        AnswersInSecond(second=2, ok=0, failed=0),
+        AnswersInSecond(second=3, ok=0, failed=1),
     )
 
 
@@ -120,7 +120,7 @@ def test_folding_loses_no_latency(latencies_us: list[int], every: int) -> None:
             tally.record_answer(False, 200, 0.0, latency_us / 1e6)
         if number % every == 0:
             for _, answers in folded.operations():
-                answers.fold_samples()
+                answers.merge_into_histogram()
     counts = [
         [answers.latency_counts() for _, answers in tally.operations()] for tally in (folded, plain)
     ]
@@ -133,7 +133,7 @@ def test_a_long_run_folds_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     tally = BenchResults(start_s=0.0)
     for _ in range(5):
         tally.record_answer(False, 200, 0.0, 0.001)
-        tally.fold_samples()
+        tally.merge_into_histogram()
     reads = dict(tally.operations())
     assert [len(answers.latencies_us) for answers in reads.values()] == [1, 0]
     assert sum_up(tally).ok == 5

@@ -12,7 +12,7 @@ from itertools import product
 import msgpack
 
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Presence
-from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import (
     CONTEXT_ACTORS_MAX,
     encode_context,
@@ -238,7 +238,7 @@ def _listed_bodies(schema, size_bytes):
 
 def _set_with(member):
     root = ContentNode((), {member.encode(): ContentNode((Presence(b"a" * 8, 1),))})
-    return encode_value(to_value(Version({}, [Content(Kind.SET, root)]), 1))
+    return encode_value(encode_version(DatatypeVersion({}, [Content(Kind.SET, root)]), 1))
 
 
 def _page(values):

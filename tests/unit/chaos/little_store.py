@@ -15,7 +15,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from chaos.checkers.recordings.recording import HeldValue, ReplicaState
-from chaos.checkers.recordings.values import text_of
+from chaos.checkers.recordings.values import verified_value_name
 
 Answer = Callable[[web.Request], Awaitable[web.StreamResponse | None]]
 
@@ -62,7 +62,7 @@ class LittleStore:
         return [value for value in self._siblings(path) if value is not None]
 
     def values(self, path: str) -> list[str]:
-        return list(map(text_of, self.bodies(path)))
+        return list(map(verified_value_name, self.bodies(path)))
 
     def state(self, bucket_type: str, bucket: str, key: str) -> ReplicaState:
         """An object as a dump of the only replica has it."""
@@ -73,7 +73,9 @@ class LittleStore:
             key=key,
             primary=True,
             digest="d" if siblings else None,
-            values=tuple(HeldValue(text=text_of(v or b""), deleted=v is None) for v in siblings),
+            values=tuple(
+                HeldValue(text=verified_value_name(v or b""), deleted=v is None) for v in siblings
+            ),
         )
 
     def _siblings(self, path: str) -> list[bytes | None]:

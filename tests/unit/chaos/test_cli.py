@@ -15,12 +15,12 @@ from click.testing import CliRunner, Result
 from rich.console import Console
 
 from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import Run, save_run, save_trial
+from chaos.checkers.recordings.recording import RunMetadata, save_run, save_trial
 from chaos.cli import main
 from chaos.errors import ServerMissing
 from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS
 from chaos.experiments.runner import batch
-from chaos.experiments.runner.batch import Batch
+from chaos.experiments.runner.batch import ExperimentBatch
 from chaos.experiments.runner.real_run import RunRequest
 from chaos.faults.links import Link
 from tests.unit.chaos.checkers.histories import Told
@@ -44,11 +44,11 @@ def test_without_its_packages_the_lab_says_which_are_missing(command: str) -> No
 
 
 @pytest.fixture
-def asked(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[Batch]:
+def asked(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> list[ExperimentBatch]:
     """What was to be run; nothing is, and all of it passes."""
     batches = []
 
-    async def note(wanted: Batch, console: Console) -> Verdict:
+    async def note(wanted: ExperimentBatch, console: Console) -> Verdict:
         batches.append(wanted)
         return Verdict.PASS
 
@@ -71,13 +71,13 @@ def refused(*arguments: str) -> str:
     return last.removeprefix("Error: ")
 
 
-def orders(batches: list[Batch]) -> list[RunRequest]:
+def orders(batches: list[ExperimentBatch]) -> list[RunRequest]:
     return [order for wanted in batches for order in wanted.runs]
 
 
 def kept(directory: Path, command: str, trials: tuple[str, ...] = ()) -> str:
     """A run that was recorded with this command."""
-    run = Run(
+    run = RunMetadata(
         experiment="baseline",
         seed=1,
         command=command,
@@ -92,31 +92,31 @@ def kept(directory: Path, command: str, trials: tuple[str, ...] = ()) -> str:
 # What is asked for
 
 
-def test_an_experiment_is_run_by_its_name_or_its_number(asked: list[Batch]) -> None:
+def test_an_experiment_is_run_by_its_name_or_its_number(asked: list[ExperimentBatch]) -> None:
     for name in ("half-split", "E1", "e1"):
         assert typed("run", name).exit_code == 0
     assert {order.experiment.name for order in orders(asked)} == {"half-split"}
 
 
-def test_what_is_as_usual_needs_not_be_typed_again(asked: list[Batch]) -> None:
+def test_what_is_as_usual_needs_not_be_typed_again(asked: list[ExperimentBatch]) -> None:
     typed("run", "half-split", "--seed", "3")
     assert [order.command for order in orders(asked)] == ["dynamo chaos run half-split --seed 3"]
 
 
-def test_links_are_cut_in_all_ways_unless_some_are_chosen(asked: list[Batch]) -> None:
+def test_links_are_cut_in_all_ways_unless_some_are_chosen(asked: list[ExperimentBatch]) -> None:
     typed("run", "half-split")
     typed("run", "half-split", "--cut", "stall", "--cut", "drop")
     assert [order.cuts for order in orders(asked)] == [ALL_CUTS, ("stall", "drop")]
 
 
-def test_a_way_to_cut_that_is_asked_for_twice_is_tried_once(asked: list[Batch]) -> None:
+def test_a_way_to_cut_that_is_asked_for_twice_is_tried_once(asked: list[ExperimentBatch]) -> None:
     typed("run", "half-split", "--seed", "3", "--cut", "stall", "--cut", "stall")
     [order] = orders(asked)
     assert order.cuts == ("stall",)
     assert order.command == "dynamo chaos run half-split --seed 3 --cut stall"
 
 
-def test_a_set_is_a_run_of_each_in_a_directory_of_its_own(asked: list[Batch]) -> None:
+def test_a_set_is_a_run_of_each_in_a_directory_of_its_own(asked: list[ExperimentBatch]) -> None:
     typed("run", "quick", "--seed", "5", "--out", "runs")
     [wanted] = asked
     assert wanted.directory.parent == Path("runs")
@@ -127,20 +127,20 @@ def test_a_set_is_a_run_of_each_in_a_directory_of_its_own(asked: list[Batch]) ->
     assert {(order.seed, order.cuts) for order in found} == {(5, ("drop",))}
 
 
-def test_a_single_run_is_kept_where_the_command_says(asked: list[Batch]) -> None:
+def test_a_single_run_is_kept_where_the_command_says(asked: list[ExperimentBatch]) -> None:
     typed("run", "baseline", "--out", "runs")
     [order] = orders(asked)
     assert order.directory == asked[0].directory
 
 
-def test_a_seed_that_nobody_gave_is_drawn_and_said(asked: list[Batch]) -> None:
+def test_a_seed_that_nobody_gave_is_drawn_and_said(asked: list[ExperimentBatch]) -> None:
     for _ in range(20):
         typed("run", "baseline")
     assert len({order.seed for order in orders(asked)}) > 1
     assert all(f"--seed {order.seed}" in order.command for order in orders(asked))
 
 
-def test_the_lab_may_be_broken_on_purpose(asked: list[Batch]) -> None:
+def test_the_lab_may_be_broken_on_purpose(asked: list[ExperimentBatch]) -> None:
     typed(
         "run", "E1", "--bypass", "n1>n2", "--bypass", "n2>n1", "--node-command", "python 'a b.py'"
     )
@@ -156,7 +156,7 @@ def test_the_lab_may_be_broken_on_purpose(asked: list[Batch]) -> None:
 def test_the_exit_status_is_the_verdict(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, verdict: Verdict, status: int
 ) -> None:
-    async def end(wanted: Batch, console: Console) -> Verdict:
+    async def end(wanted: ExperimentBatch, console: Console) -> Verdict:
         return verdict
 
     monkeypatch.setattr(batch, "run_batch", end)
@@ -188,7 +188,7 @@ COMMANDS += [
 
 @pytest.mark.parametrize("arguments", COMMANDS, ids=shlex.join)
 def test_the_command_of_a_run_repeats_it(
-    asked: list[Batch], tmp_path: Path, arguments: tuple[str, ...]
+    asked: list[ExperimentBatch], tmp_path: Path, arguments: tuple[str, ...]
 ) -> None:
     assert typed(*arguments).exit_code == 0
     first = orders(asked)
@@ -227,7 +227,7 @@ def repeated(order: RunRequest) -> tuple[object, ...]:
 
 
 def test_an_experiment_that_there_is_not_is_refused_with_those_there_are(
-    asked: list[Batch],
+    asked: list[ExperimentBatch],
 ) -> None:
     said = refused("run", "split-brain")
     assert said.startswith("there is no experiment 'split-brain'; there are: quick baseline ")
@@ -235,12 +235,12 @@ def test_an_experiment_that_there_is_not_is_refused_with_those_there_are(
 
 
 @pytest.mark.parametrize("link", ["n1", "n1>", ">n2", ">", ""])
-def test_a_link_is_written_with_both_ends(asked: list[Batch], link: str) -> None:
+def test_a_link_is_written_with_both_ends(asked: list[ExperimentBatch], link: str) -> None:
     assert refused("run", "E0", "--bypass", link) == f"{link!r} is no link; write it as n1>n2"
     assert asked == []
 
 
-def test_a_program_whose_quotes_do_not_end_is_refused(asked: list[Batch]) -> None:
+def test_a_program_whose_quotes_do_not_end_is_refused(asked: list[ExperimentBatch]) -> None:
     said = refused("run", "E0", "--node-command", "python 'a b.py")
     assert said == '"python \'a b.py" is no command: No closing quotation'
     assert asked == []
@@ -249,7 +249,9 @@ def test_a_program_whose_quotes_do_not_end_is_refused(asked: list[Batch]) -> Non
 @pytest.mark.parametrize(
     "wrong", [("--cut", "snip"), ("--seed", "-1"), ("--seed", "x"), ("--sneeze", "3")]
 )
-def test_options_that_there_are_not_are_refused(asked: list[Batch], wrong: tuple[str, str]) -> None:
+def test_options_that_there_are_not_are_refused(
+    asked: list[ExperimentBatch], wrong: tuple[str, str]
+) -> None:
     assert wrong[0] in refused("run", "E0", *wrong)
     assert asked == []
 
@@ -294,7 +296,7 @@ def test_a_run_has_its_directory_for_itself(
 def test_where_the_lab_cannot_work_it_says_so_in_one_sentence(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    async def fail(wanted: Batch, console: Console) -> Verdict:
+    async def fail(wanted: ExperimentBatch, console: Console) -> Verdict:
         raise ServerMissing("there is no Toxiproxy; get one")
 
     monkeypatch.setattr(batch, "run_batch", fail)
@@ -312,7 +314,7 @@ def test_where_the_lab_cannot_work_it_says_so_in_one_sentence(
 def test_what_ends_without_a_verdict_has_not_the_status_of_one(
     monkeypatch: pytest.MonkeyPatch, error: BaseException, said: str
 ) -> None:
-    async def fail(wanted: Batch, console: Console) -> Verdict:
+    async def fail(wanted: ExperimentBatch, console: Console) -> Verdict:
         raise error
 
     monkeypatch.setattr(batch, "run_batch", fail)
@@ -322,7 +324,7 @@ def test_what_ends_without_a_verdict_has_not_the_status_of_one(
 def test_a_run_that_is_told_to_end_puts_all_away(monkeypatch: pytest.MonkeyPatch) -> None:
     done = []
 
-    async def last(wanted: Batch, console: Console) -> Verdict:
+    async def last(wanted: ExperimentBatch, console: Console) -> Verdict:
         os.kill(os.getpid(), signal.SIGTERM)
         try:
             await asyncio.sleep(60)
@@ -360,7 +362,7 @@ def test_a_run_of_which_an_experiment_can_conclude_nothing_is_refused(tmp_path: 
 
 @pytest.mark.parametrize("command", ["", "make coffee", "python -m chaos run 'half"])
 def test_a_run_that_does_not_say_what_repeats_it_is_not_repeated(
-    asked: list[Batch], tmp_path: Path, command: str
+    asked: list[ExperimentBatch], tmp_path: Path, command: str
 ) -> None:
     said = refused("replay", kept(tmp_path, command))
     assert said == f"{tmp_path} does not say what was run: {command!r}"
@@ -368,7 +370,7 @@ def test_a_run_that_does_not_say_what_repeats_it_is_not_repeated(
 
 
 def test_what_was_run_with_an_experiment_that_is_gone_is_not_repeated(
-    asked: list[Batch], tmp_path: Path
+    asked: list[ExperimentBatch], tmp_path: Path
 ) -> None:
     said = refused("replay", kept(tmp_path, "python -m chaos run gone --seed 1"))
     assert said.startswith("there is no experiment 'gone'")

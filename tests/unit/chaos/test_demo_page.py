@@ -82,7 +82,7 @@ def test_a_history_stays_small_and_that_makes_no_read_stale():
 def test_a_request_from_before_a_restart_is_plotted_but_not_in_the_totals():
     score = Scoreboard()
     score.add("n1", 100.1, REFUSED)
-    score.restart(100.5)
+    score.reset_totals(100.5)
     for node, sent_s in ("n1", 100.4), ("n2", 100.6), ("n3", 100.7):
         score.add(node, sent_s, REFUSED)
     assert score.total(["n1", "n2"]) == dict.fromkeys(

@@ -14,7 +14,7 @@ from chaos.clusters.real import disks
 from chaos.experiments.trial import nemesis
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import KillTrigger
-from chaos.workloads.clients.lab_client import Target
+from chaos.workloads.clients.lab_client import LabRequestTarget
 from tests.unit.chaos.stand_ins import MODE, Cluster
 
 WRITES = """
@@ -72,7 +72,7 @@ async def test_a_kill_waits_for_an_acknowledged_write(cluster):
     stage = cluster.stage()
 
     def answer(action, outcome):
-        target = Target(MODE, "w", "b", "k", "n1")
+        target = LabRequestTarget(MODE, "w", "b", "k", "n1")
         stage.history.end(stage.history.invoke(stage.clients["c1"], action, target), outcome)
 
     answer(Action.PUT, Outcome.OK)

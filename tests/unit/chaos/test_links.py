@@ -25,16 +25,16 @@ from chaos.faults.links import (
     cut,
     latency,
     limit_data,
+    link_state_after,
     majorities_ring,
     one_way,
+    plan_proxy_changes,
     preferred_cut,
     reset_peer,
     slicer,
     split,
     stall_without_delay,
     state,
-    state_after,
-    steps_towards,
     timeout,
     unanswered_pairs,
     uniform_toxics_effect,
@@ -227,33 +227,36 @@ def with_toxics(**toxics: Toxic) -> LinkState:
 
 def test_nothing_is_done_where_nothing_changes() -> None:
     same = with_toxics(wan=SLOW)
-    assert steps_towards(same, same) == ()
+    assert plan_proxy_changes(same, same) == ()
 
 
 def test_a_link_is_closed_first_and_opened_last() -> None:
     refused = LinkState(enabled=False)
-    assert steps_towards(with_toxics(wan=SLOW), refused) == (EnableProxy(False), RemoveToxic("wan"))
-    assert steps_towards(refused, with_toxics(wan=SLOW)) == (
+    assert plan_proxy_changes(with_toxics(wan=SLOW), refused) == (
+        EnableProxy(False),
+        RemoveToxic("wan"),
+    )
+    assert plan_proxy_changes(refused, with_toxics(wan=SLOW)) == (
         AddToxic("wan", SLOW),
         EnableProxy(True),
     )
 
 
 def test_a_toxic_with_other_attributes_is_changed_in_place() -> None:
-    assert steps_towards(with_toxics(wan=SLOW), with_toxics(wan=latency(UP, 9))) == (
+    assert plan_proxy_changes(with_toxics(wan=SLOW), with_toxics(wan=latency(UP, 9))) == (
         ChangeToxic("wan", latency(UP, 9)),
     )
 
 
 def test_a_toxic_of_another_kind_takes_its_place() -> None:
-    assert steps_towards(with_toxics(wan=SLOW), with_toxics(wan=latency(DOWN, 5))) == (
+    assert plan_proxy_changes(with_toxics(wan=SLOW), with_toxics(wan=latency(DOWN, 5))) == (
         RemoveToxic("wan"),
         AddToxic("wan", latency(DOWN, 5)),
     )
 
 
 def test_a_stall_is_the_last_of_its_chain() -> None:
-    assert steps_towards(LinkState(), with_toxics(stall=STALL, wan=SLOW)) == (
+    assert plan_proxy_changes(LinkState(), with_toxics(stall=STALL, wan=SLOW)) == (
         AddToxic("wan", SLOW),
         AddToxic("stall", STALL),
     )
@@ -262,15 +265,15 @@ def test_a_stall_is_the_last_of_its_chain() -> None:
 def test_while_a_stall_lasts_nothing_else_on_its_stream_is_touched() -> None:
     stalled = with_toxics(wan=SLOW, stall=STALL)
     wanted = with_toxics(stall=STALL, other=latency(UP, 9), back=latency(DOWN, 9))
-    assert steps_towards(stalled, wanted) == (AddToxic("back", latency(DOWN, 9)),)
+    assert plan_proxy_changes(stalled, wanted) == (AddToxic("back", latency(DOWN, 9)),)
 
 
 def test_a_stall_is_opened_before_it_is_removed() -> None:
     stalled = with_toxics(wan=SLOW, stall=STALL)
-    first = steps_towards(stalled, LinkState())
+    first = plan_proxy_changes(stalled, LinkState())
     assert first == (ChangeToxic("stall", stall_without_delay(STALL)),)
     assert stall_without_delay(STALL).attributes == {"latency": 0, "jitter": 0}
-    assert set(steps_towards(state_after(stalled, first), LinkState())) == {
+    assert set(plan_proxy_changes(link_state_after(stalled, first), LinkState())) == {
         RemoveToxic("wan"),
         RemoveToxic("stall"),
     }
@@ -278,13 +281,13 @@ def test_a_stall_is_opened_before_it_is_removed() -> None:
 
 def test_what_waited_is_dropped_where_a_drop_outlasts_the_stall() -> None:
     stalled = with_toxics(stall=STALL)
-    first = steps_towards(stalled, with_toxics(drop=DROP))
+    first = plan_proxy_changes(stalled, with_toxics(drop=DROP))
     assert first == (AddToxic("drop", DROP), ChangeToxic("stall", stall_without_delay(STALL)))
 
 
 def test_replies_are_opened_before_requests_and_requests_are_cut_before_replies() -> None:
     both = state(Link("n1", "n2"), [cut(between("n1", "n2"), CutKind.STALL, LINKS)])
-    cutting, healing = steps_towards(LinkState(), both), steps_towards(both, LinkState())
+    cutting, healing = plan_proxy_changes(LinkState(), both), plan_proxy_changes(both, LinkState())
     assert [step.toxic.stream for step in cutting if isinstance(step, AddToxic)] == [UP, DOWN]
     assert [step.toxic.stream for step in healing if isinstance(step, ChangeToxic)] == [DOWN, UP]
 
@@ -333,10 +336,10 @@ def test_every_change_gets_there_and_asks_nothing_that_the_server_cannot_take(
     for effects in [*history, []]:
         wanted = state(link, effects)
         for _ in range(4):
-            for step in steps_towards(actual, wanted):
+            for step in plan_proxy_changes(actual, wanted):
                 chain = chain_after(chain, step, actual)
-                actual = state_after(actual, [step])
-        assert steps_towards(actual, wanted) == ()
+                actual = link_state_after(actual, [step])
+        assert plan_proxy_changes(actual, wanted) == ()
         assert actual.enabled == wanted.enabled
         for stream in Stream:
             lasting = {n: t for n, t in wanted.toxics.items() if t.stream is stream}

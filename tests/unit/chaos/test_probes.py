@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from chaos.checkers.recordings.recording import Probe
+from chaos.checkers.recordings.recording import SelfTestResult
 from chaos.clusters.proxies import probes
 from chaos.clusters.proxies.probes import (
     ANSWER_S_MAX,
@@ -15,7 +15,7 @@ from chaos.clusters.proxies.probes import (
     PRIMITIVES,
     RETRY_TIMEOUTS_S,
     EchoServer,
-    LinkPrimitive,
+    LinkFaultProbe,
     ProbeAnswer,
     ProbeConnection,
     ProbeResult,
@@ -29,7 +29,7 @@ COME_S_MAX = 5.0
 
 
 @pytest.mark.parametrize("primitive", PRIMITIVES, ids=lambda primitive: primitive.name)
-def test_what_is_expected_of_a_primitive_fits_it(primitive: LinkPrimitive) -> None:
+def test_what_is_expected_of_a_primitive_fits_it(primitive: LinkFaultProbe) -> None:
     assert primitive.matches(primitive.expected)
     assert not primitive.matches(replace(primitive.expected, done=9))
 
@@ -81,8 +81,8 @@ async def test_a_connection_closed_before_its_bytes_were_read_is_reset(
 
 
 async def tried(
-    monkeypatch: pytest.MonkeyPatch, primitive: LinkPrimitive, *found: ProbeResult
-) -> tuple[Probe, list[float]]:
+    monkeypatch: pytest.MonkeyPatch, primitive: LinkFaultProbe, *found: ProbeResult
+) -> tuple[SelfTestResult, list[float]]:
     """What is said of a primitive that looks so in one try after the other, and how long each was
     waited for.
     """

@@ -8,7 +8,13 @@ from typing import cast
 
 import pytest
 
-from chaos.checkers.recordings.recording import Placement, Probe, Trial, load_recording, read_run
+from chaos.checkers.recordings.recording import (
+    Placement,
+    SelfTestResult,
+    Trial,
+    load_recording,
+    read_run,
+)
 from chaos.clusters.local import waiting
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.errors import ClusterError, RecordingError
@@ -112,7 +118,7 @@ class Script(Baseline):
         self._do()
 
 
-WORKS = Probe(name="refuse", passed=True, description="as expected")
+WORKS = SelfTestResult(name="refuse", passed=True, description="as expected")
 
 
 def nothing() -> None:
@@ -191,7 +197,7 @@ def fail() -> None:
 
 async def test_what_a_script_cannot_do_with_tools_that_do_not_work_is_recorded() -> None:
     """Who reaches another past the mesh never takes it for down, and scripts wait for that."""
-    leaks = Probe(name="leak test", passed=False, description="n2 heard 7 requests")
+    leaks = SelfTestResult(name="leak test", passed=False, description="n2 heard 7 requests")
     said = await _performed(Script(fail), Cluster().stage(), (WORKS, leaks))
     assert said == "the cluster does not take it"
 

@@ -6,7 +6,7 @@ from itertools import repeat
 
 import pytest
 
-from chaos.checkers.recordings.recording import Probe
+from chaos.checkers.recordings.recording import SelfTestResult
 from chaos.clusters.local import waiting
 from chaos.errors import ClusterError
 from chaos.experiments.trial import self_checks
@@ -43,7 +43,7 @@ def nothing(eyes: Eyes) -> None:
     """Leave all as it is."""
 
 
-async def looked_at(changes: Iterable[Change], cluster: Cluster | None = None) -> Probe:
+async def looked_at(changes: Iterable[Change], cluster: Cluster | None = None) -> SelfTestResult:
     cluster = cluster or Cluster()
     cluster.observer = Watched(cluster.observer, changes)
     probe = await probe_for_leaks(cluster.lab, 0.0)

@@ -28,22 +28,24 @@ def situation(ways=(), *words, **states):
 def test_each_key_has_its_strict_quorum_on_one_side_of_a_split():
     split = situation(links.split([NODES[:2], NODES[2:]]))
     assert split.split_sides == [NODES[:2], NODES[2:]]
-    assert "30 % at n1,n2 and 70 % at n3,n4,n5" in split.describe_quorums(PRIMARIES)
+    assert "30 % at n1,n2 and 70 % at n3,n4,n5" in split.describe_reachable_quorums(PRIMARIES)
 
 
 def test_a_lone_node_is_not_said_to_have_a_quorum():
-    assert "no quorum works at n1" in situation(isolate("n1", NODES)).describe_quorums(PRIMARIES)
+    assert "no quorum works at n1" in situation(isolate("n1", NODES)).describe_reachable_quorums(
+        PRIMARIES
+    )
 
 
 @pytest.mark.parametrize(("delay_ms", "is_promised"), [(400, True), (3000, False)])
 def test_no_quorum_is_promised_over_links_that_are_too_slow(delay_ms, is_promised):
     slow = situation((), f"delay n1 --ms {delay_ms}")
-    assert ("all keys at n1" in slow.describe_quorums(PRIMARIES)) is is_promised
+    assert ("all keys at n1" in slow.describe_reachable_quorums(PRIMARIES)) is is_promised
 
 
 def test_no_quorum_is_promised_that_needs_a_full_disk():
     full = situation((), "fill-disk n1,n2")
-    assert "strict ones for 70 % at n3,n4,n5" in full.describe_quorums(PRIMARIES)
+    assert "strict ones for 70 % at n3,n4,n5" in full.describe_reachable_quorums(PRIMARIES)
     assert full.expects_up("n3", "n1") is None
     assert len(full.describe_faults()) == 2
 

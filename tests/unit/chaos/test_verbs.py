@@ -159,7 +159,7 @@ def test_any_words_are_refused_or_are_a_fault_that_reads_back(kind, words):
     faults.begin(None, fault, NODES, ["c1"])
     assert (
         faults.link_effect(links.all_links(NODES, ["c1"])).links
-        or not fault.is_of_links
+        or not fault.is_link_fault
         or fault.has_no_effect
     )
     assert Fault.parse(str(fault)) == fault

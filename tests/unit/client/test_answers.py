@@ -3,11 +3,11 @@
 import pytest
 
 from dynamo.client.answers import (
-    Answer,
+    HttpAnswer,
     did_key_exist,
     expect_status,
-    json_object,
     parse_get_result,
+    parse_json_object,
     server_error,
 )
 from dynamo.client.errors import BadAnswer, Refused, Unavailable
@@ -20,12 +20,12 @@ CONTEXT = Context(b"\1\2")
 TYPED = {"content-type": "text/plain"}
 
 
-def answer(status: int, body: bytes = b"", **headers: str) -> Answer:
+def answer(status: int, body: bytes = b"", **headers: str) -> HttpAnswer:
     lines = {name.replace("_", "-"): text for name, text in headers.items()}
-    return Answer(status=status, headers=lines, body=body)
+    return HttpAnswer(status=status, headers=lines, body=body)
 
 
-def value_answer(status: int, body: bytes = b"", content_type: str = "text/plain") -> Answer:
+def value_answer(status: int, body: bytes = b"", content_type: str = "text/plain") -> HttpAnswer:
     return answer(status, body, content_type=content_type, x_riak_vclock="AQI=")
 
 
@@ -87,7 +87,7 @@ def test_a_404_for_another_reason_is_an_error() -> None:
     ],
 )
 @pytest.mark.parametrize("read", [True, False])
-def test_a_malformed_answer_is_definite_only_for_reads(nonsense: Answer, read: bool) -> None:
+def test_a_malformed_answer_is_definite_only_for_reads(nonsense: HttpAnswer, read: bool) -> None:
     with pytest.raises(BadAnswer) as caught:
         parse_get_result(nonsense, read=read, resolve=None)
     assert caught.value.definite is read
@@ -147,10 +147,10 @@ def test_a_silent_server_acknowledged_nothing_we_know_of() -> None:
 
 
 def test_json_must_be_an_object() -> None:
-    assert json_object(answer(200, b'{"a":[1]}')) == {"a": [1]}
+    assert parse_json_object(answer(200, b'{"a":[1]}')) == {"a": [1]}
     for body in (b"", b"<html>", b"[1]", b"\xff"):
         with pytest.raises(BadAnswer):
-            json_object(answer(200, body))
+            parse_json_object(answer(200, body))
 
 
 def test_an_unexpected_status_is_a_bad_answer() -> None:
@@ -167,7 +167,7 @@ def test_a_number_of_acks_that_is_too_long_is_unknown():
 
 def test_json_that_is_nested_too_deeply_is_a_bad_answer():
     with pytest.raises(BadAnswer):
-        json_object(answer(200, b"[" * 10**6))
+        parse_json_object(answer(200, b"[" * 10**6))
 
 
 def test_the_reason_for_a_missed_quorum_is_kept():

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dynamo import Client, Increment, Members
-from dynamo.client.datatypes.operations import map_operation, read_fields
+from dynamo.client.datatypes.operations import decode_map_value, map_operation
 from dynamo.client.errors import BadAnswer, Refused, Unsupported
 from dynamo.errors import BadRequest, DynamoError, QuorumError
 from tests.unit.client.scripted import CONTEXT, STORED, hangs_up, node, says
@@ -98,7 +98,7 @@ def test_a_change_of_a_field_that_could_be_misunderstood_is_refused(change):
 
 def test_no_field_of_a_map_hides_another():
     fields = {"a_counter": 1, "a_set": ["x"], "a_set_flag": True, "b_map": {"c_d_register": "e"}}
-    assert read_fields(fields) == {
+    assert decode_map_value(fields) == {
         "a_counter": 1,
         "a_set": {"x"},
         "a_set_flag": True,

@@ -3,7 +3,7 @@
 import pytest
 
 from dynamo.client.errors import BadAnswer
-from dynamo.client.headers import read_context, read_value, write_headers
+from dynamo.client.headers import headers_for_put, parse_context, parse_value
 from dynamo.client.values import Context
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
@@ -31,34 +31,34 @@ LINES = {
 
 
 def test_a_value_with_metadata_has_a_header_for_each() -> None:
-    assert write_headers(EVERYTHING, Context(b"\1\2")) == LINES
+    assert headers_for_put(EVERYTHING, Context(b"\1\2")) == LINES
 
 
 def test_headers_become_the_same_value() -> None:
-    assert read_value(LINES, b"body") == EVERYTHING
-    assert read_context(LINES) == Context(b"\1\2")
+    assert parse_value(LINES, b"body") == EVERYTHING
+    assert parse_context(LINES) == Context(b"\1\2")
 
 
 def test_a_bare_value_needs_a_content_type_only() -> None:
-    assert write_headers(Value(body=b"", content_type="a/b"), None) == {"content-type": "a/b"}
-    assert read_value({"content-type": "a/b"}, b"") == Value(body=b"", content_type="a/b")
-    assert read_context({}) is None
+    assert headers_for_put(Value(body=b"", content_type="a/b"), None) == {"content-type": "a/b"}
+    assert parse_value({"content-type": "a/b"}, b"") == Value(body=b"", content_type="a/b")
+    assert parse_context({}) is None
 
 
 def test_the_link_of_the_bucket_itself_is_none() -> None:
     link = '</buckets/b/keys/k+1>; riaktag="t", </buckets/b>; rel="up"'
-    value = read_value({"content-type": "a/b", "link": link}, b"")
+    value = parse_value({"content-type": "a/b", "link": link}, b"")
     assert value.links == ((b"b", b"k 1", b"t"),)
 
 
 def test_the_time_of_change_is_read() -> None:
     headers = {"content-type": "a/b", "last-modified": "Fri, 20 Nov 2026 06:32:13 GMT"}
-    assert read_value(headers, b"").modified_at_ms == 1795156333_000
+    assert parse_value(headers, b"").modified_at_ms == 1795156333_000
 
 
 def test_a_tombstone_is_a_value_that_is_deleted() -> None:
     headers = {"x-riak-deleted": "true", "last-modified": "Fri, 20 Nov 2026 06:32:13 GMT"}
-    assert read_value(headers, b"") == Value(body=b"", modified_at_ms=1795156333_000, deleted=True)
+    assert parse_value(headers, b"") == Value(body=b"", modified_at_ms=1795156333_000, deleted=True)
 
 
 @pytest.mark.parametrize(
@@ -72,12 +72,12 @@ def test_a_tombstone_is_a_value_that_is_deleted() -> None:
 )
 def test_a_malformed_header_is_named(headers: dict[str, str], text: str) -> None:
     with pytest.raises(BadAnswer, match=text):
-        read_value(headers, b"")
+        parse_value(headers, b"")
 
 
 def test_a_context_that_is_no_base64_is_named() -> None:
     with pytest.raises(BadAnswer):
-        read_context({"x-riak-vclock": "%%%"})
+        parse_context({"x-riak-vclock": "%%%"})
 
 
 @pytest.mark.parametrize(
@@ -93,4 +93,4 @@ def test_a_context_that_is_no_base64_is_named() -> None:
 )
 def test_what_cannot_stand_in_a_header_is_refused(value: Value) -> None:
     with pytest.raises(BadRequest):
-        write_headers(value, None)
+        headers_for_put(value, None)

@@ -12,13 +12,13 @@ from dynamo.commands import cluster
 from dynamo.commands.moves_printing import format_duration
 from dynamo.commands.printing import ExitStatus
 from dynamo.core.cluster.placement import PlacementRole
-from dynamo.core.rebalancing.changes import Changes, planned_placement
-from dynamo.core.rebalancing.report import preview_of, status_of
+from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
+from dynamo.core.rebalancing.report import move_status_of, preview_of
 from tests.unit.core.rebalancing.clusters import SEAT, born, finished, surveyed
 from tests.unit.http.nodes import until
 
 FOUR = born(4)
-LEAVING = planned_placement(Changes(leave=["n4"]), surveyed(FOUR))
+LEAVING = planned_placement(MembershipChanges(leave=["n4"]), surveyed(FOUR))
 PREVIEW = preview_of("8f3a02c1", LEAVING, surveyed(FOUR).progress_by_node)
 ASKS = {"seat": SEAT._replace(state=PlacementRole.WAITS)}
 
@@ -43,7 +43,7 @@ async def test_all_changes_go_into_one_plan_which_is_only_shown(node):
     line = "--leave a,b --leave c --join d --dead e --replace f=g --weight h=2 --zone i=x,j="
     done = await run(node, f"change {line} --accept-loss 3")
     [(*_, body)] = node.asked
-    assert msgspec.json.decode(body, type=Changes) == Changes(
+    assert msgspec.json.decode(body, type=MembershipChanges) == MembershipChanges(
         leave=["a", "b", "c"],
         join=["d"],
         dead=["e"],
@@ -65,7 +65,7 @@ async def test_a_plan_is_committed_by_its_id(node):
 
 
 async def test_a_move_is_given_up(node):
-    answers(node, ABORT, status_of(surveyed(FOUR)))
+    answers(node, ABORT, move_status_of(surveyed(FOUR)))
     assert (await run(node, "abort")).exit_code == 0
 
 
@@ -103,7 +103,7 @@ async def test_a_refusal_or_a_strange_answer_ends_with_an_error(node, line, requ
 
 
 async def test_a_status_names_what_needs_an_operator(node):
-    answers(node, STATUS, status_of(surveyed(LEAVING, silent=["n3", "n4"], n5={}, n6=ASKS)))
+    answers(node, STATUS, move_status_of(surveyed(LEAVING, silent=["n3", "n4"], n5={}, n6=ASKS)))
     done = await run(node, "status")
     assert done.exit_code == 0
     for fact in "0 of 24", "n4 with 24", "--dead", "no majority", "--join n6":
@@ -111,7 +111,7 @@ async def test_a_status_names_what_needs_an_operator(node):
 
 
 async def test_zones_are_printed_as_text(node):
-    answers(node, STATUS, status_of(surveyed(born(2, ["[/b]", "\x1b[2J"]))))
+    answers(node, STATUS, move_status_of(surveyed(born(2, ["[/b]", "\x1b[2J"]))))
     printed = (await run(node, "status")).output
     assert printed.count("[/b]") == 2
     assert "\x1b" not in printed
@@ -128,12 +128,12 @@ async def test_zones_are_printed_as_text(node):
     ],
 )
 async def test_a_cluster_is_settled_if_nothing_more_happens_by_itself(node, survey, exit_code):
-    answers(node, STATUS, status_of(survey))
+    answers(node, STATUS, move_status_of(survey))
     assert (await run(node, "status --wait-s 0")).exit_code == exit_code
 
 
 async def test_a_cluster_is_not_settled_while_a_node_refills(node):
-    now = status_of(surveyed(FOUR))
+    now = move_status_of(surveyed(FOUR))
     nodes = [msgspec.structs.replace(one, refills=one.node == "n2") for one in now.nodes]
     answers(node, STATUS, msgspec.structs.replace(now, nodes=nodes))
     done = await run(node, "status --wait-s 0")
@@ -142,10 +142,10 @@ async def test_a_cluster_is_not_settled_while_a_node_refills(node):
 
 async def test_a_wait_ends_with_the_move(node, monkeypatch):
     monkeypatch.setattr(cluster, "POLL_S", 0.001)
-    answers(node, STATUS, status_of(surveyed(LEAVING)))
+    answers(node, STATUS, move_status_of(surveyed(LEAVING)))
     waiting = asyncio.create_task(run(node, "status --wait-s 60"))
     await until(lambda: len(node.asked) > 1)
-    answers(node, STATUS, status_of(surveyed(FOUR)))
+    answers(node, STATUS, move_status_of(surveyed(FOUR)))
     assert (await waiting).exit_code == ExitStatus.DONE
 
 

@@ -31,7 +31,7 @@ from dynamo.core.users.passwords import is_generated
 from dynamo.credentials import read_login
 from dynamo.errors import ConfigError
 from dynamo.settings.toml_files import load
-from dynamo.tls.authority import hosts_in
+from dynamo.tls.authority import hosts_in_certificate
 
 THREE = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 FIRST = (*THREE, "--balancer", "10.0.0.10", "--partitions", "64")
@@ -68,7 +68,7 @@ def test_each_node_is_locked_and_ready_for_redis_clients_and_regions(shop):
         assert (node.logins, node.requires_peer_tls, node.link_port) == ("required", True, 9198)
         assert node.advertised_redis == (host, 6379)
         assert [seed.address.host for seed in node.seeds] == [*THREE]
-        assert {host, "10.0.0.10"} <= set(hosts_in(Path(node.certs_dir)))
+        assert {host, "10.0.0.10"} <= set(hosts_in_certificate(Path(node.certs_dir)))
     written = (shop / "haproxy/haproxy.cfg").read_text()
     assert written.partition("\n")[2] == read_sample("haproxy.cfg").partition("\n")[2]
 
@@ -91,7 +91,7 @@ def test_a_further_node_changes_only_the_lists(shop, words):
     assert {path for path in before if before[path] != after[path]} == {*LISTS, "prepared.json"}
     assert all(b"10.0.0.4" in after[path] for path in LISTS)
     assert {path.split("/")[0] for path in after.keys() - before.keys()} == {"n4"}
-    assert {"10.0.0.4", "10.0.0.10"} <= set(hosts_in(shop / "n4"))
+    assert {"10.0.0.4", "10.0.0.10"} <= set(hosts_in_certificate(shop / "n4"))
     assert "Nothing has changed" in prepare(shop, *words)
     assert contents(shop) == after
 
@@ -129,7 +129,7 @@ def test_a_further_balancer_waits_for_certificates_that_name_it(shop):
     assert "Nothing has changed" not in prepare(shop, "--balancer", "10.0.0.11")
     prepare(shop, "10.0.0.4")
     for node in ("n1", "n4"):
-        assert {"10.0.0.10", "10.0.0.11"} <= set(hosts_in(shop / node))
+        assert {"10.0.0.10", "10.0.0.11"} <= set(hosts_in_certificate(shop / node))
 
 
 def test_names_ipv6_zones_and_ports_reach_all_files(tmp_path):

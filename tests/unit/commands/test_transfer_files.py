@@ -18,7 +18,7 @@ from dynamo.commands.transfer.files import read_entries
 from dynamo.commands.transfer.instants import format_timestamp, parse_timestamp_s
 from dynamo.commands.transfer.json_lines import encode_json_line
 from dynamo.commands.transfer.lines import BadLine
-from dynamo.commands.transfer.records import ColumnLayout, records_of
+from dynamo.commands.transfer.records import ColumnLayout, records_of_siblings
 from dynamo.commands.transfer.redis_values import as_record_value, as_redis_value
 from dynamo.commands.transfer.tables import encode_row, escape_formula, header_row
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -182,7 +182,7 @@ def test_a_line_of_many_small_things_takes_memory_by_its_size(start, piece, end,
 @example(text="a;=1+1;b", separator=",")
 def test_no_cell_begins_a_formula_whichever_separator_is_taken(text, separator):
     value = Value(body=text.encode(), indexes=(("a_bin", text.replace("\n", "")),))
-    [record] = records_of(f"k{text}".encode(), found(value), NOW)
+    [record] = records_of_siblings(f"k{text}".encode(), found(value), NOW)
     for taken in ",;\t|":
         for cells in csv.reader(
             io.StringIO(encode_row(record, separator).decode()), delimiter=taken
@@ -305,7 +305,7 @@ def test_any_text_is_read_or_refused(start, rest, layout):
     ],
 )
 def test_what_a_spreadsheet_would_convert_is_marked_as_text(text):
-    [record] = records_of(text.strip().encode(), found(Value(body=text.encode())), NOW)
+    [record] = records_of_siblings(text.strip().encode(), found(Value(body=text.encode())), NOW)
     [cells] = csv.reader([encode_row(record, ",").decode()])
     assert cells[:2] == [f"'{text.strip()}", f"'{text}"]
 
@@ -338,7 +338,7 @@ _VALUES = st.builds(
 @example(key=b"key", values=[Value(body=b"value")], tombstones=0, separator=",")
 def test_what_is_exported_is_read_back_exactly(key, values, tombstones, separator):
     values = [*values, *[Value(body=b"", deleted=True)] * tombstones]
-    records = list(records_of(key, found(*values), NOW))
+    records = list(records_of_siblings(key, found(*values), NOW))
     if separator is None:
         data = b"".join(map(encode_json_line, records))
     else:

@@ -9,7 +9,7 @@ import pytest
 from rich.console import Console
 
 from dynamo.client.reports import RequestLoad
-from dynamo.commands.up import NodeView, node_table, state_change_lines
+from dynamo.commands.up import NodeSnapshot, node_table, state_change_lines
 from dynamo.commands.up_first_steps import print_first_steps
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster import LocalCluster
@@ -26,8 +26,10 @@ def node(tmp_path: Path) -> NodeProcess:
     return process
 
 
-def view(state: ProcessState = ProcessState.SERVING, *, up_by: int = 4, asked: int = 4) -> NodeView:
-    return NodeView(state=state, seen_up_by=up_by, asked=asked, load=None)
+def view(
+    state: ProcessState = ProcessState.SERVING, *, up_by: int = 4, asked: int = 4
+) -> NodeSnapshot:
+    return NodeSnapshot(state=state, seen_up_by=up_by, asked=asked, load=None)
 
 
 def test_nothing_is_said_of_a_node_that_is_well(node: NodeProcess) -> None:

@@ -10,12 +10,17 @@ from dynamo.core.ids import Actor
 from dynamo.core.values import Conflicts, Value
 from dynamo.core.versioning.conditions import ALWAYS
 from dynamo.core.versioning.siblings import EMPTY, Siblings
-from dynamo.core.versioning.stamps import OrderPosition, stamp_after, term_after, term_ballot
+from dynamo.core.versioning.stamps import (
+    OrderPosition,
+    ballot_of_ordered_update,
+    stamp_after,
+    term_after,
+)
 from dynamo.errors import BadRequest
 
 A, B, C = (Actor(letter * 8) for letter in (b"a", b"b", b"c"))
 SIBLINGS, LATEST = Conflicts.SIBLINGS, Conflicts.LATEST
-STAMP = stamp_after(b"", term_ballot(b"ours", 1, term_after(b"", 1)), 1)
+STAMP = stamp_after(b"", ballot_of_ordered_update(b"ours", 1, term_after(b"", 1)), 1)
 TOMBSTONE = encode_value(Value(body=b"", deleted=True))
 
 

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Presence, Sketch
-from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.dumps import counts
 from dynamo.core.dumps.contents import BUCKETS_MAX, BucketEntry, DumpHeader, decode, encode
 from dynamo.core.dumps.states import validate_states
@@ -46,7 +46,7 @@ def claiming(siblings):
 
 def set_of(*members):
     root = ContentNode((), {member: ContentNode((Presence(A, 1),)) for member in members})
-    return to_value(Version({A: 1}, [Content(Kind.SET, root)]), 1)
+    return encode_version(DatatypeVersion({A: 1}, [Content(Kind.SET, root)]), 1)
 
 
 def test_siblings_are_counted_before_they_are_decoded():
@@ -98,7 +98,7 @@ def test_siblings_that_would_take_long_to_join_are_refused():
         validate_states([KEY], [state_of(*(set_of(b"%d" % n) for n in range(1100)))], 2)
     sketch = Content(Kind.HLL, ContentNode((Sketch(A, 1, bytes(2**17)),)))
     with pytest.raises(BadRequest, match="precision"):
-        validate_states([KEY], [state_of(to_value(Version({A: 1}, [sketch]), 1))], 2)
+        validate_states([KEY], [state_of(encode_version(DatatypeVersion({A: 1}, [sketch]), 1))], 2)
 
 
 def test_the_buckets_of_a_header_are_counted_before_they_are_decoded():

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
-from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.dumps import frames
 from dynamo.core.dumps.buckets import bucket_entries_of, plan_restore
 from dynamo.core.dumps.contents import (
@@ -154,7 +154,10 @@ STAMP = bytes.fromhex("238b7d8e00060a241824375842d4210d3017")
 def test_a_redis_string_is_passed_on_as_bytes_with_the_same_result(level, stamp):
     incarnation = Content(Kind.STRING, ContentNode((Text(A, 1, 0, b"v"),)), 0, 5)
     state = EMPTY.write(
-        A, encode_value(to_value(Version({A: 1}, [incarnation], level, stamp=stamp), 0)), {}, 0
+        A,
+        encode_value(encode_version(DatatypeVersion({A: 1}, [incarnation], level, stamp=stamp), 0)),
+        {},
+        0,
     )
     [dumped] = validate_states([KEY], [encode_siblings(state)], level)
     assert dumped.plain_until_ms == 5

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from dynamo.core.merkle import (
     POSITION_BITS,
     ROOT,
+    CombinedHashTree,
     HashTree,
-    SharedTree,
     TreeDescent,
     digest_of,
     leaf_count_of,
@@ -35,16 +35,16 @@ holdings = st.dictionaries(places, st.integers(1, 3), max_size=30).map(
 )
 
 
-def shared(held: Held) -> SharedTree:
+def shared(held: Held) -> CombinedHashTree:
     trees: list[HashTree | None] = [HashTree(LEAVES) for _ in range(TREES)]
     for (index, position), digest in held.items():
         tree = trees[index]
         assert tree is not None
         tree.toggle_digest(position, digest)
-    return SharedTree([tree if tree and tree.root else None for tree in trees], LEAVES)
+    return CombinedHashTree([tree if tree and tree.root else None for tree in trees], LEAVES)
 
 
-def below(tree: SharedTree, node: int, held: Held) -> set[tuple[int, int]]:
+def below(tree: CombinedHashTree, node: int, held: Held) -> set[tuple[int, int]]:
     """The keys below a node."""
     return {
         (index, position)

@@ -4,12 +4,12 @@ import pytest
 
 from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding.codec import (
+    consistent_version_of,
     decode_value,
     encode_siblings,
     encode_value,
     is_tombstone,
     stamp_of,
-    version_of,
     with_stamp_and_version,
     without_stamp,
 )
@@ -18,12 +18,14 @@ from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.objects.dead_keys import is_dead, tombstone_for
 from dynamo.core.values import Conflicts, Value
 from dynamo.core.versioning.siblings import Siblings
-from dynamo.core.versioning.stamps import stamp_after, term_after, term_ballot
+from dynamo.core.versioning.stamps import ballot_of_ordered_update, stamp_after, term_after
 from dynamo.errors import BadRequest
 
 A, B = Actor(b"a" * 8), Actor(b"b" * 8)
 VERSION = Dot(A, 7)
-LOW, HIGH = (stamp_after(b"", term_ballot(b"ours", 1, term_after(b"", 1)), at) for at in (1, 2))
+LOW, HIGH = (
+    stamp_after(b"", ballot_of_ordered_update(b"ours", 1, term_after(b"", 1)), at) for at in (1, 2)
+)
 
 VALUES = [
     Value(body=b""),
@@ -38,16 +40,16 @@ VALUES = [
 def test_an_order_changes_nothing_that_a_client_sees(value, compress):
     plain = encode_value(value, compress=compress)
     ordered = with_stamp_and_version(with_stamp_and_version(plain, LOW, Dot(B, 1)), HIGH, VERSION)
-    assert (stamp_of(ordered), version_of(ordered)) == (HIGH, VERSION)
+    assert (stamp_of(ordered), consistent_version_of(ordered)) == (HIGH, VERSION)
     assert decode_value(ordered) == decode_value(memoryview(ordered)) == value
     assert decode_value(without_stamp(ordered)) == value
-    assert version_of(plain) is version_of(without_stamp(ordered)) is None
+    assert consistent_version_of(plain) is consistent_version_of(without_stamp(ordered)) is None
 
 
 def test_a_body_cannot_pass_for_an_order():
     order = with_stamp_and_version(encode_value(Value(body=b"")), HIGH, VERSION)[-55:]
     value = Value(body=order, expires_at_ms=1)
-    assert version_of(encode_value(value)) is None
+    assert consistent_version_of(encode_value(value)) is None
     assert decode_value(encode_value(value)) == value
 
 

@@ -14,7 +14,7 @@ from dynamo.core.regions.region_config import (
     RegionConfig,
     Share,
     ShareStage,
-    decode_as,
+    decode_region_record,
     join_configs,
 )
 from dynamo.errors import BadRequest
@@ -52,7 +52,7 @@ def test_books_join_in_any_order_to_the_same_bytes(a, b, c):
     joined = join_configs(join_configs(a, b), c)
     assert joined.to_fact() == join_configs(c, join_configs(b, join_configs(a, a))).to_fact()
     assert joined.to_fact() == join_configs(a, join_configs(b, c)).to_fact()
-    assert decode_as(joined.to_fact().body, RegionConfig) == joined
+    assert decode_region_record(joined.to_fact().body, RegionConfig) == joined
 
 
 @pytest.mark.parametrize(

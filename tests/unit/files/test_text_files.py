@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from dynamo.cli import main
 from dynamo.commands.properties_option import parse_properties
 from dynamo.credentials import find_credentials, read_login
-from dynamo.files.text_files import NotText, read_text
+from dynamo.files.text_files import NotTextError, read_text
 from dynamo.settings.toml_files import load
 from tests.unit.commands.asked import fake_node
 from tests.unit.commands.running import run
@@ -62,6 +62,6 @@ def test_the_record_and_the_authority_of_a_prepared_cluster(saved, tmp_path, mon
     ],
 )
 def test_a_refusal_names_its_cause_and_shows_no_content(content, cause):
-    with pytest.raises(NotText, match=cause) as raised:
+    with pytest.raises(NotTextError, match=cause) as raised:
         read_text(io.BytesIO(content), 100)
     assert "secret" not in repr([raised.value, raised.value.__context__])

@@ -17,9 +17,9 @@ from dynamo.node.node import Node
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import WriteRequest
 from dynamo.settings.schema import ClusterConfig, NodeConfig, Seed
-from dynamo.storage.disk.lineage import LineageMemory
-from dynamo.storage.level_lock import MemoryLevelLock
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.disk.lineage import MemoryLineageStore
+from dynamo.storage.level_lock import MemoryFeatureLevelLock
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 
 STARTED_AT_MS = 1_795_000_000_000
 
@@ -85,9 +85,9 @@ async def running(*, n_val=1, joins=True, engine=None, http_port=0, wall_ms=None
             gossip_interval_s=3600.0,
             **settings,
         ),
-        engine=engine or MemoryEngine(Disk()),
-        lineage=LineageMemory(),
-        level_lock=MemoryLevelLock(),
+        engine=engine or MemoryEngine(SimulatedDisk()),
+        lineage=MemoryLineageStore(),
+        level_lock=MemoryFeatureLevelLock(),
         wire=NoNetwork(),
         rng=random.Random(1),
         wall_ms=wall_ms or (lambda: STARTED_AT_MS),
@@ -126,7 +126,7 @@ def add_members(node, **tokens):
     walked = placement_of_tokens(records, 8)
     placement = replace(with_members(node.view.placement, walked.members), replicas=walked.replicas)
     node.view.merge_fact(placement.to_fact())
-    node.view.placement_is_stored(placement)
+    node.view.adopt_stored_placement(placement)
 
 
 class HeldKeyRequests:

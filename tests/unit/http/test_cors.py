@@ -111,7 +111,7 @@ async def test_a_preflight_succeeds_although_its_request_will_be_refused():
         async with connected(server) as talk:
             assert (await talk.ask("OPTIONS", K + LONG, {"Origin": SHOP})).status == 204
         admission = server.dispatcher.admission
-        while not admission.is_full:
+        while not admission.is_at_fixed_limit:
             admission.count_started()
         async with connected(server) as talk:
             told = [await talk.ask(one, K, {"Origin": SHOP}) for one in ("OPTIONS", "DELETE")]

@@ -11,7 +11,7 @@ from dynamo.errors import (
     Overloaded,
     QuorumError,
 )
-from dynamo.http.failures import reply_to
+from dynamo.http.failures import reply_for_error
 
 
 def in_doubt(error):
@@ -33,11 +33,11 @@ def in_doubt(error):
     ],
 )
 def test_a_failed_write_says_how_far_it_came(error, status, acks, definite):
-    reply = reply_to(error, "PUT")
+    reply = reply_for_error(error, "PUT")
     assert reply.status == status
     assert str(error) in reply.body.decode()
     assert f"X-Dynamo-Acks: {acks}\r\nX-Dynamo-Definite: {definite}\r\n" in reply.head
-    read = reply_to(error, "GET")
+    read = reply_for_error(error, "GET")
     assert read.status == status
     assert "X-Dynamo-" not in read.head
     for head in (read.head, reply.head):
@@ -45,7 +45,7 @@ def test_a_failed_write_says_how_far_it_came(error, status, acks, definite):
 
 
 def test_a_wrong_request_that_had_no_effect_is_a_bad_request():
-    reply = reply_to(BadRequest("the key has 100 siblings"), "PUT")
+    reply = reply_for_error(BadRequest("the key has 100 siblings"), "PUT")
     assert (reply.status, reply.body) == (400, b"the key has 100 siblings\n")
 
 
@@ -54,13 +54,13 @@ def test_a_wrong_request_that_had_no_effect_is_a_bad_request():
     [("PW", "DELETE", "text/html"), ("W", "DELETE", "text/plain"), ("PW", "PUT", "text/plain")],
 )
 def test_a_delete_that_misses_its_primaries_is_typed_as_riak_does(what, method, media_type):
-    reply = reply_to(QuorumError(what, needed=3, got=2, definite=True), method)
+    reply = reply_for_error(QuorumError(what, needed=3, got=2, definite=True), method)
     assert reply.head.startswith(f"Content-Type: {media_type}\r\n")
 
 
 def test_the_reason_stands_below_the_text_that_clients_match_on():
     error = QuorumError("W", needed=2, got=1, definite=True)
     error.reason = "n1 has no room"
-    reply = reply_to(error, "PUT")
+    reply = reply_for_error(error, "PUT")
     assert reply.status == 503
     assert reply.body.splitlines() == [str(error).encode(), error.reason.encode()]

@@ -11,7 +11,7 @@ import pytest
 from dynamo import Client
 from dynamo.api import password_checks
 from dynamo.api.logins import ConnectionOrigin
-from dynamo.core.users.passwords import generate_password, hash_generated
+from dynamo.core.users.passwords import generate_password, hash_generated_password
 from dynamo.core.users.permissions import OF_CLUSTER, OF_TYPES, Permission
 from dynamo.http.routes.table import ROUTES
 from dynamo.http.server import connection
@@ -82,7 +82,7 @@ def quick_scrypt(monkeypatch):
         hashed.append(password)
         return b"s" + salt + password
 
-    monkeypatch.setattr(password_checks, "hash_chosen", hash_chosen)
+    monkeypatch.setattr(password_checks, "hash_chosen_password", hash_chosen)
     return hashed
 
 
@@ -260,7 +260,7 @@ async def test_guesses_do_not_lock_out_a_generated_password_that_was_never_used(
 async def test_neither_a_proxy_on_the_machine_nor_a_stored_hash_logs_in():
     async with front_end() as at:
         password = (await at.change("PUT", "app"))["password"]
-        stored = b"app:" + hash_generated(password.encode())
+        stored = b"app:" + hash_generated_password(password.encode())
         for login in (
             {"X-Forwarded-For": "127.0.0.1", "X-Forwarded-User": "local-admin"},
             basic("local-admin", ""),

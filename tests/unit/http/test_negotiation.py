@@ -9,7 +9,6 @@ from dynamo.http.negotiation import (
     NOT_MODIFIED,
     accepts_charset,
     accepts_gzip,
-    accepts_no_coding,
     byte_range,
     choose_media_type,
     has_read_conditions,
@@ -17,6 +16,7 @@ from dynamo.http.negotiation import (
     parse_condition,
     parse_http_date_s,
     precondition_status,
+    rejects_every_encoding,
 )
 from dynamo.http.render import http_date
 
@@ -72,12 +72,12 @@ def test_gzip_is_taken_where_it_ranks_as_high_as_identity(accept_encoding, taken
     ],
 )
 def test_who_refuses_every_encoding_there_is_gets_no_answer(accept_encoding, refused):
-    assert accepts_no_coding(accept_encoding) is refused
+    assert rejects_every_encoding(accept_encoding) is refused
 
 
 @given(accept_encoding=st.text(max_size=300))
 def test_any_accept_encoding_is_an_answer(accept_encoding):
-    assert not (accepts_gzip(accept_encoding) and accepts_no_coding(accept_encoding))
+    assert not (accepts_gzip(accept_encoding) and rejects_every_encoding(accept_encoding))
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.errors import BadRequest
-from dynamo.http.parameters import NO_PARAMETERS, Parameters, parse_parameters, parse_query
+from dynamo.http.parameters import NO_PARAMETERS, ObjectParameters, parse_parameters, parse_query
 from dynamo.http.paths import PathNames
 
 HERE = PathNames(bucket=b"b", key=b"k")
@@ -32,33 +32,33 @@ def test_a_query_without_counts_gets_the_quorum_that_is_kept_ready(query):
 @pytest.mark.parametrize(
     ("query", "wanted"),
     [
-        ("r=1", Parameters(RequestOptions(r=1))),
-        ("r=%31", Parameters(RequestOptions(r=1))),
-        ("r=-1", Parameters(RequestOptions(r=-1))),
-        ("w=%2B2", Parameters(RequestOptions(w=2))),
-        ("r=one;w=all", Parameters(RequestOptions(r="one", w="all"))),
-        ("r=1&r=zzz", Parameters(RequestOptions(r=1))),
-        ("pr=quorum&pw=2&dw=0", Parameters(RequestOptions(pr="quorum", pw=2, dw=0))),
-        ("rw=3&node_confirms=2", Parameters(RequestOptions(rw=3, node_confirms=2))),
-        ("r=99999999999999999999", Parameters(RequestOptions(r=2**31))),
-        ("basic_quorum=TRUE", Parameters(RequestOptions(basic_quorum=True))),
-        ("notfound_ok=False", Parameters(RequestOptions(notfound_ok=False))),
-        ("sloppy_quorum=False", Parameters(RequestOptions(sloppy_quorum=False))),
-        ("sloppy_quorum=true", Parameters(RequestOptions(sloppy_quorum=True))),
+        ("r=1", ObjectParameters(RequestOptions(r=1))),
+        ("r=%31", ObjectParameters(RequestOptions(r=1))),
+        ("r=-1", ObjectParameters(RequestOptions(r=-1))),
+        ("w=%2B2", ObjectParameters(RequestOptions(w=2))),
+        ("r=one;w=all", ObjectParameters(RequestOptions(r="one", w="all"))),
+        ("r=1&r=zzz", ObjectParameters(RequestOptions(r=1))),
+        ("pr=quorum&pw=2&dw=0", ObjectParameters(RequestOptions(pr="quorum", pw=2, dw=0))),
+        ("rw=3&node_confirms=2", ObjectParameters(RequestOptions(rw=3, node_confirms=2))),
+        ("r=99999999999999999999", ObjectParameters(RequestOptions(r=2**31))),
+        ("basic_quorum=TRUE", ObjectParameters(RequestOptions(basic_quorum=True))),
+        ("notfound_ok=False", ObjectParameters(RequestOptions(notfound_ok=False))),
+        ("sloppy_quorum=False", ObjectParameters(RequestOptions(sloppy_quorum=False))),
+        ("sloppy_quorum=true", ObjectParameters(RequestOptions(sloppy_quorum=True))),
         ("sloppy_quorum=abc", NO_PARAMETERS),
         ("sloppy_quorum=", NO_PARAMETERS),
         ("r=backend&node_confirms=backend", NO_PARAMETERS),
-        ("n_val=2", Parameters(RequestOptions(n_val=2))),
+        ("n_val=2", ObjectParameters(RequestOptions(n_val=2))),
         ("n_val=abc", NO_PARAMETERS),
         ("n_val=0", NO_PARAMETERS),
         ("asis=true&sync_on_write=ALL", NO_PARAMETERS),
-        ("timeout=250", Parameters(timeout_ms=250)),
-        ("timeout=0", Parameters(timeout_ms=0)),
-        ("timeout=-5", Parameters(timeout_ms=0)),
-        ("vtag=abc", Parameters(vtag="abc")),
-        ("returnbody=true", Parameters(return_body=True)),
+        ("timeout=250", ObjectParameters(timeout_ms=250)),
+        ("timeout=0", ObjectParameters(timeout_ms=0)),
+        ("timeout=-5", ObjectParameters(timeout_ms=0)),
+        ("vtag=abc", ObjectParameters(vtag="abc")),
+        ("returnbody=true", ObjectParameters(return_body=True)),
         ("returnbody=True", NO_PARAMETERS),
-        ("trace=true", Parameters(trace=True)),
+        ("trace=true", ObjectParameters(trace=True)),
         ("trace=1", NO_PARAMETERS),
         ("x=" + "y" * 500, NO_PARAMETERS),
     ],

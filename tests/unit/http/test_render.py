@@ -6,20 +6,20 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from dynamo.client.headers import read_value, write_headers
+from dynamo.client.headers import headers_for_put, parse_value
 from dynamo.client.multipart import split_parts
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.values import Value
-from dynamo.core.versioning.conditions import siblings_tag, vtag
+from dynamo.core.versioning.conditions import etag_of_dot, etag_of_siblings
 from dynamo.http.paths import PathNames, PathStyle
 from dynamo.http.render import (
     base62,
     http_date,
-    index_lines,
+    index_header_lines,
     link_line,
     siblings_multipart,
     siblings_text,
-    value_lines,
+    value_header_lines,
 )
 
 A = Dot(Actor(b"actor__a"), 1)
@@ -29,15 +29,19 @@ AT_MS = 1_795_000_000_999
 
 
 def test_a_vtag_names_its_dot_and_fits_into_a_url():
-    assert vtag(A) == vtag(Dot(Actor(b"actor__a"), 1))
-    tags = {vtag(Dot(actor, counter)) for actor in (A.actor, B.actor) for counter in range(1, 500)}
+    assert etag_of_dot(A) == etag_of_dot(Dot(Actor(b"actor__a"), 1))
+    tags = {
+        etag_of_dot(Dot(actor, counter))
+        for actor in (A.actor, B.actor)
+        for counter in range(1, 500)
+    }
     assert len(tags) == 998
     assert all(re.fullmatch("[0-9a-f]{16}", tag) for tag in tags)
 
 
 def test_the_tag_of_all_siblings_is_never_the_tag_of_one():
     name = A.actor + (1).to_bytes(8, "big")
-    assert siblings_tag(name) != vtag(A)
+    assert etag_of_siblings(name) != etag_of_dot(A)
 
 
 @given(number=st.integers(0, 2**161 - 1))
@@ -77,15 +81,15 @@ def test_a_value_says_what_it_is():
         meta=(("color", "Blue"), ("empty", "")),
         indexes=(("a_int", "1"), ("a_int", "2"), ("b_bin", "x")),
     )
-    assert value_lines(value, HERE) == (
+    assert value_header_lines(value, HERE) == (
         'Content-Type: text/plain;  charset=X\r\nLink: </buckets/b>; rel="up"\r\n'
         "Content-Encoding: gzip\r\nX-Riak-Meta-color: Blue\r\nX-Riak-Meta-empty: \r\n"
     )
-    assert index_lines(value) == "x-riak-index-a_int: 1, 2\r\nx-riak-index-b_bin: x\r\n"
+    assert index_header_lines(value) == "x-riak-index-a_int: 1, 2\r\nx-riak-index-b_bin: x\r\n"
 
 
 def test_siblings_in_plain_text_are_their_tags():
-    assert siblings_text([A, B]) == f"Siblings:\n{vtag(A)}\n{vtag(B)}\n".encode()
+    assert siblings_text([A, B]) == f"Siblings:\n{etag_of_dot(A)}\n{etag_of_dot(B)}\n".encode()
 
 
 def test_siblings_in_parts_begin_and_end_to_the_byte():
@@ -96,11 +100,11 @@ def test_siblings_in_parts_begin_and_end_to_the_byte():
     assert siblings_multipart(siblings, HERE, "XyZ").decode() == (
         "\r\n--XyZ\r\n"
         'Content-Type: text/plain\r\nLink: </buckets/b>; rel="up"\r\n'
-        f"Etag: {vtag(A)}\r\nLast-Modified: Wed, 18 Nov 2026 11:06:40 GMT\r\n\r\none"
+        f"Etag: {etag_of_dot(A)}\r\nLast-Modified: Wed, 18 Nov 2026 11:06:40 GMT\r\n\r\none"
         "\r\n--XyZ\r\n"
         'Content-Type: application/octet-stream\r\nLink: </buckets/b>; rel="up"\r\n'
         "X-Riak-Deleted: true\r\n"
-        f"Etag: {vtag(B)}\r\nLast-Modified: Wed, 18 Nov 2026 11:06:40 GMT\r\n\r\n"
+        f"Etag: {etag_of_dot(B)}\r\nLast-Modified: Wed, 18 Nov 2026 11:06:40 GMT\r\n\r\n"
         "\r\n--XyZ--\r\n"
     )
 
@@ -124,8 +128,8 @@ def test_parts_are_taken_apart_to_what_they_were(values):
     siblings = [(Dot(A.actor, i + 1), value) for i, value in enumerate(values)]
     body = siblings_multipart(siblings, HERE, "boundary0boundary")
     parts = split_parts(body, "boundary0boundary")
-    assert [read_value(headers, part) for headers, part in parts] == values
-    assert write_headers(values[0], None)
+    assert [parse_value(headers, part) for headers, part in parts] == values
+    assert headers_for_put(values[0], None)
 
 
 @given(st.integers(0, 253_402_300_799_999))

@@ -6,7 +6,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from dynamo.http.paths import PathNames, PathStyle, PathTable, decode_path_part
-from dynamo.http.render import location
+from dynamo.http.render import object_path
 from dynamo.http.routes.table import ROUTES
 
 OLD, BUCKETS, TYPES = PathStyle.OLD, PathStyle.BUCKETS, PathStyle.TYPES
@@ -124,7 +124,7 @@ def test_a_location_leads_back_to_its_target(bucket_type, bucket, key, style):
     if style is not TYPES:
         bucket_type = b"default"
     target = PathNames(style, bucket_type, bucket, key)
-    assert resolve(location(target)) == ("readObject", target)
+    assert resolve(object_path(target)) == ("readObject", target)
 
 
 @given(name=st.binary(max_size=30))

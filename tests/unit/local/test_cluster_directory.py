@@ -124,10 +124,10 @@ def test_a_node_that_runs_already_is_named_with_its_process(tmp_path: Path) -> N
     directory = ClusterDirectory(tmp_path, nodes=None, fresh=False)
     data = DataDirectory(tmp_path / "n1" / DATA, cluster="c", node_id=NodeId("n1"), partitions=64)
     with pytest.raises(StartupError, match=f"n1 .*{os.getpid()}"):
-        directory.require_idle(NodeId("n1"))
+        directory.require_node_not_running(NodeId("n1"))
     data.close()
-    directory.require_idle(NodeId("n1"))
-    directory.require_idle(NodeId("n2"))
+    directory.require_node_not_running(NodeId("n1"))
+    directory.require_node_not_running(NodeId("n2"))
     directory.close()
 
 

@@ -14,7 +14,7 @@ from dynamo.local.cluster_directory import ClusterDirectory
 from dynamo.local.discovery import MARKER
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.settings.toml_files import Settings, write
-from dynamo.terminal.options import URL_DEFAULT, connection_advice, node_list
+from dynamo.terminal.options import URL_DEFAULT, connection_advice, parse_node_urls
 from tests.unit.commands.asked import fake_node
 from tests.unit.commands.reporting import knows, run, words
 from tests.unit.commands.test_hints import hold, kept
@@ -44,8 +44,8 @@ def start(tmp_path, monkeypatch):
 def test_names_are_local_nodes_or_else_hosts(start, name):
     start(name, 7001, 7002, 7003).note_removed(["n3"])
     Path("link").symlink_to(name)
-    assert node_list(["n2,n1"]) == ["http://127.0.0.1:7002", "http://127.0.0.1:7001"]
-    assert node_list(["n3,db,n1:80"]) == ["http://n3", "http://db", "http://n1:80"]
+    assert parse_node_urls(["n2,n1"]) == ["http://127.0.0.1:7002", "http://127.0.0.1:7001"]
+    assert parse_node_urls(["n3,db,n1:80"]) == ["http://n3", "http://db", "http://n1:80"]
 
 
 @pytest.mark.parametrize("marker", [None, "", "[]", '{"process": "x"}'])
@@ -53,7 +53,7 @@ def test_a_cluster_that_has_stopped_names_nothing(start, marker):
     lay_out("old", 7001).close()
     if marker is not None:
         Path("old", MARKER).write_text(marker)
-    assert node_list(["n1"]) == ["http://n1"]
+    assert parse_node_urls(["n1"]) == ["http://n1"]
 
 
 def test_an_unreachable_name_is_explained_by_the_local_cluster_or_its_absence(start):
@@ -69,8 +69,8 @@ def test_a_name_is_refused_while_several_clusters_run(start):
     start("one", 7001)
     start("two", 7002)
     with pytest.raises(ConfigError, match="one, two"):
-        node_list(["n1"])
-    assert node_list(["db"]) == ["http://db"]
+        parse_node_urls(["n1"])
+    assert parse_node_urls(["db"]) == ["http://db"]
 
 
 @pytest.mark.parametrize("listens", [True, False])

@@ -10,7 +10,7 @@ import pytest
 from dynamo.core.ids import Address
 from dynamo.errors import ConfigError, StartupError
 from dynamo.local import supervisor
-from dynamo.local.processes import REMOVED_STATUS, configs_of, require_all_run
+from dynamo.local.processes import REMOVED_STATUS, configs_of_processes, require_enough_processes
 from dynamo.local.supervisor import Supervisor, next_restart_delay_s
 from dynamo.settings.schema import NodeConfig, Seed
 from dynamo.storage.disk.directory import DataDirectory
@@ -23,7 +23,7 @@ ONE = NodeConfig(node_id="db", data_dir=Path("data"), redis_port=6379)
 
 def test_the_first_process_is_the_node_of_the_settings_and_the_others_follow():
     seeds = (Seed("a", Address("a", 9098)),)
-    first, _, third = configs_of(replace(ONE, seeds=seeds), 3)
+    first, _, third = configs_of_processes(replace(ONE, seeds=seeds), 3)
     assert first == replace(ONE, seeds=seeds, machine="db")
     assert (third.node_id, third.machine, third.seeds) == ("db-3", "db", seeds)
     assert (third.http_port, third.rpc_port, third.redis_port) == (8100, 9100, 6381)
@@ -31,12 +31,12 @@ def test_the_first_process_is_the_node_of_the_settings_and_the_others_follow():
 
 def test_each_process_advertises_a_redis_port_of_its_own():
     mapped = replace(ONE, redis_advertise_host="db.example", redis_advertise_port=7000)
-    assert configs_of(mapped, 2)[1].advertised_redis == Address("db.example", 7001)
-    assert configs_of(ONE, 2)[1].advertised_redis == Address("127.0.0.1", 6380)
+    assert configs_of_processes(mapped, 2)[1].advertised_redis == Address("db.example", 7001)
+    assert configs_of_processes(ONE, 2)[1].advertised_redis == Address("127.0.0.1", 6380)
 
 
 def test_without_seeds_the_processes_found_one_cluster():
-    for config in configs_of(ONE, 2):
+    for config in configs_of_processes(ONE, 2):
         assert [seed.node_id for seed in config.seeds] == ["db", "db-2"]
 
 
@@ -45,23 +45,23 @@ def test_without_seeds_the_processes_found_one_cluster():
 )
 def test_names_and_ports_that_do_not_fit_are_refused(wrong):
     with pytest.raises(ConfigError, match=next(iter(wrong))):
-        configs_of(replace(ONE, **wrong), 4)
+        configs_of_processes(replace(ONE, **wrong), 4)
 
 
 def test_fewer_processes_than_have_data_are_refused_with_the_remedy(tmp_path):
     config = replace(ONE, data_dir=tmp_path)
-    for one in reversed(configs_of(config, 4)):
+    for one in reversed(configs_of_processes(config, 4)):
         DataDirectory(one.data_dir, cluster="c", node_id=one.node_id, partitions=8).close()
-    require_all_run(config, 4)
-    require_all_run(config, 5)
+    require_enough_processes(config, 4)
+    require_enough_processes(config, 5)
     with pytest.raises(StartupError, match=r"--processes 4.*--leave db-3,db-4`"):
-        require_all_run(config, 2)
+        require_enough_processes(config, 2)
 
 
 def test_each_process_has_a_certificate_in_the_folder_of_the_node_and_is_renewed(tmp_path):
     folder = issued(tmp_path, "db", days_ago=900, processes=2)
     issued(tmp_path, "db")
-    *two, third = configs_of(replace(ONE, certs_dir=str(folder)), 3)
+    *two, third = configs_of_processes(replace(ONE, certs_dir=str(folder)), 3)
     assert all(certificates_of(config, "books", lambda: 0) for config in two)
     with pytest.raises(ConfigError, match="--processes"):
         certificates_of(third, "books", lambda: 0)

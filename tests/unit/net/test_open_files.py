@@ -5,7 +5,7 @@ import resource
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.net.open_files import CLIENTS_MOST, FILES_WANTED, client_budget, raise_limit
+from dynamo.net.open_files import CLIENTS_MOST, FILES_WANTED, client_budget, raise_open_file_limit
 
 
 @given(st.integers(20, 100_000))
@@ -23,8 +23,8 @@ def test_the_soft_limit_is_raised_as_far_as_the_hard_one_lets_it() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
         resource.setrlimit(resource.RLIMIT_NOFILE, (400, hard))
-        assert raise_limit(300) == 300
-        assert raise_limit(500) == 500
+        assert raise_open_file_limit(300) == 300
+        assert raise_open_file_limit(500) == 500
         assert resource.getrlimit(resource.RLIMIT_NOFILE) == (500, hard)
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

@@ -21,7 +21,9 @@ def node_context(**given):
 
 def cluster_time(now_ms=lambda: 0):
     """A cluster time on which all nodes agree."""
-    return SimpleNamespace(now_ms=now_ms, synchronised_now_ms=now_ms, majority_passed_ms=now_ms)
+    return SimpleNamespace(
+        now_ms=now_ms, synchronised_now_ms=now_ms, majority_lower_bound_ms=now_ms
+    )
 
 
 def stores_with(**stores):

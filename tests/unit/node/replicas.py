@@ -12,11 +12,11 @@ from dynamo.core.cluster.ring import PreferenceList, Route, Slot
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.deadlines import Deadlines
-from dynamo.node.extensions.updates.hooks import ExtensionHooks
+from dynamo.node.extensions.updates.hooks import WriteRefusalHooks
 from dynamo.node.pacing import Pacer
 from dynamo.node.peers.senders import Senders
-from dynamo.node.requests.reads.read import Read
-from dynamo.node.requests.writes.write import Write
+from dynamo.node.requests.reads.read import SlowPathRead
+from dynamo.node.requests.writes.write import SlowPathWrite
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply, Request
 from tests.unit.node.contexts import node_context
@@ -96,12 +96,12 @@ class Replicas:
 
     def read(self, ctx, *arguments, **options):
         """A read that sends its requests here."""
-        return Read(ctx, TIME, self.senders, *arguments, **options)
+        return SlowPathRead(ctx, TIME, self.senders, *arguments, **options)
 
     def write(self, me, *arguments, **options):
         """A write that sends its requests here."""
-        hooks = ExtensionHooks(None, None, None)
-        return Write(self.context(me), self.send, hooks, *arguments, **options)
+        hooks = WriteRefusalHooks(None, None, None)
+        return SlowPathWrite(self.context(me), self.send, hooks, *arguments, **options)
 
     async def until(self, names: list[NodeId]) -> None:
         """Wait until exactly these nodes have unanswered requests."""

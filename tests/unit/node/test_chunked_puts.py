@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 from dynamo.errors import ChunksMissing, OutcomeUnknown, Overloaded
-from dynamo.node.extensions.chunks.chunked_puts import ChunkedPuts, _as_one_reply
+from dynamo.node.extensions.chunks.chunked_puts import ChunkSupplyingSender, _as_one_reply
 from dynamo.rpc.messages.replicas import ReplicaPuts
 from tests.unit.node.replicas import N1, N2, Replicas
 from tests.unit.storage.samples import Opened
@@ -15,9 +15,11 @@ async def test_a_refusal_of_the_second_message_does_not_undo_the_first():
     replicas, replies = Replicas(), asyncio.Queue()
     tasks = SimpleNamespace(spawn=lambda work, _name: asyncio.create_task(work))
     copier = SimpleNamespace(
-        copy_age_s=lambda *_: 0, lift_rate_limit=lambda *_: None, copy_tries_to=AsyncMock()
+        copy_age_s=lambda *_: 0, lift_rate_limit=lambda *_: None, copy_chunks_to=AsyncMock()
     )
-    puts = ChunkedPuts(replicas.context(N1, tasks=tasks), Opened().store, replicas.send, copier)
+    puts = ChunkSupplyingSender(
+        replicas.context(N1, tasks=tasks), Opened().store, replicas.send, copier
+    )
     batch = ReplicaPuts([b"large", b"small"], [b"", b""], 1)
     puts.send(N2, batch, 60, lambda _, reply: replies.put_nowait(reply))
     replicas.answer(N2, _as_one_reply([ChunksMissing(), OutcomeUnknown("the disk failed")]))

@@ -12,7 +12,7 @@ from dynamo.core.values import Value
 from dynamo.errors import OutcomeUnknown, Overloaded, PeerLost
 from dynamo.node.extensions.flush import sweeper
 from dynamo.node.part import IncomingCall
-from dynamo.node.requests.flush_retry import retry_flushed
+from dynamo.node.requests.flush_retry import retry_flushed_requests
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.tables import Table
@@ -38,7 +38,7 @@ async def test_a_refused_retry_is_definite_only_if_the_first_attempt_was_refused
         request = put(node)
         request.start_function, request.error, request.on_done = refuse, first, lambda _: None
         node.view.generations.apply(FLUSH.to_fact())
-        retry_flushed(node.view.generations, [request])
+        retry_flushed_requests(node.view.generations, [request])
         request.on_done(request)
         assert request.error.definite is isinstance(first, Overloaded)
 

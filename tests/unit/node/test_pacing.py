@@ -36,7 +36,7 @@ async def _window(pacer: Pacer, latency_s: float, *, works: bool) -> None:
         pacer.observe_latency(latency_s)
     if works:
         pacer.units += int(pacer.rate)
-    await pacer.step()
+    await pacer.adapt_rate_after_window()
 
 
 def test_the_rate_is_the_number_of_units_per_second() -> None:
@@ -92,7 +92,7 @@ def test_without_requests_the_rate_is_the_maximum() -> None:
     async def main(loop: VirtualLoop) -> float:
         pacer = _pacer(loop)
         for _ in range(20):
-            await pacer.step()
+            await pacer.adapt_rate_after_window()
         return pacer.rate
 
     assert simulate(main) == RATE_MAX
@@ -107,7 +107,7 @@ def test_a_window_continues_until_there_are_enough_requests() -> None:
                 pacer.observe_latency(0.05)
             pacer.units += int(pacer.rate)
             before = pacer.rate
-            await pacer.step()
+            await pacer.adapt_rate_after_window()
         return before, pacer.rate
 
     before, after = simulate(main)
@@ -120,7 +120,7 @@ def test_many_requests_or_a_very_slow_one_reset_the_rate_at_once(latencies_s):
     async def main(loop):
         pacer = _pacer(loop)
         for _ in range(20):
-            await pacer.step()
+            await pacer.adapt_rate_after_window()
         for latency_s in latencies_s:
             assert pacer.rate == RATE_MAX
             pacer.observe_latency(latency_s)
@@ -139,7 +139,7 @@ def test_light_traffic_leaves_the_maximum_rate_unless_it_is_very_slow(requests, 
                 pacer.observe_latency(latency_s)
             rates.append(pacer.rate)
             pacer.units += pacer.rate
-            await pacer.step()
+            await pacer.adapt_rate_after_window()
         return set(rates[3 * CYCLE_WINDOWS :])
 
     assert simulate(main) == {rate}
@@ -152,7 +152,7 @@ def test_the_rate_does_not_rise_if_it_is_not_used() -> None:
         for _ in range(SAMPLES_MIN):
             pacer.observe_latency(0.01)
         pacer.units += 1
-        await pacer.step()
+        await pacer.adapt_rate_after_window()
         return pacer.rate
 
     assert simulate(main) == RATE_START
@@ -253,7 +253,7 @@ def test_a_node_without_requests_has_no_lulls():
         pacer = _pacer(loop)
         pauses_ms = []
         for _ in range(3 * CYCLE_WINDOWS):
-            await pacer.step()
+            await pacer.adapt_rate_after_window()
             pauses_ms.append(pacer.charge_ms(RATE_MIN))
         return pauses_ms[CYCLE_WINDOWS:]
 
@@ -267,7 +267,7 @@ def test_work_that_delays_nobody_is_fast_with_few_requests_and_a_long_tail():
             for _ in range(SAMPLES_MIN // LULL_WINDOWS):
                 pacer.observe_latency(rng.lognormvariate(-6, 1))
             pacer.units += pacer.rate
-            await pacer.step()
+            await pacer.adapt_rate_after_window()
             rates.append(pacer.rate)
         return median(rates)
 
@@ -328,7 +328,7 @@ class SharedMachine:
 def test_nodes_that_slow_each_other_down_hold_the_target_together(seed):
     async def main(loop):
         machine = SharedMachine(loop, seed)
-        machine.begin(Pacer.step)
+        machine.begin(Pacer.adapt_rate_after_window)
         machine.begin(machine.request)
         before_s = await machine.p99_s_during(30)
         machine.begin(machine.work)

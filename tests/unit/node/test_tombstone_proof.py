@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from dynamo.rpc.messages.tombstones import TombstoneCollect, TombstonePartitions
+from dynamo.rpc.messages.tombstones import ReadHeldPartitions, TombstoneCollect
 from tests.planted import tombstone_bugs as planted
 from tests.planted.bugs import Bug
 from tests.unit.node.tombstone_cluster import DELETED, LIVE, Cluster, Member
@@ -42,8 +42,8 @@ async def value_travels(*, restarts: bool = False) -> bool:
         if restarts:
             giver.start()
 
-    cluster.after[taker.view.me, TombstonePartitions] = is_asked.set
-    cluster.before[giver.view.me, TombstonePartitions, 1] = travel
+    cluster.after[taker.view.me, ReadHeldPartitions] = is_asked.set
+    cluster.before[giver.view.me, ReadHeldPartitions, 1] = travel
     await cluster.owner.look()
     assert holds_value(taker, cluster)
     return len(cluster.holders()) == 4

@@ -18,16 +18,16 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import MinimumRate, Pacer
 from dynamo.node.stats import Counters
 from dynamo.node.stores.removal_tracker import RemovalTracker
-from dynamo.node.tombstones.answers import TombstoneAnswers
+from dynamo.node.tombstones.answers import TombstoneRequestHandler
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired_keys import ExpiredKeyCollector
-from dynamo.node.tombstones.questions import TombstoneQuestions
+from dynamo.node.tombstones.questions import LocalTombstoneInquiry
 from dynamo.node.tombstones.rounds import ClockPoller
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.tombstones import TombstoneCollect
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tombstones import TombstoneStore
 from dynamo.storage.trees import MerkleTrees
@@ -71,7 +71,7 @@ class Member:
             self.view.publish_own_record(record(other))
             self.view.reachable.add(other)
         self.now_s: Callable[[], float] = lambda: cluster.now_s
-        self.disk = Disk()
+        self.disk = SimulatedDisk()
         self.starts = self.cluster_ms = 0
         self.counters = Counters()
         self.start()
@@ -98,7 +98,7 @@ class Member:
         stores = stores_with(
             objects=self.objects, hints=self.hints, trees=self.trees, watch=self.watch
         )
-        self.answers = TombstoneAnswers(
+        self.answers = TombstoneRequestHandler(
             self.view,
             time,
             stores,
@@ -114,7 +114,7 @@ class Member:
                 stores,
                 listed,
                 self.rounds,
-                partial(TombstoneQuestions, self.view, send, call_timeout_s=1.0),
+                partial(LocalTombstoneInquiry, self.view, send, call_timeout_s=1.0),
                 MinimumRate(lambda: 0.0, lambda: 0, units_each=1.0, spread_s=1.0),
             )
             for kind, listed in (
@@ -228,7 +228,7 @@ class Cluster:
 
     async def settle(self) -> None:
         """Let so much time pass that everything stored before is settled."""
-        for _ in range(int(self.owner.rounds.settling_s_max / ROUND_S) + 2):
+        for _ in range(int(self.owner.rounds.grace_period_s_max / ROUND_S) + 2):
             await self.round()
 
     def holders(self) -> list[NodeId]:

@@ -13,7 +13,7 @@ from dynamo.core.chunks import workspace
 from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.datatypes.members import chunked
 from dynamo.core.datatypes.members import selector as selecting
-from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ObjectTooLarge
@@ -80,7 +80,7 @@ async def test_siblings_that_have_emptied_each_other_are_no_key():
             at.node.properties.properties_of(DATABASES[0]),
         )
         await at.talk.ask("SREM", "k", "m1")
-        tombstone = to_value(Version(seen), 1)
+        tombstone = encode_version(DatatypeVersion(seen), 1)
         await at.node.coordinator.put(
             KEY, tombstone, seen, its.write_quorum(), its.conflicts, timeout_s=5
         )

@@ -12,7 +12,7 @@ from dynamo.core.cluster.membership import MemberRecord
 from dynamo.core.ids import Address, NodeId
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.frames import encode_frame
-from dynamo.rpc.handshake import Identity
+from dynamo.rpc.handshake import ClusterHandshakeParty
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.base import Done, Reply, Request
 from dynamo.rpc.messages.membership import GossipOffer
@@ -41,8 +41,8 @@ def identity(
     directory: bytes = b"the disk",
     originals: tuple[bytes, ...] = (),
     known: Mapping[NodeId, MemberRecord] = {},
-) -> Identity:
-    return Identity(
+) -> ClusterHandshakeParty:
+    return ClusterHandshakeParty(
         node_id=node,
         cluster=cluster,
         cluster_fingerprint=fingerprint,
@@ -135,7 +135,7 @@ class Outcomes:
 @asynccontextmanager
 async def serving(
     handle: Handle = answer_done,
-    me: Identity | None = None,
+    me: ClusterHandshakeParty | None = None,
     wire: PortWire | None = None,
     limits: ServerLimits | None = None,
 ) -> AsyncIterator[tuple[RpcServer, PortWire]]:
@@ -168,7 +168,7 @@ class Seen:
 @asynccontextmanager
 async def peering(
     addresses: dict[NodeId, Address],
-    me: Identity | None = None,
+    me: ClusterHandshakeParty | None = None,
     seen: Seen | None = None,
     limits: PeersLimits | None = None,
     kind: type[Peers] = Peers,

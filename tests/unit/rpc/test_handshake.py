@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.cluster.lineage import ID_BYTES, ORIGINALS_MAX, LineagePoint, without_start_number
 from dynamo.core.cluster.membership import MemberRecord, MemberState
-from dynamo.core.cluster.peer_admission import NAMES_MAX, MembershipStatement, encode_names
+from dynamo.core.cluster.peer_admission import NAMES_MAX, MembershipStatement, encode_node_id_set
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.handshake import (
@@ -209,7 +209,7 @@ def test_the_longest_hello_fits_its_bound() -> None:
     originals = (bytes(ID_BYTES),) * ORIGINALS_MAX
     me = identity(name, cluster="c" * 64, fingerprint="f" * 200, originals=originals)
     assert len(encode_hello(me, name)) < HELLO_BYTES_MAX / 4
-    many, most = encode_names(map(str, range(2 * NAMES_MAX))), 2**63
+    many, most = encode_node_id_set(map(str, range(2 * NAMES_MAX))), 2**63
     standing = MembershipStatement(
         **dict.fromkeys(["born_ms", "epoch", "side_size"], most),
         **dict.fromkeys(["disk", "your_disk"], bytes(16)),

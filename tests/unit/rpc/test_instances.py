@@ -2,7 +2,7 @@
 
 from dynamo.core.ids import NodeId
 from dynamo.rpc.handshake import PeerProcess
-from dynamo.rpc.instances import SEEN_S, NodeIdHolder, PeerProcessRegistry
+from dynamo.rpc.instances import SEEN_S, NodeIdClaim, PeerProcessRegistry
 from tests.unit.rpc.harness import N1, N2
 
 
@@ -11,7 +11,7 @@ class Line:
 
     def __init__(self, instance: str, heard_s: float, node: NodeId = N1) -> None:
         self.ended = False
-        self.claim = NodeIdHolder(
+        self.claim = NodeIdClaim(
             node=node,
             process=PeerProcess(instance.encode(), f"{instance}:9098"),
             heard_s=heard_s,

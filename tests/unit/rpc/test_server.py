@@ -11,7 +11,7 @@ from dynamo.errors import BadRequest, HandshakeRefused, QuorumError
 from dynamo.rpc.failures import FailureCode
 from dynamo.rpc.frames import SENT_MS_MAX, FrameDecoder, FrameEncoder, encode_frame, parse_reply
 from dynamo.rpc.handshake import (
-    Identity,
+    ClusterHandshakeParty,
     check_answer,
     encode_hello,
     encode_refusal,
@@ -61,7 +61,7 @@ class MemoryWire:
         transport.feed(data)
         return transport
 
-    def connect(self, me: Identity | None = None) -> MemoryTransport:
+    def connect(self, me: ClusterHandshakeParty | None = None) -> MemoryTransport:
         return self.strange(encode_hello(me or identity(N1), N2))
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import DEFAULTS
-from dynamo.settings.advice import warnings_about_settings, warnings_about_size
+from dynamo.settings.advice import warnings_about_cluster_size, warnings_about_settings
 from dynamo.settings.schema import with_safe_timeout
 from dynamo.settings.toml_files import load
 
@@ -66,4 +66,4 @@ def test_a_long_timeout_is_cut_and_the_fingerprint_stays(tmp_path, text, used_s,
 )
 def test_a_cluster_that_is_too_small_for_a_write_gets_a_warning(nodes, given, warnings):
     defaults = Properties.from_checked({**DEFAULTS, **given}, rw_is_set=False)
-    assert len(list(warnings_about_size(nodes, defaults))) == warnings
+    assert len(list(warnings_about_cluster_size(nodes, defaults))) == warnings

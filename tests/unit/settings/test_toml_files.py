@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.buckets.property_rules import coerce_properties, known_names
+from dynamo.core.buckets.property_rules import coerce_properties, known_property_names
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import ConfigError
 from dynamo.settings.schema import ClusterConfig, NodeConfig, Seed
@@ -411,7 +411,7 @@ def test_a_wrong_bucket_property_is_refused_with_what_is_right(file, text, facts
 
 
 def test_every_property_that_can_be_refused_has_words_for_what_is_right(file: Write) -> None:
-    for name in coerce_properties({name: {} for name in known_names()})[1]:
+    for name in coerce_properties({name: {} for name in known_property_names()})[1]:
         assert f"{name} is {{}}, but must be" in refusal(
             file(MINIMAL + f"[cluster.bucket_defaults]\n{name} = {{}}")
         )

@@ -11,7 +11,7 @@ import lmdb
 
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 
 QUEUED_BYTES_MAX = 64 * 2**20
 
@@ -26,7 +26,7 @@ class MemoryMedium:
     """What survives an engine: a disk in memory."""
 
     def __init__(self):
-        self.disk = Disk()
+        self.disk = SimulatedDisk()
 
     def open(self, *, queued_bytes_max=QUEUED_BYTES_MAX):
         return MemoryEngine(self.disk, queued_bytes_max=queued_bytes_max)

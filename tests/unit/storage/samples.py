@@ -9,7 +9,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.storage.engine import PutRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
 
@@ -106,7 +106,7 @@ class Opened:
     """An object store, all of whose keys are in partition 7, and what is under it."""
 
     def __init__(self, disk=None, *, queued_bytes_max=2**20):
-        self.disk = disk if disk is not None else Disk()
+        self.disk = disk if disk is not None else SimulatedDisk()
         self.engine = MemoryEngine(self.disk, queued_bytes_max=queued_bytes_max)
         self.store = ObjectStore(self.engine, lambda key: 7, random.Random(random.random()))
 

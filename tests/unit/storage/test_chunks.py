@@ -17,7 +17,7 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ChunksMissing, CodecError, NoDiskSpace
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.sweep import sweep_rows
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
 from tests.planted import chunk_storage_bugs as bugs
@@ -64,7 +64,7 @@ class Schedule:
         self.rng = rng = random.Random(seed)
         self.key = encode_key(Key(b"t", b"b", b"k" * rng.choice((1, 480, 600))))
         self.variants = rng.sample(range(16), rng.choice((2, 3, 6)))
-        self.failing, self.disk = rng.choice((0, 0.3)), Disk()
+        self.failing, self.disk = rng.choice((0, 0.3)), SimulatedDisk()
         self.restart()
 
     def restart(self):
@@ -184,7 +184,7 @@ async def test_a_chunk_that_is_referred_to_from_the_wrong_slot_is_refused():
     root = encode_chunk(InnerChunk("", dict.fromkeys("12", ChunkRef(id_of(leaf), 1, 1))))
     schedule.store.cache.receive([root, leaf])
     with pytest.raises(CodecError):
-        schedule.chunks.batch_for_head([], [id_of(root)])
+        schedule.chunks.plan_batch_for_roots([], [id_of(root)])
 
 
 async def test_large_members_are_stored_and_freed_a_few_at_a_time():

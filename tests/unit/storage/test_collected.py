@@ -3,7 +3,7 @@
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
-from dynamo.storage.recently_collected import KEPT_MAX, KEPT_S, RecentlyCollected
+from dynamo.storage.recently_collected import KEPT_MAX, KEPT_S, RecentlyCollectedTombstones
 from dynamo.storage.tree_index import state_digest
 
 DELETED, DELETED_ELSEWHERE = (
@@ -13,7 +13,7 @@ DELETED, DELETED_ELSEWHERE = (
 
 
 def test_only_the_same_tombstone_of_the_same_key_is_known_and_only_for_a_while():
-    collected = RecentlyCollected()
+    collected = RecentlyCollectedTombstones()
     collected.add([state_digest(b"k", DELETED)], 100)
     assert collected.has(b"k", DELETED, 99 + KEPT_S)
     assert not collected.has(b"k", DELETED, 100 + KEPT_S)
@@ -22,7 +22,7 @@ def test_only_the_same_tombstone_of_the_same_key_is_known_and_only_for_a_while()
 
 
 def test_the_oldest_tombstone_is_evicted():
-    collected = RecentlyCollected()
+    collected = RecentlyCollectedTombstones()
     keys = [b"%d" % number for number in range(KEPT_MAX + 1)]
     collected.add([state_digest(key, DELETED) for key in keys], 0)
     assert [key for key in keys if not collected.has(key, DELETED, 0)] == keys[:1]

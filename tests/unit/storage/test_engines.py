@@ -15,7 +15,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 from dynamo.errors import CommitFailed, Overloaded
 from dynamo.storage.disk.log.logged_store import LogLimits
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, PutRow
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import KeyRange, Table
 from tests.unit.storage.engines import NO_LOG, SHORT_LOG, LmdbMedium, MemoryMedium, committed
 
@@ -269,7 +269,7 @@ async def test_commits_are_counted_by_group_by_batch_and_by_byte(medium):
 
 
 async def test_what_was_not_stored_is_not_counted():
-    engine = MemoryEngine(Disk())
+    engine = MemoryEngine(SimulatedDisk())
     engine.fail_next_commit(CommitFault.FULL)
     ends = [asyncio.get_running_loop().create_future() for _ in range(2)]
     for key, end in zip((b"a", b"bb"), ends, strict=True):

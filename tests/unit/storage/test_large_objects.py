@@ -17,7 +17,7 @@ from dynamo.storage.disk.lmdb_read_ahead import extent_of
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.engine import PutRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import seal, storage_key_of, unseal_in_steps
 from dynamo.storage.tables import KeyRange, Table
@@ -30,7 +30,7 @@ LARGE = state(A, bytes(LARGE_BYTES_MIN))
 
 class WithTrees(Opened):
     def __init__(self, disk=None):
-        self.disk = disk or Disk()
+        self.disk = disk or SimulatedDisk()
         self.engine = MemoryEngine(self.disk)
         trees = MerkleTrees(self.engine, 8, lambda key: 7, lambda bucket: 3)
         self.store = ObjectStore(self.engine, lambda key: 7, random.Random(1), [trees])
@@ -72,13 +72,13 @@ async def test_a_large_object_is_dropped_with_its_head_and_is_not_read_for_it(op
 
 async def test_a_damaged_large_object_is_not_served_and_then_shows_no_clock(opened):
     opened.corrupt(KEY)
-    assert await opened.store.fetcher.await_fetch([KEY], math.inf)
+    assert await opened.store.fetcher.fetch_for_write([KEY], math.inf)
     assert (opened.store.get(KEY), opened.store.clock(KEY)) == (None, None)
 
 
 async def test_a_fetched_state_is_used_for_one_turn_of_the_loop(opened):
     opened.engine.is_cold, on_loop = True, objects_read_on_loop(opened.engine)
-    assert await opened.store.fetcher.await_fetch([KEY], math.inf)
+    assert await opened.store.fetcher.fetch_for_write([KEY], math.inf)
     assert (opened.store.get(KEY), on_loop) == (LARGE, [])
     await asyncio.sleep(0)
     assert opened.store.fetcher.would_wait(KEY)
@@ -99,7 +99,7 @@ async def test_a_state_that_was_replaced_while_it_was_fetched_is_not_used(opened
 
 async def test_a_fetch_ends_at_its_deadline(opened):
     opened.engine.is_cold, opened.engine.read_s = True, lambda: 3600
-    assert not await opened.store.fetcher.await_fetch([KEY], asyncio.get_running_loop().time())
+    assert not await opened.store.fetcher.fetch_for_write([KEY], asyncio.get_running_loop().time())
 
 
 async def test_large_objects_are_known_beyond_the_keys_that_memory_keeps(monkeypatch):

@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.core.objects.conflicts import Liveness, liveness_of
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from tests.unit.storage.samples import A, Opened, Told, deleted, key, state
 
@@ -18,7 +18,7 @@ LONG = b"k" * 600
 
 def buckets(opened):
     """How to list its buckets, where all siblings are shown."""
-    return partial(opened.store.buckets, shows_value=shows_value)
+    return partial(opened.store.list_buckets_page, shows_value=shows_value)
 
 
 def shows_value(encoded):
@@ -88,13 +88,15 @@ async def test_a_bucket_whose_first_keys_are_deleted_is_listed_by_its_first_live
 
 
 async def test_the_last_partition_is_listed_to_its_end():
-    engine = MemoryEngine(Disk())
+    engine = MemoryEngine(SimulatedDisk())
     store = ObjectStore(engine, lambda key: 65535, random.Random(1))
     told = Told()
     store.merge(K, state(A, b"1"), told)
     await told.error()
     assert [key for key, _ in store.keys(65535, b"", b"", 5)[0]] == [K]
-    assert [key for key, _ in store.buckets(65535, b"", b"", 5, lambda state: True)[0]] == [K]
+    assert [
+        key for key, _ in store.list_buckets_page(65535, b"", b"", 5, lambda state: True)[0]
+    ] == [K]
 
 
 async def test_a_page_of_large_objects_ends_early():

@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.errors import CommitFailed, Corrupted, NoDiskSpace
 from dynamo.storage.engine import DeleteRow, PutRow
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.records import seal, unseal
 from dynamo.storage.tables import Table
 from tests.unit.storage.engines import committed
@@ -23,7 +23,7 @@ def stored(disk):
 
 async def test_a_group_takes_its_delay_and_what_comes_meanwhile_is_the_next():
     delays = iter([0.002, 0.001])
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk, delay_s=lambda: next(delays))
     seen = []
     engine.commit([K1], lambda error: seen.append(stored(disk)))
@@ -36,7 +36,7 @@ async def test_a_group_takes_its_delay_and_what_comes_meanwhile_is_the_next():
 
 
 async def test_a_crash_loses_what_is_not_durable_and_tells_nobody():
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     await committed(engine, K1)
     told = []
@@ -49,7 +49,7 @@ async def test_a_crash_loses_what_is_not_durable_and_tells_nobody():
 
 
 async def test_a_crash_between_gathering_and_storing_loses_the_group():
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk, delay_s=lambda: 0.001)
     told = []
     engine.commit([K1], told.append)
@@ -66,7 +66,7 @@ async def test_a_crash_between_gathering_and_storing_loses_the_group():
     [(0, []), (1, [b"1"]), (2, [b"2", b"3"]), (3, [b"2", b"3"])],
 )
 async def test_a_crash_keeps_so_many_whole_batches_of_the_group_under_way(survivors, kept):
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk, delay_s=lambda: 60.0)
     told = []
     engine.commit([K1], told.append)
@@ -81,7 +81,7 @@ async def test_a_crash_keeps_so_many_whole_batches_of_the_group_under_way(surviv
 
 
 async def test_nothing_is_under_way_once_it_was_acknowledged():
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     await committed(engine, K1)
     await committed(engine, DeleteRow(OBJECTS, K1.key))
@@ -91,7 +91,7 @@ async def test_nothing_is_under_way_once_it_was_acknowledged():
 
 
 async def test_a_group_whose_flush_failed_may_be_there_after_a_crash_but_nothing_behind_it():
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     engine.fail_next_commit(CommitFault.FLUSH)
     assert await committed(engine, K1) is not None
@@ -102,7 +102,7 @@ async def test_a_group_whose_flush_failed_may_be_there_after_a_crash_but_nothing
 
 
 async def test_a_batch_that_does_not_fit_fails_alone():
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     engine.fail_next_commit(CommitFault.FULL)
     told = await asyncio.gather(committed(engine, K1), committed(engine, K2))
@@ -112,7 +112,7 @@ async def test_a_batch_that_does_not_fit_fails_alone():
 
 
 async def test_a_failed_flush_takes_the_whole_group_along():
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     told = []
     engine.commit([K1], told.append)
@@ -125,7 +125,7 @@ async def test_a_failed_flush_takes_the_whole_group_along():
 
 
 async def test_a_copy_of_a_disk_can_be_restored_and_a_disk_wiped():
-    disk = Disk()
+    disk = SimulatedDisk()
     await committed(MemoryEngine(disk), K1)
     backup = disk.copy()
     await committed(MemoryEngine(disk), K2)
@@ -141,7 +141,7 @@ async def test_a_copy_of_a_disk_can_be_restored_and_a_disk_wiped():
 
 
 async def test_a_full_disk_refuses_every_batch_until_there_is_free_space_again():
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     await committed(engine, K1)
     disk.exhausted = True
@@ -157,7 +157,7 @@ async def test_a_full_disk_refuses_every_batch_until_there_is_free_space_again()
 
 
 async def test_nothing_survives_on_a_disk_that_was_full():
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk, delay_s=lambda: 60.0)
     engine.commit([K1], lambda error: None)
     await asyncio.sleep(0)
@@ -167,7 +167,7 @@ async def test_nothing_survives_on_a_disk_that_was_full():
 
 
 async def test_a_disk_that_lies_loses_what_it_acknowledged_since_at_the_next_power_cut():
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     await committed(engine, K1)
     disk.start_losing_fsyncs()
@@ -184,7 +184,7 @@ async def test_a_disk_that_lies_loses_what_it_acknowledged_since_at_the_next_pow
 
 
 async def test_what_was_restored_or_wiped_on_a_disk_that_lies_stays_so():
-    disk = Disk()
+    disk = SimulatedDisk()
     await committed(MemoryEngine(disk), K1)
     disk.start_losing_fsyncs()
     disk.wipe()
@@ -195,7 +195,7 @@ async def test_what_was_restored_or_wiped_on_a_disk_that_lies_stays_so():
 def test_a_flipped_bit_is_noticed_by_the_checksum_of_a_record():
     rng = random.Random(1)
     for _ in range(200):
-        disk = Disk()
+        disk = SimulatedDisk()
         disk.apply(PutRow(OBJECTS, b"place", seal(b"place", b"place", b"payload")))
         disk.corrupt(OBJECTS, b"place", rng)
         record = disk.get(OBJECTS, b"place")

@@ -17,7 +17,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.storage.engine import PutRow
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
 from tests.unit.storage import samples
@@ -35,8 +35,8 @@ class ForgetfulNode(RuleBasedStateMachine):
         super().__init__()
         self.loop = asyncio.new_event_loop()
         self.rng = random.Random(0)
-        self.disk = Disk()
-        self.backup = Disk()
+        self.disk = SimulatedDisk()
+        self.backup = SimulatedDisk()
         self.elsewhere = dict.fromkeys(KEYS, EMPTY)
         self.live = {key: set() for key in KEYS}
         self.overwritten = set()

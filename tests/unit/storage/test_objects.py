@@ -287,7 +287,10 @@ async def test_a_corrupted_record_is_missing_counted_and_changes_the_actor(acces
         case "keys":
             assert K not in dict(opened.store.keys(7, b"", b"", 10)[0])
         case "buckets":
-            assert dict(opened.store.buckets(7, b"", b"", 10, lambda state: True)[0])[K] == b""
+            assert (
+                dict(opened.store.list_buckets_page(7, b"", b"", 10, lambda state: True)[0])[K]
+                == b""
+            )
     assert opened.store.corrupted == 1
     assert await actor_of_a_write(opened) != before
 
@@ -329,7 +332,7 @@ async def test_a_value_that_a_dump_brings_back_after_its_collection_makes_no_dot
     tombstone = await opened.write(
         K, lambda held, me, floor: held.write(me, TOMBSTONE, context, floor)
     )
-    opened.store.collect_batch([K], lambda _, state: state == tombstone, told)
+    opened.store.collect_dead_objects([K], lambda _, state: state == tombstone, told)
     assert await told.error() is None
     await opened.merge(K, dumped)
     written = decode_siblings(await opened.write(K, blind(b"2")))

@@ -2,16 +2,16 @@
 
 import pytest
 
-from dynamo.storage.memory_engine import Disk, MemoryEngine
-from dynamo.storage.promises import PromiseStore
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
+from dynamo.storage.promises import PaxosPromiseStore
 from tests.unit.storage.samples import Told
 
 
 @pytest.mark.parametrize("disk_fails", [False, True])
 @pytest.mark.parametrize(("term", "floor_us"), [(b"term", 0), (b"", 7)])
 async def test_a_promise_is_confirmed_only_when_it_is_durable(term, floor_us, disk_fails):
-    (disk := Disk()).exhausted = disk_fails
-    promises = PromiseStore(MemoryEngine(disk), 1, b"")
+    (disk := SimulatedDisk()).exhausted = disk_fails
+    promises = PaxosPromiseStore(MemoryEngine(disk), 1, b"")
     promises.promise({0: term}, floor_us, stored := Told())
     assert (promises.terms, promises.floor_us) == ([term], floor_us)
     assert not promises.has_promised(0, term, floor_us)

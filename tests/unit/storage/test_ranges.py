@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from dynamo.core.ids import prefixes_of
-from dynamo.storage.ranges import DROP_KEYS_MAX, drop_page, range_of
+from dynamo.core.ids import bucket_and_type_prefixes
+from dynamo.storage.ranges import DROP_KEYS_MAX, drop_page, range_with_prefix
 from dynamo.storage.records import partition_prefix
 from dynamo.storage.tables import Table
 from tests.unit.storage.samples import A, B, Told, key, state
@@ -15,7 +15,7 @@ INSIDE = [key(b"%d" % number, b"b") for number in range(DROP_KEYS_MAX + 9)] + [
     key(b"k" * 600, b"b")
 ]
 OUTSIDE = [key(b"k", b"a"), key(b"k", b"c")]
-BUCKET = range_of(partition_prefix(PARTITION) + prefixes_of(INSIDE[0])[0])
+BUCKET = range_with_prefix(partition_prefix(PARTITION) + bucket_and_type_prefixes(INSIDE[0])[0])
 
 
 async def filled():

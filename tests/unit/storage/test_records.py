@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from dynamo.errors import Corrupted
 from dynamo.storage.engine import KEY_BYTES_MAX
-from dynamo.storage.records import after_prefix, seal, storage_key_of, unseal
+from dynamo.storage.records import prefix_range_end, seal, storage_key_of, unseal
 
 PREFIX = b"\x00\x07"
 PLAIN_KEY_BYTES_MAX = KEY_BYTES_MAX - 1 - len(PREFIX)
@@ -73,7 +73,7 @@ def test_a_record_of_another_storage_key_is_refused():
 
 @given(st.binary(max_size=4), st.binary(max_size=6))
 def test_after_prefix_parts_what_begins_with_it_from_what_is_behind(prefix, key):
-    stop = after_prefix(prefix)
+    stop = prefix_range_end(prefix)
     begins = key.startswith(prefix)
     between = key >= prefix and (stop is None or key < stop)
     assert begins == between

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.datatypes.content import Content, ContentNode, ExpiryDot, Kind, Text
-from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import Corrupted
@@ -18,7 +18,9 @@ def after_set(actor, counter, others, text, at_ms, stamp):
     root = ContentNode((Text(actor, counter, NOW_MS, text),))
     content = Content(Kind.STRING, root, NOW_MS, at_ms, ExpiryDot(actor, counter, NOW_MS))
     others = {one: seen for one, seen in others.items() if one != actor}
-    value = to_value(Version({**others, actor: counter}, [content], 3, stamp=stamp), NOW_MS)
+    value = encode_version(
+        DatatypeVersion({**others, actor: counter}, [content], 3, stamp=stamp), NOW_MS
+    )
     return encode_siblings(EMPTY.write(actor, encode_value(value), others, counter - 1))
 
 

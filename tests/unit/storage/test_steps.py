@@ -8,7 +8,7 @@ from chaos.simulation.loop import simulate
 from dynamo.errors import BadRequest
 from dynamo.storage import steps
 from dynamo.storage.engine import PutRow
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
 
 OBJECTS = Table.OBJECTS
@@ -20,7 +20,7 @@ def on_cold_store(scenario):
     """Returns the scenario's result, how many reads it took in series, and how many stalls."""
 
     async def main(loop):
-        disk, stalls = Disk(), []
+        disk, stalls = SimulatedDisk(), []
         disk.store([PutRow(OBJECTS, key, b"v") for key in KEYS])
         engine = MemoryEngine(disk)
         engine.is_cold, engine.read_s, engine.on_stall = True, lambda: READ_S, stalls.append
@@ -125,7 +125,7 @@ def test_a_step_ends_although_its_pages_never_stay():
 def test_a_costly_step_waits_for_the_disk_once_its_restarts_have_wasted_too_much():
     async def scenario(engine):
         costs_s = []
-        engine.steps = steps.StepRunner(engine, lambda: sum(costs_s))
+        engine.steps = steps.RestartableReadRunner(engine, lambda: sum(costs_s))
 
         def long_script():
             costs_s.append(steps.WASTED_S_MAX / 4)

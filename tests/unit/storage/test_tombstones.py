@@ -14,7 +14,7 @@ from dynamo.core.ids import Actor
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.storage.engine import PutRow
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
 from dynamo.storage.tombstones import Tombstone, TombstoneStore
@@ -28,7 +28,7 @@ class Listed:
     """Objects and the list of the deleted ones, spread over two partitions."""
 
     def __init__(self, disk=None):
-        self.disk = disk if disk is not None else Disk()
+        self.disk = disk if disk is not None else SimulatedDisk()
         self.engine = MemoryEngine(self.disk)
         self.now_ms = 1000
         self.gone = []
@@ -230,7 +230,7 @@ class ListAndObjects(RuleBasedStateMachine):
         super().__init__()
         self.loop = asyncio.new_event_loop()
         self.listed = Listed()
-        self.backup = Disk()
+        self.backup = SimulatedDisk()
         self.numbers = iter(range(10**9))
 
     def on_loop(self, do):

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.merkle import digest_of, position_of
 from dynamo.errors import Overloaded
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
 from dynamo.storage.trees import MerkleTrees
@@ -25,7 +25,7 @@ class Opened:
     """Objects and their trees, all keys in one partition."""
 
     def __init__(self, disk=None, *, queued_bytes_max=2**20):
-        self.disk = disk if disk is not None else Disk()
+        self.disk = disk if disk is not None else SimulatedDisk()
         self.engine = MemoryEngine(self.disk, queued_bytes_max=queued_bytes_max)
         self.trees = MerkleTrees(self.engine, 256, lambda key: PARTITION, lambda bucket: 3)
         self.store = ObjectStore(self.engine, lambda key: PARTITION, random.Random(1), [self.trees])

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from chaos.clusters.proxies.relay.routes import Relay
 from chaos.clusters.proxies.toxiproxy.messages import ProxyJson
-from dynamo.net.open_files import raise_limit
+from dynamo.net.open_files import raise_open_file_limit
 
 _OPEN_FILES: Final = 65_536  # the largest demo has 702 links, and two sockets for each connection
 
@@ -31,6 +31,6 @@ if __name__ == "__main__":
     parser.add_argument("-port", required=True, type=int)
     parser.add_argument("-config", required=True, type=Path, help="the first proxies, in JSON")
     options = parser.parse_args()
-    raise_limit(_OPEN_FILES)
+    raise_open_file_limit(_OPEN_FILES)
     first_proxies = msgspec.json.decode(options.config.read_bytes(), type=list[ProxyJson])
     asyncio.run(_serve(options.host, options.port, first_proxies))

@@ -90,7 +90,7 @@ class ToxiproxyClient:
 
     async def delete(self, names: Iterable[str]) -> None:
         """Remove proxies, with all their connections; those that are gone already are no error."""
-        async with task_group() as group:
+        async with first_error_task_group() as group:
             for name in sorted(names):
                 group.create_task(self._remove(name))
 
@@ -155,7 +155,7 @@ class _NotFound(MeshError):
 
 
 @asynccontextmanager
-async def task_group() -> AsyncIterator[asyncio.TaskGroup]:
+async def first_error_task_group() -> AsyncIterator[asyncio.TaskGroup]:
     """A task group that fails with its first error as it is, not with a group of errors."""
     try:
         async with asyncio.TaskGroup() as group:

@@ -25,7 +25,7 @@ from chaos.errors import ClusterError, SettingError
 from chaos.experiments.trial.deployments.deployment import ClusterOverrides, ProxiedDeployment
 from chaos.experiments.trial.plan import ClientPlan
 from chaos.faults.links import Link, all_links
-from chaos.workloads.clients.lab_client import LabClient, RequestLog, Target
+from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, RequestLog
 from chaos.workloads.clients.redis import MASTER_NAME, CommandError, RedisClient, RedisServers, Word
 from chaos.workloads.logins import send_to_master
 from dynamo.core.ids import Address, NodeId
@@ -187,6 +187,6 @@ class RedisWithSentinel(ProxiedDeployment):
         async with LabClient("reader", "roaming", {}, history, timeout_s, redis=servers) as client:
             for (_, bucket, key), mode in places.items():
                 await send_to_master(
-                    client, Action.GET, Target(mode, "last reads", bucket, key, "")
+                    client, Action.GET, LabRequestTarget(mode, "last reads", bucket, key, "")
                 )
         return history.operations()

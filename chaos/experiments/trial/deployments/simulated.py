@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 
 from chaos.checkers.recordings.recording import StoreKind
 from chaos.clusters.observer import Observer
-from chaos.clusters.simulated import SimulatedCluster, why_not_simulated
+from chaos.clusters.simulated import SimulatedCluster, why_impossible_in_simulation
 from chaos.experiments.trial.deployments.deployment import Deployment
 from chaos.experiments.trial.deployments.dynamo_nodes import settings_of
 from chaos.experiments.trial.plan import NODES, ClientPlan, TrialPlan
@@ -24,7 +24,7 @@ from chaos.simulation.front_ends import HTTP_PORT, REDIS_PORT, serve_clients, ur
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.patched_stdlib import replace_attribute
 from chaos.simulation.process import Process, process_in
-from chaos.simulation.world import Options, World
+from chaos.simulation.world import World, WorldOptions
 from chaos.workloads.clients.redis import RedisServers
 from dynamo.core.ids import Address, NodeId
 from dynamo.process.logs import JsonFormatter
@@ -43,7 +43,7 @@ def find_missing_feature(plan: TrialPlan) -> str:
     for each in plan.faults:
         if each.trigger is KillTrigger.CHECKPOINT:
             return "the files of a real disk"
-        if why_not_simulated(each.fault):
+        if why_impossible_in_simulation(each.fault):
             return f"a real network for `{each.fault}`"
     return ""
 
@@ -61,7 +61,7 @@ class SimulatedNodes(Deployment):
     ) -> None:
         super().__init__(plan, directory, clock_s)
         settings = settings_of(plan)
-        options = Options(
+        options = WorldOptions(
             nodes=len(plan.nodes),
             partitions=settings.cluster.partitions,
             cluster=settings.cluster,
@@ -91,7 +91,7 @@ class SimulatedNodes(Deployment):
         network, connect = self._world.network, self._world.network.connect
         hosts = {port: network.host(name) for name, port in self._client_ports.items()}
         for host in hosts.values():
-            network.boot(Process(self._world.loop, host.name))
+            network.attach_process(Process(self._world.loop, host.name))
 
         async def forward(source: Host, address: Address, *more: Any) -> Endpoint:  # noqa: ANN401
             if address.port in hosts:

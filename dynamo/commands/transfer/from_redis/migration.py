@@ -31,7 +31,7 @@ from dynamo.commands.transfer.from_redis.source import (
     UnimportableKey,
 )
 from dynamo.commands.transfer.from_redis.url import parse_url
-from dynamo.commands.transfer.importer import Importer, pages_of
+from dynamo.commands.transfer.importer import Importer, group_into_pages
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.requests import TransferClient
 from dynamo.commands.transfer.summary import TransferSummary, key_text
@@ -138,7 +138,7 @@ class Migration:
         differing, further, equal = KeysByReason(), KeysByReason(), 0
         unfit, partly = (KeysByReason(), KeysByReason()) if allows_unfit else (differing, differing)
         for database, entries in self._databases("comparing", unfit, partly):
-            for page in filter(None, pages_of(entries)):
+            for page in filter(None, group_into_pages(entries)):
                 read = partial(self._targets[database].bucket.get_each, sloppy_quorum=False)
                 began_s = time.time()
                 for key, found in read_all_or_raise(read, [*page], self._retry_s):
@@ -203,7 +203,7 @@ class Migration:
         if isinstance(held, UnimportableKey) or held.large or isinstance(held.value, bytes):
             return held
         fits = redis_values.stored_bytes_max(held.value) <= self._limits.object_bytes_max
-        if fits or not self._limits.has_chunks:
+        if fits or not self._limits.allows_large_collections:
             return held
         return held._replace(large=SpooledCollection(held.value))
 
@@ -278,7 +278,7 @@ def _require_complete_source(topology: Topology, outcome: str, *, allows_gaps: b
         _warn(text)
 
 
-def import_from(
+def import_from_redis(
     text: str,
     database: str | None,
     client: SyncClient,

@@ -297,7 +297,9 @@ def _measured(
             )
         elif size_bytes > 2 * bytes_max + (length + 1) * _MEMBER_BYTES:
             member_bytes = size_bytes // max(length, 1)
-            may_fit = limits.has_chunks and member_bytes <= 2 * (bytes_max + _MEMBER_BYTES)
+            may_fit = limits.allows_large_collections and member_bytes <= 2 * (
+                bytes_max + _MEMBER_BYTES
+            )
             yield key, kind, _Paged(max(_READ_BYTES // member_bytes, 1)) if may_fit else TOO_LARGE
         elif kind in _TYPES:
             yield key, kind, size_bytes

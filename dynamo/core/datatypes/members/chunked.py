@@ -40,8 +40,8 @@ SCORE_BYTES: Final = 8
 NAMED_MAX: Final = 30_000
 
 _CHANGE_STEPS: Final = 10
-# The most members held in memory that `end_element_name` scans. With more, it first writes them to
-# chunks.
+# The most members held in memory that `first_or_last_element_name` scans. With more, it first
+# writes them to chunks.
 _SCANNED_MEMBERS_MAX: Final = 128
 _CLAIMED, _CONTESTED = b"\0", b"\1"
 _DOUBLE: Final = struct.Struct(">d")
@@ -82,7 +82,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         self._loaded_counts_at_ends = [0, 0]
 
     @property
-    def is_outline(self) -> bool:
+    def lacks_chunk_source(self) -> bool:
         """Whether only the member count is known, as there is no workspace to load chunks from."""
         return self._workspace is None
 
@@ -162,7 +162,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         for key, value in trie.items_from(self.workspace, self.trie_roots.members, rank):
             yield self.member_name_in(key), decode_member(value)
 
-    def end_element_name(self, *, at_end: bool) -> bytes:
+    def first_or_last_element_name(self, *, at_end: bool) -> bytes:
         """The name of the first element of a non-empty list, or of the last with `at_end`.
 
         Unlike access by rank, this needs no `flush`, so a series of pushes and pops builds new
@@ -184,7 +184,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
     def names_in_index(self, prefix: bytes) -> list[bytes]:
         """The member names in the index keys that start with `prefix`."""
         workspace, index = self.workspace, self.trie_roots.index
-        items = trie.items_from(workspace, index, trie.count_below(workspace, index, prefix))
+        items = trie.items_from(workspace, index, trie.count_keys_below(workspace, index, prefix))
         found = takewhile(lambda item: item[0].startswith(prefix), items)
         return [key[len(prefix) :] for key, _ in found]
 
@@ -245,7 +245,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         return [*keys, _CONTESTED + name] if len(keys) > 1 else keys
 
 
-def are_valid_member_names(count: int, size: int) -> bool:
+def is_named_count_within_limit(count: int, size: int) -> bool:
     """Whether a request that names `count` members is within `NAMED_MAX`.
 
     If it is not, and the key's member count `size` exceeds `SELECTED_MAX`, this raises
@@ -276,9 +276,9 @@ def is_chunked(root: ContentNode) -> bool:
     return type(root.children) is ChunkedMembers
 
 
-def is_outline(root: ContentNode) -> bool:
+def lacks_chunk_source(root: ContentNode) -> bool:
     """Whether a node's children are chunked, with no workspace to read chunks from."""
-    return type(root.children) is ChunkedMembers and root.children.is_outline
+    return type(root.children) is ChunkedMembers and root.children.lacks_chunk_source
 
 
 def first_dot(root: ContentNode) -> tuple[Actor, int] | None:

@@ -12,7 +12,7 @@ CHUNKED_KINDS: Final = HASHED_KINDS | {Kind.LIST}
 CHUNKED_MEMBERS_MAX: Final = 10_000_000
 
 
-def choose_form(
+def choose_inline_or_chunked(
     incarnation: Content, workspace: ChunkWorkspace, members_max: int, bytes_max: int
 ) -> None:
     """Chunk a collection that exceeds two leaf chunks, and inline it again once it fits in one.

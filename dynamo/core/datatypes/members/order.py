@@ -24,7 +24,7 @@ from dynamo.core.datatypes.members.chunked import (
     encode_sortable_score,
 )
 from dynamo.core.datatypes.members.queries import MemberSpan, Ranks, Scores
-from dynamo.core.datatypes.members.rewrite import Rewrite, rewrite_collection
+from dynamo.core.datatypes.members.rewrite import CollectionRewrite, rewrite_collection
 from dynamo.core.ids import Actor
 
 PAGE_MEMBERS_MAX: Final = 1000
@@ -87,7 +87,7 @@ class MemberOrder(ABC):
         )
 
 
-class PlainOrder(MemberOrder):
+class InlineOrder(MemberOrder):
     """The order of a small collection, found by sorting all its members."""
 
     def __init__(self, root: ContentNode, kind: Kind) -> None:
@@ -137,10 +137,12 @@ class ChunkedOrder(MemberOrder):
         )
 
     def rank(self, name: bytes) -> int:
-        return trie.count_below(self._workspace, self._trie, self._key(name, self._members[name]))
+        return trie.count_keys_below(
+            self._workspace, self._trie, self._key(name, self._members[name])
+        )
 
     def count_below_score(self, score: float) -> int:
-        return trie.count_below(self._workspace, self._trie, encode_sortable_score(score))
+        return trie.count_keys_below(self._workspace, self._trie, encode_sortable_score(score))
 
     def scan_page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
         """One page of a scan. A cursor is a trie key's prefix: a name's hash or list position."""
@@ -148,7 +150,7 @@ class ChunkedOrder(MemberOrder):
         width = HASH_BYTES if members.kind in HASHED_KINDS else POSITION_BYTES
         if root is None or cursor >= 256**width:
             return 0, []
-        first = trie.count_below(self._workspace, root, cursor.to_bytes(width))
+        first = trie.count_keys_below(self._workspace, root, cursor.to_bytes(width))
         found: list[tuple[bytes, ContentNode]] = []
         count, size_bytes, last = min(count, PAGE_MEMBERS_MAX), 0, b""
         for key, value in trie.items_from(self._workspace, root, first):
@@ -189,7 +191,7 @@ class ChunkedOrder(MemberOrder):
             )
             changed = chain(keys(0, ranks.start), keys(ranks.stop, len(self)))
         return rewrite_collection(
-            Rewrite(("span", low, high), rule, [members], base, changed, None)
+            CollectionRewrite(("span", low, high), rule, [members], base, changed, None)
         )
 
     def _key(self, name: bytes, node: ContentNode) -> bytes:
@@ -204,4 +206,4 @@ def order_of(root: ContentNode, kind: Kind) -> MemberOrder:
     """The order of a collection's members."""
     if type(root.children) is ChunkedMembers:
         return ChunkedOrder(root.children)
-    return PlainOrder(root, kind)
+    return InlineOrder(root, kind)

@@ -147,7 +147,7 @@ class MemberQueryResult(Struct, array_like=True, gc=False):
         """The names of the selected members."""
         return [name for name, _ in self.members]
 
-    def as_part_of(self, content: Content) -> Content:
+    def content_with_selected(self, content: Content) -> Content:
         """`content` with only the selected members; unchanged if the answer was too large."""
         if self.is_too_large:
             return content

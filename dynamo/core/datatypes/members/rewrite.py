@@ -35,7 +35,7 @@ MemberRule: TypeAlias = Callable[[bytes, list[ContentNode | None]], ContentNode 
 """Computes a member from its name and its copy in each input. An empty result is left out."""
 
 
-class Rewrite(NamedTuple):
+class CollectionRewrite(NamedTuple):
     """Describes how to build a large collection from others, member by member.
 
     Attributes:
@@ -56,7 +56,7 @@ class Rewrite(NamedTuple):
     kept: Iterable[bytes] | None
 
 
-def rewrite_collection(rewrite: Rewrite) -> ChunkedMembers:
+def rewrite_collection(rewrite: CollectionRewrite) -> ChunkedMembers:
     """Run a rewrite, or resume it.
 
     Raises `WorkSliceExceeded`, and what `ChunkWorkspace.load` raises.
@@ -67,7 +67,7 @@ def rewrite_collection(rewrite: Rewrite) -> ChunkedMembers:
 
 
 def run_rewrite(
-    rewrite: Rewrite, key: Hashable, *, notes: object = None, may_pause: bool = True
+    rewrite: CollectionRewrite, key: Hashable, *, notes: object = None, may_pause: bool = True
 ) -> ChunkedMembers:
     """Run or resume a rewrite, saving its progress and `notes` in the workspace, under `key`."""
     workspace, kind = rewrite.base.workspace, rewrite.base.kind
@@ -100,12 +100,12 @@ def without_names(members: ChunkedMembers, names: Set[bytes]) -> ChunkedMembers:
 
     base, keys = members.copy(), sorted(map(members.trie_key_of, names))
     key = base.workspace.progress_key(id_of(pack(keys)))
-    rewrite = Rewrite(key, rule, [base], base, keys, None)
+    rewrite = CollectionRewrite(key, rule, [base], base, keys, None)
     return run_rewrite(rewrite, key, may_pause=base.workspace.pauses_commands)
 
 
 def as_rewrite_inputs(roots: Sequence[ContentNode]) -> list[ChunkedMembers]:
-    """The members of each root in chunked form, as inputs of a `Rewrite`.
+    """The members of each root in chunked form, as inputs of a `CollectionRewrite`.
 
     The roots must be of one kind, and at least one must be chunked.
     """
@@ -133,7 +133,7 @@ def keys_of_all(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterat
         yield from members.trie_keys()
 
 
-def _member_finder(rewrite: Rewrite) -> Callable[[bytes], ContentNode | None]:
+def _member_finder(rewrite: CollectionRewrite) -> Callable[[bytes], ContentNode | None]:
     base = rewrite.base
     cursors = [trie.TrieCursor(base.workspace, one.trie_roots.members) for one in rewrite.inputs]
 
@@ -147,7 +147,7 @@ def _member_finder(rewrite: Rewrite) -> Callable[[bytes], ContentNode | None]:
 
 
 def _start(
-    rewrite: Rewrite, member_at: Callable[[bytes], ContentNode | None]
+    rewrite: CollectionRewrite, member_at: Callable[[bytes], ContentNode | None]
 ) -> tuple[TrieRoots, Iterable[bytes | None]]:
     """Choose whether the result starts from `base` or empty.
 

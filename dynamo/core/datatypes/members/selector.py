@@ -71,7 +71,7 @@ class MemberSelector:
             for at, member in enumerate(self._rest()):
                 workspace = children.workspace
                 # Never pause before the first member: loading it alone can use up a time slice.
-                if pauses and at and workspace.is_slice_over:
+                if pauses and at and workspace.is_pause_due:
                     return False
                 self._taken += 1
                 if member is not None:

@@ -15,13 +15,13 @@ from collections.abc import Iterable, Sequence
 
 from dynamo.core.datatypes.members.chunked import first_dot
 from dynamo.core.datatypes.update_context import UpdateContext
-from dynamo.core.datatypes.versions import KeyCreations, Version
+from dynamo.core.datatypes.versions import DatatypeVersion, KeyCreations
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.versioning.siblings import Context, join_contexts
 
 
-def with_origins(versions: Sequence[Version]) -> list[Version]:
+def with_origins(versions: Sequence[DatatypeVersion]) -> list[DatatypeVersion]:
     """Fill in each version's `origins` (the updates that created the key).
 
     Below feature level 4, origins are derived from the entries, which an update is about to change.
@@ -29,7 +29,7 @@ def with_origins(versions: Sequence[Version]) -> list[Version]:
     return [one._replace(origins=_origins_of(one)) if one.incarnations else one for one in versions]
 
 
-def without_cancelled_versions(versions: Sequence[Version]) -> Sequence[Version]:
+def without_cancelled_versions(versions: Sequence[DatatypeVersion]) -> Sequence[DatatypeVersion]:
     """The versions, with a tombstone in place of each one that a delete has cancelled."""
     if (ended := merge_cancellations(versions)) is None:
         return versions
@@ -45,15 +45,15 @@ def without_cancelled_versions(versions: Sequence[Version]) -> Sequence[Version]
     ]
 
 
-def merge_cancellations(versions: Iterable[Version]) -> KeyCreations | None:
+def merge_cancellations(versions: Iterable[DatatypeVersion]) -> KeyCreations | None:
     """Merge the versions' records of the key creations that deletes have cancelled."""
     return _highest([one.ended for one in versions if one.ended])
 
 
 def cancellations_after_delete(
-    versions: Sequence[Version], context: Context, until_ms: int
+    versions: Sequence[DatatypeVersion], context: Context, until_ms: int
 ) -> KeyCreations | None:
-    """The record of cancelled key creations (`Version.ended`) that a new delete writes.
+    """The record of cancelled key creations (`DatatypeVersion.ended`) that a new delete writes.
 
     It covers the earlier records, the origins of `versions`, the dots in `context`, and every
     creation up to `until_ms`.
@@ -64,7 +64,7 @@ def cancellations_after_delete(
 
 
 def origins_after_update(
-    versions: Sequence[Version],
+    versions: Sequence[DatatypeVersion],
     dot: Dot,
     update_context: UpdateContext,
     ended: KeyCreations | None,
@@ -89,7 +89,7 @@ def origins_after_update(
     return KeyCreations(sorted(kept), min(origins.at_ms for origins in all_origins))
 
 
-def _origins_of(version: Version) -> KeyCreations:
+def _origins_of(version: DatatypeVersion) -> KeyCreations:
     """The updates that created a version's key.
 
     Below feature level 4 they are not stored, so the version's first entry is used instead.

@@ -35,7 +35,7 @@ from functools import cache, partial, reduce
 from msgspec.structs import replace
 
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
-from dynamo.core.datatypes.members.chunked import is_chunked, is_outline
+from dynamo.core.datatypes.members.chunked import is_chunked, lacks_chunk_source
 from dynamo.core.datatypes.members.rewrite import BATCH_MEMBERS
 from dynamo.core.datatypes.merging import large, resets
 from dynamo.core.datatypes.merging.trees import (
@@ -47,7 +47,7 @@ from dynamo.core.datatypes.merging.trees import (
     without_losing_texts,
     without_texts_hidden_by,
 )
-from dynamo.core.datatypes.versions import Version
+from dynamo.core.datatypes.versions import DatatypeVersion
 from dynamo.core.ids import Actor
 
 
@@ -83,7 +83,7 @@ class IncarnationJoiner:
     Methods refer to an incarnation by its index.
     """
 
-    def __init__(self, versions: Sequence[Version]) -> None:
+    def __init__(self, versions: Sequence[DatatypeVersion]) -> None:
         # A canonical order, so that every replica breaks ties the same way.
         versions = sorted(
             resets.rebase_on_resets(versions), key=lambda one: sorted(one.seen.items())
@@ -99,7 +99,9 @@ class IncarnationJoiner:
         # reset `ActorTotal` as removed, and drop its later increments.
         trees = [(incarnation.root, at) for incarnation, at in owned]
         trees += [
-            (resets.tree_of_reset(one.resets), at) for at, one in enumerate(versions) if one.resets
+            (resets.tree_of_reset_totals(one.resets), at)
+            for at, one in enumerate(versions)
+            if one.resets
         ]
         self._dots = cache(partial(_dots_of, self._incarnations))
         seen = [version.seen for version in versions]
@@ -146,7 +148,7 @@ class IncarnationJoiner:
             (incarnation for incarnation in incarnations if incarnation.root.exists), key=_order
         )
 
-    def as_at_level_2(self, now_ms: int) -> Content | None:
+    def join_by_level_2_rules(self, now_ms: int) -> Content | None:
         """Join as feature level 2 does: one content of the newest kind, without expired entries."""
         incarnations = self._incarnations
         for kind in dict.fromkeys(
@@ -287,7 +289,7 @@ def _hide(incarnation: Content, whole: Content, other: Content) -> None:
     This is rule 5 of the module docstring. `whole` is `incarnation` before any such change.
     """
     if whole.kind is not other.kind:
-        is_known = not (is_outline(whole.root) or is_outline(other.root))
+        is_known = not (lacks_chunk_source(whole.root) or lacks_chunk_source(other.root))
         incarnation.root = (
             ContentNode() if is_known and _rank(whole) < _rank(other) else incarnation.root
         )

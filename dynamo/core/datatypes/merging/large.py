@@ -11,11 +11,11 @@ from itertools import chain, islice
 from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, ChunkRef
 from dynamo.core.chunks.heads import TrieRoots
 from dynamo.core.datatypes.content import Children, ContentNode, Kind
-from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_outline
+from dynamo.core.datatypes.members.chunked import ChunkedMembers, lacks_chunk_source
 from dynamo.core.datatypes.members.rewrite import (
     BATCH_MEMBERS,
+    CollectionRewrite,
     MemberRule,
-    Rewrite,
     as_rewrite_inputs,
     keys_in_common,
     keys_of_all,
@@ -38,7 +38,7 @@ def join_children(
     to all roots be kept without reading it. A sibling without a chosen root, such as a tombstone,
     may have removed any member.
     """
-    if any(map(is_outline, roots.values())):
+    if any(map(lacks_chunk_source, roots.values())):
         return _outline([roots[tree] for tree in chosen])
     inputs = dict(zip(roots, as_rewrite_inputs([*roots.values()]), strict=True))
     base, *own = sorted((inputs[tree] for tree in chosen), key=len, reverse=True)
@@ -51,14 +51,16 @@ def join_children(
         return join({tree: node for tree, node in zip(inputs, nodes, strict=True) if node})
 
     name, kept = (name, tuple(roots), tuple(chosen)), keys_of_all(base, own)
-    return rewrite_collection(Rewrite(name, rule, [*inputs.values()], base, changed, kept))
+    return rewrite_collection(
+        CollectionRewrite(name, rule, [*inputs.values()], base, changed, kept)
+    )
 
 
 def overlay_children(
     one: ContentNode, other: ContentNode, overlay: Callable[[ContentNode, ContentNode], ContentNode]
 ) -> Children:
     """The union of the members of both roots. `overlay` combines a member that is in both."""
-    if is_outline(one) or is_outline(other):
+    if lacks_chunk_source(one) or lacks_chunk_source(other):
         return _outline([one, other])
     small, base = sorted(inputs := as_rewrite_inputs([one, other]), key=len)
 
@@ -67,10 +69,12 @@ def overlay_children(
         return overlay(ours, theirs) if ours and theirs else ours or theirs
 
     kept = keys_of_all(base, [small])
-    return rewrite_collection(Rewrite(overlay, rule, inputs, base, small.trie_keys(), kept))
+    return rewrite_collection(
+        CollectionRewrite(overlay, rule, inputs, base, small.trie_keys(), kept)
+    )
 
 
-def reduce_children(
+def subtract_children(
     one: ContentNode,
     other: ContentNode,
     rest: Callable[[ContentNode, ContentNode], ContentNode],
@@ -81,7 +85,7 @@ def reduce_children(
 
     `drops_equal` promises that `rest` returns an empty node for two equal members.
     """
-    if is_outline(one) or is_outline(other):
+    if lacks_chunk_source(one) or lacks_chunk_source(other):
         return _outline([one])
     base, others = inputs = as_rewrite_inputs([one, other])
 
@@ -92,7 +96,7 @@ def reduce_children(
     is_alike = drops_equal and 2 * len(base) > len(others)
     kept = keys_that_differ(base, [others]) if is_alike else base.trie_keys()
     return rewrite_collection(
-        Rewrite(rest, rule, inputs, base, keys_in_common(base, [others]), kept)
+        CollectionRewrite(rest, rule, inputs, base, keys_in_common(base, [others]), kept)
     )
 
 
@@ -105,7 +109,9 @@ def map_children(
     def rule(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
         return nodes[0] and change(nodes[0])
 
-    return rewrite_collection(Rewrite(name, rule, [base], base, base.trie_keys(), base.trie_keys()))
+    return rewrite_collection(
+        CollectionRewrite(name, rule, [base], base, base.trie_keys(), base.trie_keys())
+    )
 
 
 def have_common_entry(one: ContentNode, other: ContentNode) -> bool:
@@ -121,14 +127,16 @@ def may_keep_a_member(rule: MemberRule, one: ContentNode, other: ContentNode) ->
 
     Returns True if the chunks of either collection are not available.
     """
-    if is_outline(one) or is_outline(other):
+    if lacks_chunk_source(one) or lacks_chunk_source(other):
         return True
     ours, theirs = inputs = as_rewrite_inputs([one, other])
     first = islice(ours.members_from(0), BATCH_MEMBERS)
     if any(rule(name, [node, theirs.get(name)]) for name, node in first):
         return True
     return bool(
-        rewrite_collection(Rewrite(rule, rule, inputs, ours, ours.trie_keys(), ours.trie_keys()))
+        rewrite_collection(
+            CollectionRewrite(rule, rule, inputs, ours, ours.trie_keys(), ours.trie_keys())
+        )
     )
 
 

@@ -65,7 +65,7 @@ class ContentOverlay:
         self.content = combine_incarnations(shown)
         self._named_by = self.content and self.content.named_by
 
-    def dots_expiring_before(self, path: Sequence[bytes]) -> Dots:
+    def dots_expiring_before_key(self, path: Sequence[bytes]) -> Dots:
         """The dots of the entries at a path that expire before `content` does."""
         nodes = [incarnation.root for incarnation in self._shorter_lived]
         for name in path:

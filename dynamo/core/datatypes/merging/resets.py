@@ -36,11 +36,11 @@ from dynamo.core.datatypes.content import (
     Kind,
     exact_sum_parts,
 )
-from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_chunked, is_outline
+from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_chunked, lacks_chunk_source
 from dynamo.core.datatypes.members.rewrite import keys_that_differ
 from dynamo.core.datatypes.merging.trees import has_removed
 from dynamo.core.datatypes.update_context import UpdateContext
-from dynamo.core.datatypes.versions import CounterReset, Version, deep_copy_of
+from dynamo.core.datatypes.versions import CounterReset, DatatypeVersion, deep_copy_of
 from dynamo.core.ids import Actor
 from dynamo.core.versioning.siblings import Context
 
@@ -75,21 +75,21 @@ def actor_totals_in(
     return {_id(path, run): run for root in roots for path, run in _runs(root, ())}
 
 
-def latest_resets(versions: Iterable[Version]) -> dict[RunId, CounterReset]:
+def latest_resets(versions: Iterable[DatatypeVersion]) -> dict[RunId, CounterReset]:
     """For each actor's counter total (run) that was reset, the reset that covers the most."""
     resets = (reset for version in versions for reset in version.resets)
     ordered = sorted(resets, key=lambda reset: (reset.run.changes, reset.at_ms))
     return {_id(reset.path, reset.run): reset for reset in ordered}
 
 
-def rebase_on_resets(versions: Sequence[Version]) -> Sequence[Version]:
+def rebase_on_resets(versions: Sequence[DatatypeVersion]) -> Sequence[DatatypeVersion]:
     """Subtract the same resets in all versions: the latest known one of each counter total."""
     if len(versions) < 2 or not (newest := latest_resets(versions)):
         return versions
     return [_rebased(version, newest) for version in versions]
 
 
-def tree_of_reset(resets: Iterable[CounterReset]) -> ContentNode:
+def tree_of_reset_totals(resets: Iterable[CounterReset]) -> ContentNode:
     """Build a content tree that holds each reset's counter total, at the reset's path."""
     root = ContentNode()
     for reset in resets:
@@ -103,7 +103,7 @@ def tree_of_reset(resets: Iterable[CounterReset]) -> ContentNode:
 class ResetFinder:
     """Finds the counter resets to store, by comparing counter totals before and after an update."""
 
-    def __init__(self, versions: Sequence[Version], joined: Sequence[Content]) -> None:
+    def __init__(self, versions: Sequence[DatatypeVersion], joined: Sequence[Content]) -> None:
         """Record a key's counter totals and resets, before the update changes its content."""
         self._resets = latest_resets(versions)
         names = _names_of(self._resets) if self._resets else []
@@ -238,7 +238,7 @@ def _runs(node: ContentNode, path: tuple[bytes, ...]) -> Iterator[tuple[tuple[by
             yield from _runs(child, (*path, name))
 
 
-def _rebased(version: Version, newest: Mapping[RunId, CounterReset]) -> Version:
+def _rebased(version: DatatypeVersion, newest: Mapping[RunId, CounterReset]) -> DatatypeVersion:
     own = latest_resets([version])
 
     def rest(path: tuple[bytes, ...], run: AnyRun) -> AnyRun | None:
@@ -253,7 +253,7 @@ def _rebased(version: Version, newest: Mapping[RunId, CounterReset]) -> Version:
     def rebased_root(root: ContentNode) -> ContentNode:
         if type(root.children) is not ChunkedMembers:
             return _map_runs(root, (), rest)
-        if is_outline(root):
+        if lacks_chunk_source(root):
             return root
         children, part = root.children.copy(), _part(root, _names_of(newest))
         for name in part.children:

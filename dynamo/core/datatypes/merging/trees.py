@@ -182,7 +182,7 @@ def subtract_entries(node: ContentNode, other: ContentNode) -> ContentNode:
     )
     if is_chunked(node) or is_chunked(other):
         return ContentNode(
-            tuple(entries), large.reduce_children(node, other, subtract_entries, drops_equal=True)
+            tuple(entries), large.subtract_children(node, other, subtract_entries, drops_equal=True)
         )
     children = dict(node.children)
     for name in node.children.keys() & other.children.keys():
@@ -238,7 +238,7 @@ def without_texts_hidden_by(node: ContentNode, other: ContentNode) -> ContentNod
     """`node` without the texts that lose to those in `other`. Either may be a large collection."""
     if is_chunked(node) or is_chunked(other):
         return ContentNode(
-            node.entries, large.reduce_children(node, other, without_texts_hidden_by)
+            node.entries, large.subtract_children(node, other, without_texts_hidden_by)
         )
     return without_losing_texts(node, winning_texts(node), [winning_texts(other)])
 

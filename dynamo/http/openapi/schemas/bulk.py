@@ -6,7 +6,14 @@ from typing import Final
 import msgspec
 
 from dynamo.core.bulk import bulk
-from dynamo.http.openapi.parts import BASE64, TEXT, Json, array_schema, object_schema, schema_of
+from dynamo.http.openapi.parts import (
+    BASE64,
+    TEXT,
+    Json,
+    array_schema,
+    described_schema,
+    object_schema,
+)
 from dynamo.http.openapi.schemas.properties import TTL_S
 
 _MEANINGS: Final = {
@@ -48,7 +55,7 @@ def _struct_schema(struct: type, description: str, *required: str, **narrower: J
             # Describe tuples of strings as plain arrays, since few tools support `prefixItems`.
             item["items"] = TEXT
         field = narrower.get(name, field)
-        fields[name] = schema_of(_MEANINGS[name], field) if name in _MEANINGS else field
+        fields[name] = described_schema(_MEANINGS[name], field) if name in _MEANINGS else field
     return object_schema(description, {name: fields.pop(name) for name in required}, **fields)
 
 
@@ -70,10 +77,13 @@ _RESULT: Final = _struct_schema(
 SCHEMAS: Final[Mapping[str, Json]] = {
     "SiblingValues": object_schema(
         "All siblings, for a read that accepts none of their other forms.",
-        {"values": array_schema(_SIBLING), "context": schema_of(_MEANINGS["context"], BASE64)},
+        {
+            "values": array_schema(_SIBLING),
+            "context": described_schema(_MEANINGS["context"], BASE64),
+        },
     ),
     "BulkGet": _request_schema(
-        "Keys to read.", {"anyOf": [TEXT, _struct_schema(bulk.Item, "A key.")]}
+        "Keys to read.", {"anyOf": [TEXT, _struct_schema(bulk.KeyItem, "A key.")]}
     ),
     "BulkPut": _request_schema(
         "Values to store; those of one key are stored in order.",
@@ -83,7 +93,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "Keys to delete.", {"anyOf": [TEXT, _struct_schema(bulk.DeleteItem, "A key.")]}
     ),
     "BulkResults": _struct_schema(
-        bulk.Results,
+        bulk.BulkResponseBody,
         "The results, in the order of the request.",
         *("failed", "results"),
         results=array_schema(_RESULT),

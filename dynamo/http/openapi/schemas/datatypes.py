@@ -11,16 +11,18 @@ from dynamo.http.openapi.parts import (
     TEXT,
     Json,
     array_schema,
+    described_schema,
     object_schema,
-    schema_of,
     schema_ref,
 )
 
-_KIND: Final = schema_of("The `datatype` of the bucket type.", {"enum": sorted(DATATYPES)})
+_KIND: Final = described_schema("The `datatype` of the bucket type.", {"enum": sorted(DATATYPES)})
 _INTEGER: Final[Json] = {"type": "integer"}
 _AMOUNT: Final[Json] = {**_INTEGER, "minimum": -NUMBERS[-1], "maximum": NUMBERS[-1]}
 _FIELD: Final[Json] = {"type": "string", "pattern": "^.+_(counter|set|register|flag|map)$"}
-_CONTEXT: Final = schema_of("From a read: removals spare what that read did not show.", BASE64)
+_CONTEXT: Final = described_schema(
+    "From a read: removals spare what that read did not show.", BASE64
+)
 
 _ON_SET: Final = {
     "add": TEXT,
@@ -44,7 +46,9 @@ def _fields_schema(description: str, **by_kind: Json) -> Json:
 
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "CounterValue": schema_of("A whole number.", {"type": "string", "pattern": "^[+-]?[0-9]+$"}),
+    "CounterValue": described_schema(
+        "A whole number.", {"type": "string", "pattern": "^[+-]?[0-9]+$"}
+    ),
     "MapValue": _fields_schema(
         "The fields of a map; each name ends in the type of its field.",
         counter=_INTEGER,
@@ -56,15 +60,15 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     "Datatype": object_schema(
         "The value of a data type.",
         {"type": _KIND},
-        value=schema_of(
+        value=described_schema(
             "Is left out only after an update of a key that is too large for an answer.",
             {"anyOf": [_INTEGER, array_schema(TEXT), schema_ref("MapValue")]},
         ),
-        count=schema_of(
+        count=described_schema(
             "All members or fields of the key, if `value` may have only some.", _INTEGER
         ),
-        continuation=schema_of("Asks for the next page; the last has none.", TEXT),
-        context=schema_of("Of a set or map: send it with removals.", BASE64),
+        continuation=described_schema("Asks for the next page; the last has none.", TEXT),
+        context=described_schema("Of a set or map: send it with removals.", BASE64),
     ),
     "MissingDatatype": object_schema(
         "The key has no value.", {"type": _KIND, "error": {"const": "notfound"}}

@@ -3,14 +3,14 @@
 from collections.abc import Mapping
 from typing import Final
 
-from dynamo.http.openapi.parts import TEXT, Json, array_schema, schema_of, schema_ref
+from dynamo.http.openapi.parts import TEXT, Json, array_schema, described_schema, schema_ref
 
-_PRIMARIES_FIELD_SCHEMA: Final = schema_of(
+_PRIMARIES_FIELD_SCHEMA: Final = described_schema(
     "Only stand-ins answered for some keys, which may be missing. Sent only then.", {"const": 0}
 )
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "Names": schema_of(
+    "Names": described_schema(
         "Names as text; bytes that are no UTF-8 are lone surrogates (U+DC80 to U+DCFF).",
         array_schema(TEXT),
     ),
@@ -56,9 +56,9 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         },
         "additionalProperties": False,
     },
-    "ListError": schema_of(
+    "ListError": described_schema(
         "Why the list is not complete: `timeout`, `insufficient_vnodes_available`, or a sentence.",
         TEXT,
     ),
-    "ListReason": schema_of("Which nodes could not read their disks, and why.", TEXT),
+    "ListReason": described_schema("Which nodes could not read their disks, and why.", TEXT),
 }

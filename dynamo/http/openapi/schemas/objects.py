@@ -12,11 +12,11 @@ from dynamo.http.openapi.parts import (
     WHOLE,
     Json,
     array_schema,
+    described_schema,
     object_schema,
-    schema_of,
 )
 
-_MS: Final = schema_of("Milliseconds since it began.", NUMBER)
+_MS: Final = described_schema("Milliseconds since it began.", NUMBER)
 
 
 def _asked_nodes_schema(description: str) -> Json:
@@ -25,40 +25,42 @@ def _asked_nodes_schema(description: str) -> Json:
         "One node that was asked.",
         {
             "node": NODE,
-            "answer": schema_of(
+            "answer": described_schema(
                 "What came of it.", {"enum": [outcome.value for outcome in Outcome]}
             ),
         },
-        stands_in_for=schema_of("The primary in whose place it was asked.", TEXT),
-        version=schema_of("What it holds: equal tags are equal versions.", TEXT),
-        reason=schema_of("Why it failed.", TEXT),
-        asked_ms=schema_of("When it was asked.", NUMBER),
+        stands_in_for=described_schema("The primary in whose place it was asked.", TEXT),
+        version=described_schema("What it holds: equal tags are equal versions.", TEXT),
+        reason=described_schema("Why it failed.", TEXT),
+        asked_ms=described_schema("When it was asked.", NUMBER),
         ms=_MS,
     )
-    return schema_of(description, array_schema(of_a_node))
+    return described_schema(description, array_schema(of_a_node))
 
 
 _ACCOUNT: Final = object_schema(
     "The course of one read or write.",
     {"coordinator": NODE, "replicas": _asked_nodes_schema("Who was asked, in that order.")},
-    version=schema_of("What was answered or stored: equal tags are equal versions.", TEXT),
-    met_ms=schema_of(
+    version=described_schema("What was answered or stored: equal tags are equal versions.", TEXT),
+    met_ms=described_schema(
         "When the quorum was met; without `trace` the answer would have gone out.", NUMBER
     ),
     took_ms=_MS,
     repairs=_asked_nodes_schema("Primaries that lacked something, and were sent it."),
     hints=_asked_nodes_schema("Hints that the coordinator keeps itself."),
-    forwarded_by=schema_of("The node that had the request, if another coordinated it.", TEXT),
-    hop_ms=schema_of("Milliseconds that forwarding took.", NUMBER),
-    term=schema_of("That of the coordinator of an ordered write.", NUMBER),
+    forwarded_by=described_schema(
+        "The node that had the request, if another coordinated it.", TEXT
+    ),
+    hop_ms=described_schema("Milliseconds that forwarding took.", NUMBER),
+    term=described_schema("That of the coordinator of an ordered write.", NUMBER),
 )
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "SiblingTags": schema_of(
+    "SiblingTags": described_schema(
         "The tag of each sibling, for `?vtag=`, one a line after `Siblings:`.",
         {"type": "string", "pattern": "^Siblings:\n([0-9A-Za-z]+\n)*$"},
     ),
-    "Siblings": schema_of("One part for each sibling, with headers of its own.", TEXT),
+    "Siblings": described_schema("One part for each sibling, with headers of its own.", TEXT),
     "Receipt": object_schema(
         "What each replica answered; a delete without a context has a read and a write.",
         {},
@@ -74,7 +76,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
                     {
                         "partition": WHOLE,
                         "node": NODE,
-                        "primary": schema_of("Not a stand-in.", FLAG),
+                        "primary": described_schema("Not a stand-in.", FLAG),
                     },
                 )
             )

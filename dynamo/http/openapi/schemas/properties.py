@@ -16,7 +16,7 @@ from dynamo.core.buckets.property_rules import (
     QUORUMS,
     QUORUMS_FROM_0,
     allowed_values,
-    known_names,
+    known_property_names,
 )
 from dynamo.core.expiry.ttl import TTL_S_MAX, TTL_S_MIN
 from dynamo.core.quorums.quorum import N_MAX
@@ -24,9 +24,9 @@ from dynamo.http.openapi.parts import (
     FLAG,
     TEXT,
     Json,
+    described_schema,
     map_schema,
     object_schema,
-    schema_of,
     schema_ref,
 )
 
@@ -117,9 +117,9 @@ _USES: Final = {
 
 def _properties_schema() -> Json:
     shown: dict[str, object] = {
-        "name": schema_of("The bucket's name; not among the properties of a type.", TEXT)
+        "name": described_schema("The bucket's name; not among the properties of a type.", TEXT)
     }
-    for name in sorted(known_names()):
+    for name in sorted(known_property_names()):
         default = {"default": DEFAULTS[name]} if name in DEFAULTS else {}
         shown[name] = {**_SHOWN.get(name, {}), "description": _describe_property(name), **default}
     return {
@@ -131,10 +131,10 @@ def _properties_schema() -> Json:
 
 def _changes_schema() -> Json:
     taken = {
-        name: schema_of(
+        name: described_schema(
             _describe_property(name), _LENIENT_BOOLEAN if name in BOOLEANS else _SHOWN.get(name, {})
         )
-        for name in sorted(known_names())
+        for name in sorted(known_property_names())
     }
     return {
         "type": "object",
@@ -160,7 +160,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "properties": {"props": schema_ref("PropertyChanges")},
         "required": ["props"],
     },
-    "Reasons": schema_of(
+    "Reasons": described_schema(
         "Why properties are refused, by name; or one word about the type.",
         {"anyOf": [map_schema(TEXT, "Property to reason."), TEXT]},
     ),

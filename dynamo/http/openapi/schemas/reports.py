@@ -9,20 +9,20 @@ import msgspec
 
 from dynamo.core.cluster.levels import UpgradeStatus
 from dynamo.core.cluster.routing_table import RoutingTable
-from dynamo.core.rebalancing.changes import Changes, Commit
-from dynamo.core.rebalancing.report import MoveStatus, Preview
+from dynamo.core.rebalancing.changes import CommitPlanRequest, MembershipChanges
+from dynamo.core.rebalancing.report import MoveStatus, PlanPreview
 from dynamo.core.regions.changes import CardRequest, RegionStateChange, ShareRequest, WaitRequest
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import Card
 from dynamo.core.reports.bucket_types import TypeActivated, TypeList, TypeStatus
-from dynamo.core.reports.divergence import Comparison, Divergence
+from dynamo.core.reports.divergence import ComparisonCounts, Divergence
 from dynamo.core.reports.gossip import GossipReport
 from dynamo.core.reports.hidden_writes import HiddenWrites
 from dynamo.core.reports.history import History
 from dynamo.core.reports.key_clocks import KeyClocks
 from dynamo.core.reports.key_copies import KeyCopies
-from dynamo.core.reports.local_copies import Hints, HintsWaited, LocalCopyReport
-from dynamo.core.reports.members import KeyLocation, MemberList, Rights, RingTable
+from dynamo.core.reports.local_copies import HandoffWaitResult, Hints, LocalCopyReport
+from dynamo.core.reports.members import CallerRights, KeyLocation, MemberList, RingTable
 from dynamo.core.reports.partitions import Partitions
 from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones
@@ -32,8 +32,8 @@ from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserLis
 from dynamo.http.openapi.parts import Json, map_schema, nullable_schema, schema_ref
 
 _REQUESTS: Final = (
-    Changes,
-    Commit,
+    MembershipChanges,
+    CommitPlanRequest,
     UserChange,
     CardRequest,
     Card,
@@ -43,31 +43,41 @@ _REQUESTS: Final = (
     WaitRequest,
 )
 _REPORTS: Final = (
-    *(MemberList, RingTable, RoutingTable, KeyLocation, Partitions, Rights, GossipReport),
+    *(MemberList, RingTable, RoutingTable, KeyLocation, Partitions, CallerRights, GossipReport),
     *(
         LocalCopyReport,
         Hints,
-        HintsWaited,
+        HandoffWaitResult,
         Tombstones,
         KeyCopies,
         KeyClocks,
         Divergence,
-        Comparison,
+        ComparisonCounts,
     ),
     *(TypeList, TypeStatus, TypeActivated, UserInfo, UserList, UserChanged),
-    *(Health, HiddenWrites, History, Traffic, MoveStatus, Preview, UpgradeStatus, Regions),
+    *(Health, HiddenWrites, History, Traffic, MoveStatus, PlanPreview, UpgradeStatus, Regions),
 )
 
 # Generated clients have a type for each schema, so a schema keeps its name if its class is renamed.
 _PUBLISHED_NAMES: Final = {
+    "CallerRights": "Rights",
     "CardRequest": "Naming",
+    "CommitPlanRequest": "Commit",
+    "ComparisonCounts": "Comparison",
+    "EventCounts": "Counts",
     "GossipReport": "Gossip",
+    "HandoffWaitResult": "HintsWaited",
+    "IntervalStats": "Step",
     "KeyLocation": "Place",
     "LocalCopyReport": "Held",
     "LocalHealthReport": "Vitals",
     "MemberList": "Members",
+    "MembershipChanges": "Changes",
     "MoveBlocker": "Wait",
+    "MoveSummary": "Moving",
     "PeerStatusReport": "Belief",
+    "PlanPreview": "Preview",
+    "PreferenceListNode": "Holder",
     "RegionStateChange": "Turn",
     "Severity": "Tone",
     "ShareRequest": "Sharing",

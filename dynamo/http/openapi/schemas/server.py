@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from dynamo.http.openapi.parts import TEXT, Json, array_schema, map_schema, schema_of
+from dynamo.http.openapi.parts import TEXT, Json, array_schema, described_schema, map_schema
 
 SCHEMAS: Final[Mapping[str, Json]] = {
     "Resources": map_schema(TEXT, "Resource to path."),
@@ -16,5 +16,5 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         },
         "Metric to value: times in microseconds, `_total` since start, others of the last minute.",
     ),
-    "Description": schema_of("This description.", {"type": "object"}),
+    "Description": described_schema("This description.", {"type": "object"}),
 }

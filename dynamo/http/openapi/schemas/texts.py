@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from typing import Final
 
-from dynamo.http.openapi.parts import TEXT, Json, schema_of
+from dynamo.http.openapi.parts import TEXT, Json, described_schema
 
 SCHEMAS: Final[Mapping[str, Json]] = {
-    "Text": schema_of("A short text.", TEXT),
-    "Page": schema_of("A status as a short HTML page.", TEXT),
+    "Text": described_schema("A short text.", TEXT),
+    "Page": described_schema("A status as a short HTML page.", TEXT),
 }

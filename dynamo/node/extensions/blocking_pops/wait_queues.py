@@ -50,7 +50,7 @@ _KEYS_AT_ONCE: Final = 64
 _WOKEN_MAX: Final = 256
 
 
-def ticket_bytes(key: bytes) -> int:
+def ticket_memory_bytes(key: bytes) -> int:
     """The memory that a blocked client's registration for an encoded key takes."""
     return _TICKET_BYTES + len(key)
 
@@ -166,14 +166,14 @@ class WaitQueues(Part):
         if lease.size_bytes >= TICKETS_BYTES_MAX:
             raise Overloaded(f"{node} has too many tickets")
         lease.tickets[ticket.number] = ticket
-        lease.size_bytes += ticket_bytes(ticket.key)
+        lease.size_bytes += ticket_memory_bytes(ticket.key)
         insort(self._queues[ticket.key].turns, _queued_ticket(node, ticket))
         self._schedule_check(ticket.key)
 
     def _remove(self, node: NodeId, lease: _TicketLease, number: int) -> None:
         if (ticket := lease.tickets.pop(number, None)) is None:
             return
-        lease.size_bytes -= ticket_bytes(ticket.key)
+        lease.size_bytes -= ticket_memory_bytes(ticket.key)
         queue = self._queues[ticket.key]
         queue.woken.discard(queue.turns.pop(bisect_left(queue.turns, _queued_ticket(node, ticket))))
         if queue.turns:

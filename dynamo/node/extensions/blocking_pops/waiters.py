@@ -34,7 +34,7 @@ from dynamo.node.calls import DONE, Send
 from dynamo.node.extensions.blocking_pops.wait_queues import (
     RENEWAL_S,
     TICKETS_BYTES_MAX,
-    ticket_bytes,
+    ticket_memory_bytes,
 )
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -97,7 +97,7 @@ class _TicketFeed:
                 message.withdrawn.append(number)
             else:
                 message.issued.append(ticket)
-            size_bytes += ticket_bytes(ticket.key if ticket else b"")
+            size_bytes += ticket_memory_bytes(ticket.key if ticket else b"")
         self.is_first = False
         return message
 
@@ -144,7 +144,7 @@ class WaiterRegistry(Part):
         """
         since_ms = self._time.now_ms()
         tickets = [Ticket(next(self._numbers), encode_key(key), kind, since_ms) for key in keys]
-        size_bytes = sum(ticket_bytes(ticket.key) for ticket in tickets)
+        size_bytes = sum(ticket_memory_bytes(ticket.key) for ticket in tickets)
         if self._size_bytes + size_bytes > TICKETS_BYTES_MAX // 2:
             raise Overloaded("clients wait for too many keys at this node; use another node")
         for key, ticket in zip(keys, tickets, strict=True):

@@ -13,14 +13,14 @@ from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
 from dynamo.node.replica.replica import Replica
-from dynamo.node.streaming.state_puller import charge_ms, state_cost_units
+from dynamo.node.streaming.state_puller import charge_transfer_ms, state_cost_units
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.chunks import (
     ChunksReply,
-    FillTries,
     MissingChunksReply,
     OfferChunks,
     ReadChunks,
+    StoreChunks,
 )
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.key_chunks import KeyChunks, Roots
@@ -32,7 +32,7 @@ PIN_S_MAX: Final = 60
 """How long chunks are protected from freeing after a copy's last request: short and long copies."""
 
 
-class ChunkAnswers(Part):
+class ChunkRequestHandler(Part):
     """Stores the chunks of large collections that nodes send, and serves requests for chunks."""
 
     def __init__(self, ctx: NodeContext, replica: Replica) -> None:
@@ -43,7 +43,7 @@ class ChunkAnswers(Part):
     def handlers(self) -> Handlers:
         return {
             OfferChunks: immediate_handler(self._take),
-            FillTries: self._fill,
+            StoreChunks: self._fill,
             ReadChunks: self._read,
         }
 
@@ -57,7 +57,7 @@ class ChunkAnswers(Part):
             raise BadRequest(f"the id of a chunk has {CHUNK_ID_BYTES} bytes")
         return self._store.chunks_of(key)
 
-    def _fill(self, request: FillTries, asked: IncomingCall) -> None:
+    def _fill(self, request: StoreChunks, asked: IncomingCall) -> None:
         self._replica.check_accepts_writes()
         chunks = self._chunks_of(request.key, request.roots)
         # A restore of data that is already here stores no new root record, so only the timeout
@@ -113,7 +113,9 @@ class ChunkAnswers(Part):
             elif request.roots == chunks.newest_roots():
                 chunks.sweep_later()
         page = [*found.values()]
-        return ChunksReply(page, charge_ms(self._ctx, request.pace, state_cost_units(page)))
+        return ChunksReply(
+            page, charge_transfer_ms(self._ctx, request.pace, state_cost_units(page))
+        )
 
 
 def pin_chunks(chunks: KeyChunks, roots: Roots, pin_s: int) -> None:

@@ -39,7 +39,7 @@ _AnyPut = ReplicaPut | ReplicaPuts
 _Outcomes = list[Done | DynamoError]
 
 
-class ChunkedPuts:
+class ChunkSupplyingSender:
     """Wraps `send`, so that a replica gets the chunks that a write of a large collection needs."""
 
     def __init__(
@@ -64,7 +64,9 @@ class ChunkedPuts:
         ):
             if self._cache.receivers and node != self._me:
                 roots = [root for _, state in _writes(request) for root in roots_of_encoded(state)]
-                if chunks := self._cache.take_unsent(roots, node, self._copier.page_bytes_max):
+                if chunks := self._cache.take_unsent_chunks(
+                    roots, node, self._copier.page_bytes_max
+                ):
                     self._send(node, OfferChunks(chunks), timeout_s, _ignore)
             on_reply = partial(self._received, request, self._clock_s(), timeout_s, on_reply)
         self._send(node, request, timeout_s, on_reply)
@@ -134,7 +136,7 @@ class ChunkedPuts:
             copier.lift_rate_limit(node, key)
         try:
             if not (copying_s := copier.copy_age_s(node, key)):
-                await copier.copy_tries_to(node, key, roots_of_encoded(state), until_s, pace=pace)
+                await copier.copy_chunks_to(node, key, roots_of_encoded(state), until_s, pace=pace)
             # Chunks of this key are already being copied to the node. Wait for that copy: with the
             # chunks sent since, it is probably enough for this write.
             elif copying_s > timeout_s / 2 or (

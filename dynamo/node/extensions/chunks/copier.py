@@ -32,9 +32,9 @@ from dynamo.node.part import Part
 from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.chunks import (
     ChunksReply,
-    FillTries,
     MissingChunksReply,
     ReadChunks,
+    StoreChunks,
     TransferKind,
 )
 from dynamo.storage.chunks import key_chunks
@@ -92,10 +92,10 @@ class ChunkCopier(Part):
     def metrics(self) -> Sequence[Metric]:
         return [CounterMetric("chunks_copied", "chunks that a replica lacked", lambda: self.copied)]
 
-    def sources(self, key: bytes, first: Sequence[NodeId] = ()) -> list[NodeId]:
+    def chunk_sources(self, key: bytes, first: Sequence[NodeId] = ()) -> list[NodeId]:
         """The nodes to ask for chunks of a key, in order."""
         view = self._view
-        primaries = filter(view.reachable.__contains__, view.lagging_last(view.primaries(key)))
+        primaries = filter(view.reachable.__contains__, view.sort_lagging_last(view.primaries(key)))
         return [*dict.fromkeys((*first, view.me, *primaries))]
 
     async def read_page(self, sources: list[NodeId], request: ReadChunks) -> ChunksReply:
@@ -118,12 +118,12 @@ class ChunkCopier(Part):
 
     # -- whole tries -----------------------------------------------------------------------------
 
-    async def store_page_at(self, node: NodeId, request: FillTries) -> MissingChunksReply:
+    async def store_page_at(self, node: NodeId, request: StoreChunks) -> MissingChunksReply:
         """Send a node a page of chunks, wait until they are stored, and return what it lacks."""
         wanted = await call(self._send, node, request, self._call_timeout_s)
         while not (wanted.is_complete or wanted.ids):
             await asyncio.sleep(0)  # a call to this node returns at once if it stores nothing
-            request = FillTries(request.key, request.roots, [], request.pin_s)
+            request = StoreChunks(request.key, request.roots, [], request.pin_s)
             wanted = await call(self._send, node, request, self._call_timeout_s)
         return wanted
 
@@ -137,17 +137,17 @@ class ChunkCopier(Part):
             if page and (
                 size_bytes > self.page_bytes_max or len(page) >= 2 * key_chunks.SLICE_CHUNKS
             ):
-                await self.store_page_at(node, FillTries(key, [*roots], page, pin_s))
+                await self.store_page_at(node, StoreChunks(key, [*roots], page, pin_s))
                 page, size_bytes = [], len(data)
             page.append(data)
-        await self.store_page_at(node, FillTries(key, [*roots], page, pin_s))
+        await self.store_page_at(node, StoreChunks(key, [*roots], page, pin_s))
 
     async def copy(
         self,
         key: bytes,
         roots: Roots,
         read: Callable[[ReadChunks], Awaitable[list[bytes]]],
-        fill: Callable[[FillTries], Awaitable[MissingChunksReply]],
+        fill: Callable[[StoreChunks], Awaitable[MissingChunksReply]],
     ) -> None:
         """Pass chunks from `read` to `fill` until the receiver has all chunks under `roots`."""
         chunks: list[bytes] = []
@@ -158,7 +158,7 @@ class ChunkCopier(Part):
             # briefly.
             is_long = pages >= SHORT_PAGES and began_s > unpaused_until_s
             pin_s = PIN_S_MAX if is_long else PIN_S_MIN
-            wanted = await fill(FillTries(key, [*roots], chunks, pin_s))
+            wanted = await fill(StoreChunks(key, [*roots], chunks, pin_s))
             self.copied += len(chunks)
             if wanted.is_complete:
                 return
@@ -181,7 +181,7 @@ class ChunkCopier(Part):
         if running := self._running.get((node, key)):
             running.paced.lift_rate_limit()
 
-    async def copy_tries_to(
+    async def copy_chunks_to(
         self,
         node: NodeId,
         key: bytes,
@@ -228,7 +228,7 @@ class ChunkCopier(Part):
         self, node: NodeId, key: bytes, running: _RunningCopy, first: Sequence[NodeId]
     ) -> None:
         try:
-            read = partial(self.read_page, sorted(self.sources(key, first), key=node.__eq__))
+            read = partial(self.read_page, sorted(self.chunk_sources(key, first), key=node.__eq__))
             fill = partial(running.paced.store_page, partial(self.store_page_at, node))
             await self.copy(key, running.roots, partial(running.paced.read_page, read), fill)
             running.error = None
@@ -238,18 +238,18 @@ class ChunkCopier(Part):
             del self._running[node, key]
             running.ended.set()
 
-    async def fetch_tries(
+    async def fetch_all_chunks(
         self, key: bytes, roots: Roots, until_s: float = math.inf, first: Sequence[NodeId] = ()
     ) -> None:
-        """Copy all chunks under `roots` to this node, and pin them (see `copy_tries_to`)."""
-        await self.copy_tries_to(self._view.me, key, roots, until_s, first)
+        """Copy all chunks under `roots` to this node, and pin them (see `copy_chunks_to`)."""
+        await self.copy_chunks_to(self._view.me, key, roots, until_s, first)
 
-    async def fetch_if_quick(self, key: bytes, roots: Roots, until_s: float) -> bool:
-        """As `fetch_tries`, but returns False once a copy has run for `QUICK_S`, or has failed."""
+    async def fetch_chunks_if_quick(self, key: bytes, roots: Roots, until_s: float) -> bool:
+        """As `fetch_all_chunks`, but returns False once a copy has run for `QUICK_S` or failed."""
         self.lift_rate_limit(self._view.me, key)
         if (left_s := QUICK_S - self.copy_age_s(self._view.me, key)) > 0:
             with suppress(DynamoError):
-                await self.fetch_tries(key, roots, min(until_s, self._clock_s() + left_s))
+                await self.fetch_all_chunks(key, roots, min(until_s, self._clock_s() + left_s))
                 return True
         return False
 
@@ -258,7 +258,7 @@ class ChunkCopier(Part):
     async def fetch_chunk(self, key: bytes, roots: Roots, chunk_id: ChunkId) -> None:
         """Fetch one chunk into the cache unless this node has it. Raises `ChunksMissing`."""
         if await self.store.engine.steps.run(self.store.chunks_of(key).find, chunk_id) is None:
-            await self._read_ahead(key, roots, [chunk_id], self.sources(key), 0)
+            await self._read_ahead(key, roots, [chunk_id], self.chunk_sources(key), 0)
         else:
             await asyncio.sleep(0)
 
@@ -277,7 +277,7 @@ class ChunkCopier(Part):
         """
         run_step = self.store.engine.steps.run
         await run_step(pin_chunks, self.store.chunks_of(key), roots, PIN_S_MIN)
-        sources, misses = self.sources(key), 0
+        sources, misses = self.chunk_sources(key), 0
         held = deque[tuple[ChunkId, bytes]](maxlen=READ_CHUNKS_IN_MEMORY_MAX)
         while True:
             try:

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.dumps.contents import (
+    CollectionChunkBatch,
     DumpCursor,
     DumpPage,
     DumpPageRequest,
     PartlyDumpedKey,
-    TriePiece,
 )
 from dynamo.core.dumps.tries import expected_chunk_ids
 from dynamo.core.ids import NodeId, decode_key
@@ -43,7 +43,7 @@ class ChunkDumper:
 
     # -- dumping ---------------------------------------------------------------------------------
 
-    async def with_chunks(
+    async def add_chunks_to_page(
         self, page: DumpPage, start: DumpCursor, wanted: DumpPageRequest
     ) -> DumpPage:
         """Add the chunks of its large collections to a dump page that begins at `start`.
@@ -54,7 +54,7 @@ class ChunkDumper:
             BadRequest: the dump's format has no chunks.
             NotReady: repeated attempts found no node with all chunks of a key.
         """
-        pieces: list[TriePiece] = []
+        pieces: list[CollectionChunkBatch] = []
         for at, (key, state) in enumerate(zip(page.keys, page.states, strict=True)):
             if not (roots := roots_of_encoded(state)):
                 continue
@@ -87,7 +87,11 @@ class ChunkDumper:
         return replace(page, pieces=pieces)
 
     async def _read(
-        self, key: bytes, roots: list[bytes], begun: PartlyDumpedKey | None, pieces: list[TriePiece]
+        self,
+        key: bytes,
+        roots: list[bytes],
+        begun: PartlyDumpedKey | None,
+        pieces: list[CollectionChunkBatch],
     ) -> list[bytes]:
         """Append a key's chunks to `pieces` until the page is full.
 
@@ -95,20 +99,20 @@ class ChunkDumper:
         """
         copier, is_first = self._copier, begun is None
         awaited = begun.awaited if begun else roots
-        sources = [*dict.fromkeys([*copier.sources(key), *sorted(self._view.reachable)])]
+        sources = [*dict.fromkeys([*copier.chunk_sources(key), *sorted(self._view.reachable)])]
         while awaited and not have_enough_chunks_for_page(pieces):
             # Most collections fit into the first piece, so their chunks need not be pinned.
             pin_s = 0 if is_first else PIN_S_MAX
             request = ReadChunks(key, roots, awaited, True, copier.page_bytes_max, pin_s)
             held = await copier.read_page(sources, request)
-            pieces.append(TriePiece(key, roots, held.chunks, is_first))
+            pieces.append(CollectionChunkBatch(key, roots, held.chunks, is_first))
             awaited, is_first = expected_chunk_ids(awaited, pieces[-1].chunks), False
             await asyncio.sleep(0)
         return awaited
 
     # -- restoring -------------------------------------------------------------------------------
 
-    async def restore(self, pieces: Sequence[TriePiece]) -> None:
+    async def restore(self, pieces: Sequence[CollectionChunkBatch]) -> None:
         """Store chunks from a dump at their keys' primaries, and pin them against deletion.
 
         A primary that lags or misses some chunks gets them later, when the key itself is restored.
@@ -119,7 +123,7 @@ class ChunkDumper:
         """
         view, errors = self._view, list[DynamoError]()
 
-        async def work(left: Iterator[list[TriePiece]]) -> None:
+        async def work(left: Iterator[list[CollectionChunkBatch]]) -> None:
             while not errors and (own := next(left, None)):
                 key = own[0].key
                 nodes = [one for one in view.primaries(key) if one in view.reachable]
@@ -135,7 +139,9 @@ class ChunkDumper:
         if errors:
             raise NotReady(f"a large collection was not stored: {errors[0]}")
 
-    async def _give(self, node: NodeId, pieces: Sequence[TriePiece]) -> DynamoError | None:
+    async def _give(
+        self, node: NodeId, pieces: Sequence[CollectionChunkBatch]
+    ) -> DynamoError | None:
         try:
             for piece in pieces:
                 await self._copier.store_chunks_at(
@@ -146,6 +152,6 @@ class ChunkDumper:
         return None
 
 
-def have_enough_chunks_for_page(pieces: Sequence[TriePiece]) -> bool:
+def have_enough_chunks_for_page(pieces: Sequence[CollectionChunkBatch]) -> bool:
     """Whether these pieces of large collections fill a page of a dump."""
     return len(pieces) >= PIECES_MAX or sum(piece.size_bytes for piece in pieces) >= PAGE_BYTES

@@ -78,7 +78,7 @@ class CollectionHints(Part):
             if state.is_empty:
                 return
             if is_first and not {*roots_of_siblings(state)} <= {*roots_of_siblings(held)}:
-                await self._copier.copy_tries_to(
+                await self._copier.copy_chunks_to(
                     node, key, roots_of_siblings(state), pace=TransferKind.REPAIR
                 )
             if clock_s() <= until_s:

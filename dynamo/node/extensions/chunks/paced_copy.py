@@ -12,13 +12,18 @@ from msgspec.structs import replace
 
 from dynamo.node.context import NodeContext
 from dynamo.node.streaming.copy_budget import PAGE_BYTES_MIN
-from dynamo.node.streaming.state_puller import PAUSE_S_MAX, UNIT_BYTES, charge_ms, state_cost_units
+from dynamo.node.streaming.state_puller import (
+    PAUSE_S_MAX,
+    UNIT_BYTES,
+    charge_transfer_ms,
+    state_cost_units,
+)
 from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.chunks import (
     ChunksReply,
-    FillTries,
     MissingChunksReply,
     ReadChunks,
+    StoreChunks,
     TransferKind,
 )
 
@@ -64,12 +69,12 @@ class PacedCopy:
         self._pause_ms, self._is_source_pinned = held.pause_ms, request.pin_s > 0
         if self._on_pulled:
             self._on_pulled(sum(map(len, held.chunks)))
-            own_ms = charge_ms(self._ctx, self._pace, state_cost_units(held.chunks))
+            own_ms = charge_transfer_ms(self._ctx, self._pace, state_cost_units(held.chunks))
             self._pause_ms = max(self._pause_ms, own_ms)
         return held.chunks
 
     async def store_page(
-        self, receiver: Callable[[FillTries], Awaitable[MissingChunksReply]], page: FillTries
+        self, receiver: Callable[[StoreChunks], Awaitable[MissingChunksReply]], page: StoreChunks
     ) -> MissingChunksReply:
         """Store a page at the receiver, then pause. A skipped pause makes the next pause longer."""
         pause_s, self._pause_ms = min(self._pause_ms / 1000, PAUSE_S_MAX), 0

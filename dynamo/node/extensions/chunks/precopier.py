@@ -31,7 +31,12 @@ from dynamo.rpc.messages.chunks import TransferKind
 from dynamo.storage.chunks import key_chunks
 from dynamo.storage.chunks.rows import row_prefix, storage_key_in
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_storage_key, partition_prefix
+from dynamo.storage.records import (
+    PARTITION_BYTES,
+    next_storage_key,
+    partition_prefix,
+    prefix_range_end,
+)
 from dynamo.storage.tables import KeyRange, Table
 
 log = logging.getLogger(__name__)
@@ -110,7 +115,7 @@ class ChunkPrecopier(Part):
                 prefix = rows[0][:PARTITION_BYTES]
                 yield int.from_bytes(prefix)
                 # Stop if a damaged row key sorts before `start`, or the scan could loop forever.
-                start = after_prefix(prefix) if prefix >= start else None
+                start = prefix_range_end(prefix) if prefix >= start else None
         except StorageError as error:
             log.warning("chunks could not be listed", extra={"reason": str(error)})
 
@@ -148,7 +153,7 @@ class ChunkPrecopier(Part):
         try:
             start: bytes | None = partition_prefix(partition)
             while storage_key := await self._engine.steps.run(self._next_key, partition, start):
-                start = after_prefix(row_prefix(storage_key))
+                start = prefix_range_end(row_prefix(storage_key))
                 if not self._is_due(partition, rounds.targets):
                     return
                 await self._send(partition, storage_key, rounds)
@@ -167,7 +172,7 @@ class ChunkPrecopier(Part):
 
     def _next_key(self, partition: int, start: bytes | None) -> bytes | None:
         """The storage key of a partition's first object with chunks from the row `start` on."""
-        stop = after_prefix(partition_prefix(partition))
+        stop = prefix_range_end(partition_prefix(partition))
         while start and (rows := self._engine.scan(Table.CHUNKS, start, stop, 1)):
             if rows[0][0] < start:  # a damaged row key, which could make the scan loop forever
                 break
@@ -190,10 +195,12 @@ class ChunkPrecopier(Part):
             if not (state and (roots := roots_of_encoded(state))):
                 continue
             if await run_step(self._exceeds_one_message, storage_key, state):
-                await self._copier.copy_tries_to(node, key, roots, pace=pace)
+                await self._copier.copy_chunks_to(node, key, roots, pace=pace)
 
     def _exceeds_one_message(self, storage_key: bytes, state: bytes) -> bool:
         if bytes_with_chunks(state) > self._copier.page_bytes_max:
             return True
         prefix, most = row_prefix(storage_key), key_chunks.SLICE_CHUNKS
-        return len(self._engine.keys(Table.CHUNKS, prefix, after_prefix(prefix), most + 1)) > most
+        return (
+            len(self._engine.keys(Table.CHUNKS, prefix, prefix_range_end(prefix), most + 1)) > most
+        )

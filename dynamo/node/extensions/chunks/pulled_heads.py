@@ -12,7 +12,7 @@ from typing import Final
 from dynamo.core.chunks.heads import roots_of_encoded
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, Corrupted, DynamoError
-from dynamo.node.calls import Send, await_commit_in_step, call, raise_if_error
+from dynamo.node.calls import Send, await_restartable_commit, call, raise_if_error
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.rpc.messages.chunks import TransferKind
@@ -25,7 +25,7 @@ FETCHES_MAX: Final = 8
 """The most attempts to fetch a key that keeps changing. A later call continues the copy."""
 
 
-class PulledHeadMerger:
+class PulledCollectionMerger:
     """Merges fetched states for `StatePuller` when their chunks have to be fetched first."""
 
     def __init__(
@@ -76,7 +76,7 @@ class PulledHeadMerger:
             self._objects.merge_batch(states if is_fresh else (), on_done)
             return is_fresh
 
-        return await await_commit_in_step(self._objects.steps, merge)
+        return await await_restartable_commit(self._objects.steps, merge)
 
     async def _merge_one(
         self, peer: NodeId, key: bytes, state: bytes, read_s: float, pace: TransferKind
@@ -89,7 +89,7 @@ class PulledHeadMerger:
             with suppress(ChunksMissing):
                 if await self._merge([(key, state)], read_s):
                     return
-            await self._copier.copy_tries_to(
+            await self._copier.copy_chunks_to(
                 self._me, key, roots_of_encoded(state), first=[peer], pace=pace
             )
         raise ChunksMissing(f"a large collection changes faster than it is copied from {peer}")

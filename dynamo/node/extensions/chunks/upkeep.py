@@ -25,9 +25,9 @@ from dynamo.node.stores.stores import Stores
 from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.chunks import ChunksReply, ReadChunks
 from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet
-from dynamo.storage.chunks.key_chunks import ChunkBatch, KeyChunks, Pin
+from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkPin, KeyChunks
 from dynamo.storage.chunks.sweep import MissingChunk, missing_roots, sweep_rows
-from dynamo.storage.records import PARTITION_BYTES, after_prefix, next_storage_key
+from dynamo.storage.records import PARTITION_BYTES, next_storage_key, prefix_range_end
 from dynamo.storage.tables import KeyRange, Table
 
 log = logging.getLogger(__name__)
@@ -116,7 +116,7 @@ class ChunkUpkeep(Part):
         if pin and pin.until_s <= self._clock_s() and not self._pin_awaits_root_record(chunks, pin):
             chunks.unpin(roots)
 
-    def _pin_awaits_root_record(self, chunks: KeyChunks, pin: Pin) -> bool:
+    def _pin_awaits_root_record(self, chunks: KeyChunks, pin: ChunkPin) -> bool:
         """Whether a pin protects chunks that were copied here ahead of their key's root record.
 
         Only the latest copy and unfinished copies count. Such a pin is kept until the partition
@@ -153,7 +153,13 @@ class ChunkUpkeep(Part):
 
     async def _sweep_page(self, prefix: bytes) -> None:
         engine, fetched = self._store.engine, asyncio.Event()
-        page = Table.CHUNKS, self._cursors[prefix], after_prefix(prefix), SWEPT_ROWS, SWEPT_BYTES
+        page = (
+            Table.CHUNKS,
+            self._cursors[prefix],
+            prefix_range_end(prefix),
+            SWEPT_ROWS,
+            SWEPT_BYTES,
+        )
         engine.prefetch_ranges([KeyRange(*page)], fetched.set)
         await wait_for_event(fetched, RETRY_S)
         rows, freed, missing = await self._run_step(

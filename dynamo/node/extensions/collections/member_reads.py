@@ -30,7 +30,7 @@ from dynamo.node.extensions.chunks.answers import PIN_S_MIN
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.extensions.collections.workspaces import (
     IN_MEMORY_CHUNK_BYTES_MAX,
-    WorkspaceProvider,
+    ChunkWorkspaceProvider,
 )
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -89,7 +89,7 @@ class _QueryRun:
             if (query := self._waiting[-1]).kind in (None, content.kind):
                 # A query that was waiting for a missing chunk resumes even if the time slice is
                 # over. Otherwise the fetched chunk could be evicted again before it is used.
-                if self._selector is None and self.workspace.is_slice_over:
+                if self._selector is None and self.workspace.is_pause_due:
                     return None
                 one = self._selector = self._selector or MemberSelector(
                     content.root, content.kind, query
@@ -105,7 +105,7 @@ class _QueryRun:
         return ReadResult(content, answers=self._answers, size_bytes=self._size_bytes)
 
 
-class MemberReads(Part):
+class CollectionMemberReader(Part):
     """Reads the requested members of a large collection into `KeyRequest.query_results`."""
 
     def __init__(
@@ -115,7 +115,7 @@ class MemberReads(Part):
         time: ClusterTime,
         send: Send,
         chunks: ChunkCopier,
-        workspaces: WorkspaceProvider,
+        workspaces: ChunkWorkspaceProvider,
     ) -> None:
         self._ctx = ctx
         self._view = view
@@ -173,9 +173,9 @@ class MemberReads(Part):
         self, key: bytes, state: Siblings, queries: Sequence[MemberQuery], now_ms: Callable[[], int]
     ) -> ReadResult | None:
         """Answer member queries without waiting; None if this loop iteration's budget is spent."""
-        workspace = self._workspaces.for_read(key)
+        workspace = self._workspaces.workspace_for_read(key)
         workspace.steps = self._turn_steps
-        if workspace.is_slice_over:
+        if workspace.is_pause_due:
             return None
         if not self._turn_steps:
             self._ctx.loop.call_soon(self._begin_turn)
@@ -205,7 +205,7 @@ class MemberReads(Part):
         is_large = False
         while ctx.loop.time() < key_request.deadline_s:
             work = work or _QueryRun(
-                self._workspaces.for_read(key), key_request.state, queries, lambda: now_ms
+                self._workspaces.workspace_for_read(key), key_request.state, queries, lambda: now_ms
             )
             if not is_large and (is_large := work.size_bytes > LARGE_BYTES):
                 try:
@@ -241,7 +241,7 @@ class MemberReads(Part):
         request = SelectMembers(
             key_request.encoded, encode_siblings(key_request.state), pack(queries), now_ms
         )
-        nodes = [node for node in self._chunks.sources(key_request.encoded) if node != ctx.me]
+        nodes = [node for node in self._chunks.chunk_sources(key_request.encoded) if node != ctx.me]
         while nodes and (left_s := key_request.deadline_s - ctx.loop.time()) > 0:
             try:
                 reply = await call(

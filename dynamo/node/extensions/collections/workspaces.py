@@ -27,7 +27,7 @@ from dynamo.node.part import Part
 from dynamo.node.tasks import Tasks, wait_for_event
 from dynamo.storage.chunks.key_chunks import RECEIVED_MAX, SLICE_CHUNKS, KeyChunks
 from dynamo.storage.chunks.walks import TrieSet, TrieWalk
-from dynamo.storage.records import after_prefix
+from dynamo.storage.records import prefix_range_end
 from dynamo.storage.tables import KeyRange, Table
 
 _RETRY_S: Final = 0.005
@@ -55,7 +55,7 @@ class _MemoryChunkOverlay(ChunksInMemory):
         """Load the trie walk's next chunks that are not in the local copy. Returns their size."""
         own = TrieSet(self._stored.load, partial=self._stored.newest_roots())
         walk.retry([*walk.lacking])
-        found = self._stored.next_slice(walk, own)
+        found = self._stored.next_chunks_of_walk(walk, own)
         if walk.lacking and not found:
             raise ChunksMissing(ids=tuple(walk.lacking)[-SLICE_CHUNKS:])
         self.update(found)
@@ -85,7 +85,7 @@ class _LongWork:
     timer: asyncio.TimerHandle | None = None
 
 
-class WorkspaceProvider(Part):
+class ChunkWorkspaceProvider(Part):
     """Makes a `ChunkWorkspace`, the view of a key's chunks, for each attempt of a request.
 
     Keys are encoded.
@@ -104,7 +104,7 @@ class WorkspaceProvider(Part):
         meaning = "slices of long reads, merges and removals in large collections"
         return [CounterMetric("collection_slices", meaning, lambda: self._slices)]
 
-    def for_read(self, key: bytes, refusal: str = "") -> ChunkWorkspace:
+    def workspace_for_read(self, key: bytes, refusal: str = "") -> ChunkWorkspace:
         """A view of a key's chunks for a read, with the saved results of background work."""
         chunks = self._store.chunks_of(key)
         workspace = ChunkWorkspace(chunks, refusal=refusal)
@@ -120,14 +120,14 @@ class WorkspaceProvider(Part):
             workspace.made = dict(work.workspace.made)
         return workspace
 
-    def for_update(self, key: bytes, refusal: str) -> ChunkWorkspace:
-        """Like `for_read`, for an update.
+    def workspace_for_update(self, key: bytes, refusal: str) -> ChunkWorkspace:
+        """Like `workspace_for_read`, for an update.
 
         Raises `WorkSliceExceeded` during background work on the key.
         """
         if (work := self._work.get(key)) and (work.is_reserved or not work.ended.is_set()):
             raise WorkSliceExceeded(ChunkWorkspace(self._store.chunks_of(key)), iter(()))
-        return self.for_read(key, refusal)
+        return self.workspace_for_read(key, refusal)
 
     def record_success(
         self, key: bytes, workspace: ChunkWorkspace, roots: Sequence[ChunkId] = ()
@@ -209,9 +209,9 @@ class WorkspaceProvider(Part):
         if (pin := chunks.pins.get(tuple(roots))) is not None and pin.is_complete:
             await asyncio.sleep(_RETRY_S)  # the chunk is damaged, or another update fetched it
         elif can_spare:
-            has_tries = await copier.fetch_if_quick(key, roots, until_s)
+            has_tries = await copier.fetch_chunks_if_quick(key, roots, until_s)
         else:
-            await copier.fetch_tries(key, roots, until_s)
+            await copier.fetch_all_chunks(key, roots, until_s)
         for chunk_id in missing.ids[:1]:
             await copier.fetch_chunk(key, roots, chunk_id)
         return has_tries
@@ -255,7 +255,10 @@ class WorkspaceProvider(Part):
         engine, prefix = self._store.engine, self._store.chunks_of(key).prefix
         if not engine.is_cold or self._loop.time() < fetched_s + _FETCHED_S:
             return fetched_s
-        fetched, rows = asyncio.Event(), (Table.CHUNKS, prefix, after_prefix(prefix), sys.maxsize)
+        fetched, rows = (
+            asyncio.Event(),
+            (Table.CHUNKS, prefix, prefix_range_end(prefix), sys.maxsize),
+        )
         engine.prefetch_ranges([KeyRange(*rows, _FETCHED_BYTES_MAX)], fetched.set)
         await wait_for_event(fetched, PIN_S_MIN / 2)
         return self._loop.time()
@@ -278,7 +281,7 @@ class WorkspaceProvider(Part):
         await self._copier.store_chunks_at(
             None, key, roots, workspace.take_new_chunks(roots), PIN_S_MIN
         )
-        await self._copier.fetch_tries(key, roots)
+        await self._copier.fetch_all_chunks(key, roots)
         work.roots = roots
         if before != roots and tuple(before) in chunks.pins:
             chunks.unpin(tuple(before))
@@ -290,7 +293,7 @@ class WorkspaceProvider(Part):
         workspace.source = held = _MemoryChunkOverlay(self._store.chunks_of(key))
         work.roots = [root for root in workspace.roots_in_progress() if root not in workspace.made]
         walk, until_s = TrieWalk(work.roots), self._loop.time() + PIN_S_MAX
-        while not walk.is_over:
+        while not walk.has_visited_all:
             take = partial(held.load_next_chunks, walk)
             work.fetched_bytes += await self._copier.read_with_fetching(
                 key, work.roots, take, until_s

@@ -26,7 +26,7 @@ _NodesOf = Callable[[bytes], Iterable[NodeId]]
 
 
 @dataclass(slots=True)
-class GatheredKey:
+class MergedKeyCopies:
     """What the nodes hold of one key.
 
     Attributes:
@@ -54,7 +54,7 @@ class BulkReplicaClient:
         """Send requests concurrently. Returns their replies or errors, in order.
 
         Raises:
-            PlacementPassed: a node has a newer placement, so none of the replies counts.
+            StaleEpoch: a node has a newer placement, so none of the replies counts.
         """
         pending = fan_out(self._send, requests, self._timeout_s)
         await asyncio.sleep(0)  # local calls return at once, so yield to client requests
@@ -65,14 +65,14 @@ class BulkReplicaClient:
 
     async def read(
         self, keys: Sequence[bytes], nodes_of: _NodesOf, epoch: int
-    ) -> list[GatheredKey]:
+    ) -> list[MergedKeyCopies]:
         """Read the copies of the leading keys, until a page is full.
 
         Raises:
             NotReady: a node has reported a version's clock, and then failed to send the version.
-            PlacementPassed: the replicas of a key have changed.
+            StaleEpoch: the replicas of a key have changed.
         """
-        page = {key: GatheredKey(key, {}) for key in keys}
+        page = {key: MergedKeyCopies(key, {}) for key in keys}
         answers = await self._read_batched(keys, nodes_of, epoch, version_only=True)
         held: set[bytes] = set()
         for node, clocks in answers.items():
@@ -97,7 +97,7 @@ class BulkReplicaClient:
                 break
         return found
 
-    def _sources(self, copies: GatheredKey) -> list[NodeId]:
+    def _sources(self, copies: MergedKeyCopies) -> list[NodeId]:
         """One node to fetch each version of a key from, preferring this node."""
         by_clock = {clock: node for node, clock in copies.clocks.items() if clock}
         if own := copies.clocks.get(self._me):

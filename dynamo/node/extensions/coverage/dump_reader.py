@@ -24,13 +24,13 @@ from msgspec.structs import replace
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.cluster.ring import Slot
-from dynamo.core.dumps.buckets import selected_buckets
+from dynamo.core.dumps.buckets import selected_bucket_properties
 from dynamo.core.dumps.contents import DumpCursor, DumpPage, DumpPageRequest
 from dynamo.core.ids import (
     TAG_START,
     NodeId,
+    bucket_and_type_prefixes,
     generation_prefix,
-    prefixes_of,
     without_generation_tag,
 )
 from dynamo.core.objects.dead_keys import is_dead
@@ -45,7 +45,7 @@ from dynamo.node.extensions.coverage.replica_scans import ReplicaScan, merge_sor
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
-from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES, after_prefix
+from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES, prefix_range_end
 
 HINTS_S_MAX: Final = 20.0
 HINTS_POLL_S: Final = 0.5
@@ -70,7 +70,7 @@ class DumpReader:
         self._view = view
         self._replica_client = replica_client
         self._hints = hints
-        self._cluster_ms = time.majority_passed_ms
+        self._cluster_ms = time.majority_lower_bound_ms
         self._clock_s = asyncio.get_running_loop().time
 
     async def wait_for_hints(self) -> list[NodeId]:
@@ -91,16 +91,16 @@ class DumpReader:
         Raises:
             BadRequest: the selection is not valid.
             NotReady: too many nodes are behind or silent.
-            PlacementPassed: the replicas have changed; ask again.
+            StaleEpoch: the replicas have changed; ask again.
         """
         until_s, needed = self._clock_s() + PAGE_S, self._copies_min(wanted)
         page, size_bytes = DumpPage([], [], wanted.cursor), 0
         while page.cursor.partition < self._view.ring.partitions:
             try:
-                more = page.cursor.page_of_open_key() or await self._part(
+                more = page.cursor.page_of_partly_dumped_key() or await self._part(
                     wanted, page.cursor, needed
                 )
-                more = await self.chunks.with_chunks(more, page.cursor, wanted)
+                more = await self.chunks.add_chunks_to_page(more, page.cursor, wanted)
             except RequestError:
                 if page.cursor == wanted.cursor:
                     raise
@@ -137,22 +137,24 @@ class DumpReader:
             self._view.replica_count_overrides.is_changing
         ):  # earlier writes met their quorums under another n_val
             return 1
-        buckets = selected_buckets(self._view.properties, wanted.selection)
+        buckets = selected_bucket_properties(self._view.properties, wanted.selection)
         return min(map(_w_of, buckets.values()), default=1)
 
     async def _part(self, wanted: DumpPageRequest, cursor: DumpCursor, needed: int) -> DumpPage:
         """The next keys of one partition, up to the end of the nodes' shortest page."""
         ring, generations = self._view.ring, self._view.generations
-        prefix = generations.add_generation_tag(wanted.selection.encoded_prefixes())
+        prefix = generations.add_generation_tag(wanted.selection.encoded_key_prefix())
         listings = await self._listings(cursor, prefix)
         # A flush became known meanwhile.
-        if prefix != generations.add_generation_tag(wanted.selection.encoded_prefixes()):
+        if prefix != generations.add_generation_tag(wanted.selection.encoded_key_prefix()):
             return DumpPage([], [], cursor)
         if cursor.after and cursor.after < self._generation_start(cursor.after):
             # The cursor's bucket was flushed during the dump. Skip its new keys in this partition:
             # some may be in the dump already, and a restore would merge their old and new values.
-            tagged_keys = prefixes_of(cursor.after)[0] + TAG_START
-            return DumpPage([], [], DumpCursor(cursor.partition, after_prefix(tagged_keys) or b""))
+            tagged_keys = bucket_and_type_prefixes(cursor.after)[0] + TAG_START
+            return DumpPage(
+                [], [], DumpCursor(cursor.partition, prefix_range_end(tagged_keys) or b"")
+            )
         ends = [listing.last for listing in listings.values() if listing.last]
         until = min(ends, key=merge_sort_key, default=None)
         taken = {node: listing.pop_until(until) for node, listing in listings.items()}
@@ -162,7 +164,11 @@ class DumpReader:
         types = set(wanted.bucket_types)
         listed = {key for live, _ in taken.values() for key in live if generations.is_current(key)}
         keys = sorted(
-            (key for key in listed if key.startswith(prefix) and prefixes_of(key)[1][1:] in types),
+            (
+                key
+                for key in listed
+                if key.startswith(prefix) and bucket_and_type_prefixes(key)[1][1:] in types
+            ),
             key=merge_sort_key,
         )
         found = await self._replica_client.read(
@@ -188,7 +194,7 @@ class DumpReader:
 
     def _generation_start(self, key: bytes) -> bytes:
         """The prefix of the keys in the current generation of an encoded key's bucket."""
-        return self._view.generations.add_generation_tag(prefixes_of(key)[0])
+        return self._view.generations.add_generation_tag(bucket_and_type_prefixes(key)[0])
 
     async def _listings(self, cursor: DumpCursor, prefix: bytes) -> dict[NodeId, ReplicaScan]:
         """The next keys of each node that answers; some may not have the prefix."""

@@ -23,14 +23,14 @@ from dynamo.core.datatypes.operations import MergeDumped, RestoreObject, Update
 from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.dumps.states import DumpedState
 from dynamo.core.encoding.codec import clock_of
-from dynamo.core.ids import NodeId, decode_key, prefixes_of
+from dynamo.core.ids import NodeId, bucket_and_type_prefixes, decode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.quorums.tally import QuorumVerdict, Tally
 from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBucketType
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.coverage import scans
-from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient, GatheredKey
-from dynamo.node.extensions.paxos.modes import UpdateModes
+from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient, MergedKeyCopies
+from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, split_batch_reply
@@ -65,7 +65,7 @@ class DumpRestorer:
         view: ClusterView,
         time: ClusterTime,
         replica_client: BulkReplicaClient,
-        modes: UpdateModes,
+        modes: UpdateModeSelector,
         update: Callable[..., KeyRequest[Any]],
     ) -> None:
         self._modes = modes
@@ -73,7 +73,7 @@ class DumpRestorer:
         self._update_bytes_max = ctx.config.siblings_bytes_max - _UPDATE_HEADER_BYTES
         self._view = view
         self._replica_client = replica_client
-        self._cluster_ms = time.majority_passed_ms
+        self._cluster_ms = time.majority_lower_bound_ms
         self._stragglers_s_max = ctx.cluster.stragglers_s_max
         self._batch_bytes_max = min(ctx.config.siblings_bytes_max, BATCH_BYTES_MAX)
         self._clock_s = asyncio.get_running_loop().time
@@ -136,7 +136,7 @@ class DumpRestorer:
         return [*outcomes.values()]
 
     def _needs_update(
-        self, group: _RestoreGroup, dumped: DumpedState, held: GatheredKey, outcome: Outcome
+        self, group: _RestoreGroup, dumped: DumpedState, held: MergedKeyCopies, outcome: Outcome
     ) -> bool:
         """Whether a key must be restored by an update at its coordinator, not by a plain write."""
         may_race = group.is_ordered and (outcome == "restored" or len({*held.clocks.values()}) > 1)
@@ -176,7 +176,7 @@ class DumpRestorer:
         known: dict[tuple[bytes, int], _RestoreGroup] = {}
         groups = {}
         for key in keys:
-            name = prefixes_of(key)[0], partition_of(key)
+            name = bucket_and_type_prefixes(key)[0], partition_of(key)
             groups[key] = known.get(name) or known.setdefault(name, self._group(key))
         return groups
 

@@ -14,14 +14,14 @@ from typing import Final
 from dynamo.core.encoding.codec import index_entries
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import Corrupted, DynamoError, NotReady
-from dynamo.node.calls import await_commit, await_commit_in_step
+from dynamo.node.calls import await_commit, await_restartable_commit
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.coverage import FindRows
 from dynamo.storage.engine import OnCommit
-from dynamo.storage.level_lock import LevelLock
+from dynamo.storage.level_lock import FeatureLevelLock
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ class IndexBuilder(Part):
     """Builds the secondary index for this node's older values, and repairs wrong entries."""
 
     def __init__(
-        self, ctx: NodeContext, view: ClusterView, stores: Stores, level_lock: LevelLock
+        self, ctx: NodeContext, view: ClusterView, stores: Stores, level_lock: FeatureLevelLock
     ) -> None:
         self._view = view
         self._lock = level_lock
@@ -148,7 +148,7 @@ class IndexBuilder(Part):
             )
             return changing
 
-        for key in sorted(await await_commit_in_step(objects.steps, repair) if keys else ()):
+        for key in sorted(await await_restartable_commit(objects.steps, repair) if keys else ()):
             await await_commit(partial(objects.call_when_durable, key))
             if not await objects.steps.run(self._is_right, key):
                 raise Corrupted("a write failed while its key was being indexed")

@@ -14,7 +14,7 @@ from mmh3 import mmh3_x64_128_utupledigest as hash_halves
 from msgspec.structs import replace
 
 from dynamo.core.buckets.properties import Properties
-from dynamo.core.ids import TAG_START, Bucket, NodeId, encode_bucket, has_bucket
+from dynamo.core.ids import TAG_START, Bucket, NodeId, encode_bucket, is_within_one_bucket
 from dynamo.core.objects.conflicts import Liveness, liveness_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.quorums.requirements import (
@@ -32,7 +32,7 @@ from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.coverage import CountKeys, KeysCounted
 from dynamo.storage.engine import KEY_BYTES_MAX
-from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
+from dynamo.storage.records import CUT_BYTES, partition_prefix, prefix_range_end
 
 PAGE_KEYS: Final = 1000
 PAGE_BYTES: Final = 2**20
@@ -120,7 +120,7 @@ class KeyCounter(Part):
         while view.level >= CountKeys.level and not replicas.sets:
             askable = view.reachable - failed
             nodes = choose_primaries(
-                needs, [one for one in view.lagging_last(replicas.primaries) if one in askable]
+                needs, [one for one in view.sort_lagging_last(replicas.primaries) if one in askable]
             )
             if first_unmet_requirement(needs, {*nodes}):
                 break
@@ -155,7 +155,7 @@ class KeyCounter(Part):
         if not (
             0 <= request.partition < self._view.ring.partitions
             and request.policy in [*Conflicts]
-            and has_bucket(request.bucket)
+            and is_within_one_bucket(request.bucket)
             and len(request.bucket) < CUT_BYTES
             and len(request.start) <= KEY_BYTES_MAX
         ):
@@ -163,7 +163,7 @@ class KeyCounter(Part):
         if not self._refill.is_over:
             raise NotReady("some keys may have been lost with the disk")
         objects, whole = self._objects, partition_prefix(request.partition) + request.bucket
-        bounds = max(request.start, whole), after_prefix(whole), PAGE_KEYS, PAGE_BYTES
+        bounds = max(request.start, whole), prefix_range_end(whole), PAGE_KEYS, PAGE_BYTES
 
         def count() -> KeysCounted:
             return self._count_page(request, *objects.read_range(*bounds))

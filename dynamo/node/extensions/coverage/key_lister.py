@@ -33,7 +33,7 @@ from dynamo.core.ids import (
     type_prefix,
 )
 from dynamo.core.queries.query import RangeQuery, prefix_query
-from dynamo.core.queries.rows import KEYS, visible_row_starts
+from dynamo.core.queries.rows import KEYS, visible_term_prefixes
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.core.versioning.siblings import Siblings
@@ -41,7 +41,7 @@ from dynamo.errors import BadRequest, DeadlineExceeded, Overloaded, QuorumError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.coverage.queries import IndexSearch
-from dynamo.node.extensions.coverage.scans import Coverage, PartitionScan
+from dynamo.node.extensions.coverage.scans import ListingContext, PartitionScan
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
@@ -131,7 +131,7 @@ class KeyLister(Part):
         """
         whole = prefix_query(bucket, prefix or b"")
 
-        async def find(query: RangeQuery, coverage: Coverage) -> _Pages:
+        async def find(query: RangeQuery, coverage: ListingContext) -> _Pages:
             if prefix is not None and self._view.level >= FindRows.level:
                 with suppress(QuorumError, BadRequest):
                     async with aclosing(
@@ -177,7 +177,10 @@ class KeyLister(Part):
                     yield page
 
     async def _in_current_generation(
-        self, query: RangeQuery, coverage: Coverage, find: Callable[[RangeQuery, Coverage], _Pages]
+        self,
+        query: RangeQuery,
+        coverage: ListingContext,
+        find: Callable[[RangeQuery, ListingContext], _Pages],
     ) -> _Pages:
         """Run `find` on the current generation of the query's bucket.
 
@@ -203,7 +206,7 @@ class KeyLister(Part):
     def _search(
         self,
         query: RangeQuery,
-        coverage: Coverage,
+        coverage: ListingContext,
         partitions: range | None,
         wanted: int | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
@@ -212,7 +215,7 @@ class KeyLister(Part):
         return IndexSearch(query, coverage, asked, read).pages(wanted)
 
     async def _scanned_keys(
-        self, coverage: Coverage, partitions: range | None
+        self, coverage: ListingContext, partitions: range | None
     ) -> AsyncGenerator[list[bytes], None]:
         prefix = coverage.prefix
         batch: list[bytes] = []
@@ -224,12 +227,12 @@ class KeyLister(Part):
                     batch = []
                     enough = BATCH_KEYS
                 found = await scan.advance()
-                coverage.note_progress()
+                coverage.extend_deadline()
                 batch += [key[len(prefix) :] for key in found.live]
                 for key in found.contested:
                     if await self._is_live(key, coverage):
                         batch.append(key[len(prefix) :])
-                    coverage.note_progress()
+                    coverage.extend_deadline()
         if batch:
             yield batch
 
@@ -301,8 +304,8 @@ class KeyLister(Part):
         timeout_s: float,
         *,
         buckets_only: bool = False,
-    ) -> Coverage:
-        return Coverage(
+    ) -> ListingContext:
+        return ListingContext(
             self._view,
             self._send,
             self._clock_s,
@@ -315,7 +318,7 @@ class KeyLister(Part):
         )
 
     def _scans(
-        self, coverage: Coverage, partitions: range | None = None
+        self, coverage: ListingContext, partitions: range | None = None
     ) -> Iterator[PartitionScan]:
         """Yield a scan for each partition, with the next `LOOK_AHEAD` scans already started."""
         begun: deque[PartitionScan] = deque()
@@ -339,15 +342,15 @@ class KeyLister(Part):
                     return True
         return False
 
-    async def _is_live(self, key: bytes, coverage: Coverage) -> bool:
+    async def _is_live(self, key: bytes, coverage: ListingContext) -> bool:
         """Whether a client that reads the key would be shown a value."""
         bucket = generation_prefix(key)
         return bool(await self._read_starts(coverage, KEYS, bucket, key[len(bucket) :]))
 
     async def _read_starts(
-        self, coverage: Coverage, field: bytes, bucket: bytes, name: bytes
+        self, coverage: ListingContext, field: bytes, bucket: bytes, name: bytes
     ) -> set[bytes]:
-        """Read a key through a quorum, and return its index terms (`visible_row_starts`)."""
+        """Read a key through a quorum, and return its index terms (`visible_term_prefixes`)."""
         key, timeout_s = bucket + name, coverage.remaining_s
         if timeout_s <= 0:
             raise DeadlineExceeded(definite=True)
@@ -363,4 +366,4 @@ class KeyLister(Part):
             # The log names the key, so that an operator need not look for it among a million.
             log.warning("a listing ends at a key that cannot be read", extra={"key": repr(key)})
             raise
-        return visible_row_starts(field, state, coverage.conflicts, self._cluster_ms)
+        return visible_term_prefixes(field, state, coverage.conflicts, self._cluster_ms)

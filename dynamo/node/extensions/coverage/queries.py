@@ -22,7 +22,7 @@ from typing import Final
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId
 from dynamo.core.queries.query import RangeQuery
-from dynamo.core.queries.rows import name_in
+from dynamo.core.queries.rows import key_name_in
 from dynamo.core.quorums.requirements import (
     QuorumRequirement,
     choose_primaries,
@@ -31,13 +31,13 @@ from dynamo.core.quorums.requirements import (
 )
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, StaleEpoch
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
-from dynamo.node.extensions.coverage.scans import CATCH_UP_S, Coverage
+from dynamo.node.extensions.coverage.scans import CATCH_UP_S, ListingContext
 from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
 
 READS_AT_ONCE: Final = 16
 
 ReadStarts = Callable[[bytes], Awaitable[set[bytes]]]
-"""Reads the named key through a quorum, and returns its index terms (`visible_row_starts`)."""
+"""Reads the named key through a quorum, and returns its index terms (`visible_term_prefixes`)."""
 
 
 def do_replicas_agree(digests: Sequence[int], replicas: int) -> bool:
@@ -49,7 +49,11 @@ class IndexSearch:
     """Runs one range or index query across the cluster, from its first page to its last."""
 
     def __init__(
-        self, query: RangeQuery, coverage: Coverage, partitions: range, read_starts: ReadStarts
+        self,
+        query: RangeQuery,
+        coverage: ListingContext,
+        partitions: range,
+        read_starts: ReadStarts,
     ) -> None:
         self._query = query
         self._coverage = coverage
@@ -135,7 +139,7 @@ class IndexSearch:
         needs = [*require_in_each_replica_set([need], coverage.quorum.n, preference.sets), need]
         if shortfall := first_unmet_requirement(needs, {*usable}):
             raise coverage.quorum_error(*shortfall)
-        return choose_primaries(needs, view.lagging_last(usable))
+        return choose_primaries(needs, view.sort_lagging_last(usable))
 
     def _requests(
         self, chosen: Mapping[int, list[NodeId]], limit: int
@@ -156,7 +160,7 @@ class IndexSearch:
             len(page.digests) == len(page.rows) == len(set(page.rows))
             and (not page.until or page.until > query.start)
             and all(query.contains_row(row) for row in page.rows)
-            and all(0 < len(name_in(query.field, row)) <= KEY_BYTES_MAX for row in page.rows)
+            and all(0 < len(key_name_in(query.field, row)) <= KEY_BYTES_MAX for row in page.rows)
         )
 
     async def _decide(
@@ -175,7 +179,7 @@ class IndexSearch:
         found: list[bytes] = []
         contested: dict[bytes, set[bytes]] = defaultdict(set)
         for row, digests in digests_by_row.items():
-            name = name_in(query.field, row)
+            name = key_name_in(query.field, row)
             if do_replicas_agree(digests, replicas.get(partition_of(query.bucket + name), 0)):
                 found.append(row)
             else:

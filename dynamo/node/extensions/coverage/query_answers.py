@@ -8,7 +8,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from dynamo.core.queries.query import RangeQuery
-from dynamo.core.queries.rows import KEYS, row_start_in
+from dynamo.core.queries.rows import KEYS, term_prefix_in
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import (
     BadRequest,
@@ -16,7 +16,7 @@ from dynamo.errors import (
     NotReady,
     Overloaded,
 )
-from dynamo.node.extensions.coverage.value_rows import NO_ROWS, RowsCache, ValueRows
+from dynamo.node.extensions.coverage.value_rows import NO_ROWS, IndexRowsCache, ObjectIndexRows
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, immediate_handler
@@ -45,7 +45,7 @@ _ROWS_BYTES_MAX: Final = 2**19
 _POLICIES: Final = frozenset(Conflicts)
 
 
-class QueryAnswers(Part):
+class IndexQueryHandler(Part):
     """Answers a range or index query from this node's copies of some partitions."""
 
     def __init__(self, view: ClusterView, time: ClusterTime, stores: Stores) -> None:
@@ -54,7 +54,9 @@ class QueryAnswers(Part):
         self._objects = stores.objects
         self._terms = stores.terms
         self._refill = stores.refill
-        self._cache = RowsCache(time.synchronised_now_ms, lambda: asyncio.get_running_loop().time())
+        self._cache = IndexRowsCache(
+            time.synchronised_now_ms, lambda: asyncio.get_running_loop().time()
+        )
 
     def handlers(self) -> Handlers:
         return {FindRows: immediate_handler(self._find)}
@@ -93,14 +95,14 @@ class QueryAnswers(Part):
             page.add(alike)
         if page.surplus:
             with suppress(Overloaded):  # the next query finds these stale entries again
-                self._terms.remove_surplus(page.surplus)
+                self._terms.remove_stale_entries(page.surplus)
         return page.reply(until)
 
 
 class _LocalRows(NamedTuple):
     """The index rows and the digest of this node's copy of a key."""
 
-    rows: ValueRows
+    rows: ObjectIndexRows
     digest: int
 
     def digest_of(self, start: bytes) -> int | None:
@@ -121,7 +123,7 @@ class _QueryPage:
         surplus: the storage keys of index entries that their objects do not have.
     """
 
-    def __init__(self, request: FindRows, objects: ObjectStore, cache: RowsCache) -> None:
+    def __init__(self, request: FindRows, objects: ObjectStore, cache: IndexRowsCache) -> None:
         self.surplus: list[bytes] = []
         self._query = _query_of(request)
         self._limit = request.limit
@@ -187,7 +189,7 @@ class _QueryPage:
         """Recover the full term of a truncated index entry; None if its object has no such term."""
         if (local_rows := self._rows_by_key[key]) is None:
             raise Corrupted("a record is damaged, and its long term is lost with it")
-        head, name = row_start_in(candidate.stem), key[len(self._query.bucket) :]
+        head, name = term_prefix_in(candidate.stem), key[len(self._query.bucket) :]
         if (key, head) not in self._starts:
             self._starts[key, head] = starts = {
                 storage_key_of(self._prefix, start + name): start

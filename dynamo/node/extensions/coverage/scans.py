@@ -61,7 +61,7 @@ class MergedKeys(NamedTuple):
 
 
 @dataclass(slots=True)
-class Coverage:
+class ListingContext:
     """The parameters of one listing and its failed nodes, shared by all its partition scans.
 
     Attributes:
@@ -108,7 +108,7 @@ class Coverage:
         count = bucket_entry_of(self._counts(), self.prefix)
         return None if count == bucket_entry_of(self._first_counts, self.prefix) else count
 
-    def with_prefix(self, prefix: bytes) -> "Coverage":
+    def with_prefix(self, prefix: bytes) -> "ListingContext":
         """A copy of these listing parameters that lists all keys with another prefix."""
         coverage = replace(self, prefix=prefix, buckets_only=False)
         coverage._first_counts = self._first_counts
@@ -155,7 +155,7 @@ class Coverage:
         """The time until the deadline."""
         return self.deadline_s - self.clock_s()
 
-    def note_progress(self) -> None:
+    def extend_deadline(self) -> None:
         """Set the deadline to `step_timeout_s` from now, if the listing has such a limit."""
         if self.step_timeout_s:
             self.deadline_s = self.clock_s() + self.step_timeout_s
@@ -212,7 +212,7 @@ class PartitionScan:
         ended: all keys were merged.
     """
 
-    def __init__(self, partition: int, coverage: Coverage) -> None:
+    def __init__(self, partition: int, coverage: ListingContext) -> None:
         """Prepare the scan. `begin` sends the first requests."""
         self.partition = partition
         self.coverage = coverage

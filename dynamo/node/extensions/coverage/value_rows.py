@@ -14,7 +14,7 @@ from dynamo.core.chunks.heads import roots_of_siblings
 from dynamo.core.datatypes.join import values_of
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.objects.dead_keys import death_ms
-from dynamo.core.queries.rows import KEYS, stored_row_starts, visible_row_starts
+from dynamo.core.queries.rows import KEYS, stored_term_prefixes, visible_term_prefixes
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import CodecError, NotReady
 
@@ -28,7 +28,7 @@ _BETWEEN: Final = b"\0\2"
 """A separator that no encoded term contains: in one, 00 precedes 01 or ends it (`rows.py`)."""
 
 
-class RowStarts:
+class EncodedTermSet:
     """A compact set of encoded index terms. A term is the *start* of a row, and the key its end."""
 
     __slots__ = ("_joined_starts",)
@@ -52,7 +52,7 @@ class RowStarts:
             yield joined[at + len(_BETWEEN) : end]
 
 
-class ValueRows(NamedTuple):
+class ObjectIndexRows(NamedTuple):
     """The rows that one stored object has in a secondary index.
 
     Attributes:
@@ -60,11 +60,11 @@ class ValueRows(NamedTuple):
         shown: the rows that a read certainly shows; None if the object is deleted or expired.
     """
 
-    held: RowStarts
-    shown: RowStarts | None
+    held: EncodedTermSet
+    shown: EncodedTermSet | None
 
 
-NO_ROWS: Final = ValueRows(RowStarts(()), None)
+NO_ROWS: Final = ObjectIndexRows(EncodedTermSet(()), None)
 
 
 class _CachedRows(NamedTuple):
@@ -73,7 +73,7 @@ class _CachedRows(NamedTuple):
     `expired` says which of `expiries_ms` had passed. The entry is stale once another one passes.
     """
 
-    rows: ValueRows
+    rows: ObjectIndexRows
     state_hash: int
     expiries_ms: list[int]
     expired: list[bool]
@@ -81,7 +81,7 @@ class _CachedRows(NamedTuple):
     used_at_s: float
 
 
-class RowsCache:
+class IndexRowsCache:
     """Decodes the index terms of states, and caches them for states that have several.
 
     A query visits its values cyclically, so LRU would evict each just before it is needed. Instead,
@@ -95,7 +95,7 @@ class RowsCache:
         self._entries = OrderedDict[tuple[bytes, bytes, Conflicts], _CachedRows]()
         self._size_bytes = 0
 
-    def rows(self, key: bytes, state: bytes, field: bytes, conflicts: Conflicts) -> ValueRows:
+    def rows(self, key: bytes, state: bytes, field: bytes, conflicts: Conflicts) -> ObjectIndexRows:
         """The rows of a key's encoded state in the index of a field."""
         name = key, field, conflicts
         if (cached := self._entries.pop(name, None)) is not None:
@@ -105,25 +105,27 @@ class RowsCache:
                 if is_same and cached.expired == self._expired(cached.expiries_ms):
                     self._keep(name, cached._replace(used_at_s=self._clock_s()))
                     return cached.rows
-        starts = stored_row_starts(field, state)
-        held = RowStarts(starts)
+        starts = stored_term_prefixes(field, state)
+        held = EncodedTermSet(starts)
         try:
             dies_at_ms = death_ms(state)
             expiries_ms = [dies_at_ms] if dies_at_ms else []
             expired = self._expired(expiries_ms)
-            shown: RowStarts | None = held
+            shown: EncodedTermSet | None = held
             if dies_at_ms == 0 or any(expired):
                 shown = None
             elif len(siblings := decode_siblings(state)) > 1:
                 expiries_ms += filter(None, (one.expires_at_ms for one in values_of(siblings)))
                 expired += self._expired(expiries_ms[len(expired) :])
-                shown = RowStarts(visible_row_starts(field, siblings, conflicts, self._now_ms))
+                shown = EncodedTermSet(
+                    visible_term_prefixes(field, siblings, conflicts, self._now_ms)
+                )
                 # only a large collection's chunks show whether it is empty
                 if field == KEYS and roots_of_siblings(siblings):
                     shown = NO_ROWS.held
         except (NotReady, CodecError):  # the coordinator reads the key, and tells the client why
-            return ValueRows(held, NO_ROWS.held)
-        rows = ValueRows(held, shown)
+            return ObjectIndexRows(held, NO_ROWS.held)
+        rows = ObjectIndexRows(held, shown)
         if len(starts) >= _CACHED_TERMS_MIN:
             size_bytes = _ENTRY_BYTES + len(key) + sum(one.size_bytes for one in {*rows} if one)
             cached = _CachedRows(

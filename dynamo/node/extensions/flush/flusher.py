@@ -162,7 +162,7 @@ class Flusher(Part):
         self._check_asker(request, asked)
         generation = _numbered(self._generations.current_generation(request.key), request.number)
         if request.among or request.key.startswith(
-            self._view.regions.region_config.closed_prefixes
+            self._view.regions.region_config.not_yet_served_prefixes
         ):
             await self._quorum.store([generation])
         else:

@@ -9,14 +9,14 @@ from functools import partial
 from typing import Any, Final
 
 from dynamo.core.cluster.facts import GENERATION, decode_fact
-from dynamo.core.ids import TAG_BYTE, NodeId, has_bucket
+from dynamo.core.ids import TAG_BYTE, NodeId, is_within_one_bucket
 from dynamo.core.objects.generations import decode_generation
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
-from dynamo.node.membership.refill import Refill
+from dynamo.node.membership.refill import RefillTracker
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.messages.base import ANY_EPOCH, EpochCheck, Precondition, Reply, Request
 from dynamo.rpc.messages.generations import GenerationsStored, StoreGenerations
@@ -34,7 +34,12 @@ class GenerationGuard(Part):
     """Stores the flushes that peers announce, and delays replies while the two nodes disagree."""
 
     def __init__(
-        self, ctx: NodeContext, view: ClusterView, facts: FactStore, refill: Refill, gossip: Gossip
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        facts: FactStore,
+        refill: RefillTracker,
+        gossip: Gossip,
     ) -> None:
         self._view = view
         self._generations = view.generations
@@ -84,7 +89,7 @@ class GenerationGuard(Part):
             keys = request.keys
         elif fence is EpochCheck.KEY:
             keys = (request.key,)
-        elif has_bucket(prefix := getattr(request, "bucket", b"")):
+        elif is_within_one_bucket(prefix := getattr(request, "bucket", b"")):
             keys = (prefix,)
         else:  # all buckets of a partition are listed or copied
             return bool(generations.known) and hasattr(request, "partition")

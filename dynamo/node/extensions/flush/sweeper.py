@@ -18,15 +18,15 @@ from dynamo.core.cluster.facts import GENERATION, Fact
 from dynamo.core.ids import TAG_START, generation_tag
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DynamoError
-from dynamo.node.calls import await_commit, await_commit_in_step
+from dynamo.node.calls import await_commit, await_restartable_commit
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
 from dynamo.storage.chunks.rows import storage_key_in
 from dynamo.storage.engine import OnCommit
-from dynamo.storage.ranges import DroppedPage, Range, drop_page
-from dynamo.storage.records import after_prefix, partition_prefix
+from dynamo.storage.ranges import DroppedPage, StorageKeyRange, drop_page
+from dynamo.storage.records import partition_prefix, prefix_range_end
 from dynamo.storage.tables import Table
 
 log = logging.getLogger(__name__)
@@ -85,7 +85,7 @@ class GenerationSweeper(Part):
         self._buckets_to_recheck = self._buckets_to_recheck or deque(self._generations.known)
         try:
             for bucket in dict.fromkeys([*self._due(), self._buckets_to_recheck.popleft()]):
-                below = self._generations.first_unflushed_number(bucket)
+                below = self._generations.first_unflushed_generation(bucket)
                 if not below or await self._sweep(bucket, below):
                     self._swept_below[bucket] = below
                 await asyncio.sleep(0)
@@ -96,21 +96,21 @@ class GenerationSweeper(Part):
         """Drop a bucket's keys of generations before `below`. Returns whether all are gone."""
         # Keys of generation 0 have no tag, so they sort both before and after the tagged keys.
         before = bucket, bucket + generation_tag(below)
-        behind = after_prefix(bucket + TAG_START) or b"", after_prefix(bucket) or b""
+        behind = prefix_range_end(bucket + TAG_START) or b"", prefix_range_end(bucket) or b""
         prefixes = map(partition_prefix, range(self._partitions))
         ranges = [(one + start, one + stop) for one in prefixes for start, stop in (before, behind)]
         for bounds in ranges:
             if (
                 self._objects.has_lost_records
-                and self._generations.first_unflushed_number(bucket) >= below
+                and self._generations.first_unflushed_generation(bucket) >= below
             ):
-                await await_commit(partial(self._objects.drop_lost, *bounds))
+                await await_commit(partial(self._objects.drop_lost_records, *bounds))
         is_whole = True
         steps = self._engine.steps
         for bounds in compress(
             ranges, await steps.run(self._engine.may_hold, Table.OBJECTS, ranges)
         ):
-            rest: Range | None = Range(*bounds)
+            rest: StorageKeyRange | None = StorageKeyRange(*bounds)
             while rest:
                 _, kept, rest = await self._drop(rest, bucket, below)
                 is_whole &= not kept
@@ -123,15 +123,15 @@ class GenerationSweeper(Part):
             for row in self._engine.scan(Table.CHUNKS, start, stop, 1)
         )
 
-    async def _drop(self, storage_keys: Range, bucket: bytes, below: int) -> DroppedPage:
+    async def _drop(self, storage_keys: StorageKeyRange, bucket: bytes, below: int) -> DroppedPage:
         def drop(on_done: OnCommit) -> DroppedPage:
             # The generation number drops when the bucket becomes shared.
-            if self._generations.first_unflushed_number(bucket) >= below:
+            if self._generations.first_unflushed_generation(bucket) >= below:
                 return drop_page(self._objects, self._trees, storage_keys, on_done)
             on_done(None)
             return DroppedPage(0, 0, None)
 
-        page = await await_commit_in_step(self._engine.steps, drop)
+        page = await await_restartable_commit(self._engine.steps, drop)
         self._dropped += page.keys
         if page.keys and not self._objects.space.is_short:
             units, rate_min = page.keys / KEYS_PER_UNIT, KEYS_PER_S_MIN / KEYS_PER_UNIT

@@ -22,7 +22,7 @@ from dynamo.node.part import Handler, Handlers, IncomingCall, Job, Part, immedia
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.paxos import PromisesReply, ReadPromises
 from dynamo.rpc.messages.replicas import ReplicaGet
-from dynamo.storage.level_lock import LevelLock
+from dynamo.storage.level_lock import FeatureLevelLock
 
 FETCH_S_MAX: Final = 2.0
 RETRY_S: Final = 0.5
@@ -36,7 +36,7 @@ class Acceptor(Part):
     """
 
     def __init__(
-        self, view: ClusterView, stores: Stores, level_lock: LevelLock, send: Send
+        self, view: ClusterView, stores: Stores, level_lock: FeatureLevelLock, send: Send
     ) -> None:
         self.promises = stores.promises
         self.coordinators: dict[int, NodeId] = {}

@@ -10,15 +10,15 @@ from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.operations import (
     ObjectOperation,
     Update,
-    has_one_winner,
-    is_consistent,
+    allows_only_one_winner,
+    is_on_consistent_bucket,
     is_plain_set,
 )
 from dynamo.core.ids import Key, encode_bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, are_majorities
 from dynamo.errors import BadRequest, QuorumTooLarge
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.storage.level_lock import LevelLock
+from dynamo.storage.level_lock import FeatureLevelLock
 from dynamo.storage.objects import ObjectStore
 
 _DATABASES: Final = frozenset(DATABASES)
@@ -46,7 +46,7 @@ class UpdateMode(enum.Enum):
         self.needs_term = needs_term
 
 
-class UpdateModes:
+class UpdateModeSelector:
     """Tracks which Redis databases are ordered (their updates are linearizable).
 
     That depends on the feature level, the database's properties, and whether it is shared with
@@ -57,7 +57,9 @@ class UpdateModes:
         linearizable: the databases that have the property `linearizable_reads`.
     """
 
-    def __init__(self, view: ClusterView, objects: ObjectStore, level_lock: LevelLock) -> None:
+    def __init__(
+        self, view: ClusterView, objects: ObjectStore, level_lock: FeatureLevelLock
+    ) -> None:
         self._view = view
         self._lock = level_lock
         self._renew_actor = objects.dot_generator.renew_actor
@@ -73,7 +75,7 @@ class UpdateModes:
         """
         # The operation decides, since a coordinator may not have heard of the bucket's type yet.
         for only in update.operations[:1]:
-            if isinstance(only, ObjectOperation) and is_consistent(only):
+            if isinstance(only, ObjectOperation) and is_on_consistent_bucket(only):
                 if not are_majorities(read, write):
                     raise BadRequest("a consistent bucket needs strict majority quorums")
                 return UpdateMode.ORDERED
@@ -81,7 +83,7 @@ class UpdateModes:
         if bucket in self.ordered and are_majorities(read, write):
             overwrites = all(map(is_plain_set, update.operations))
             return UpdateMode.OVERWRITE if overwrites else UpdateMode.ORDERED
-        if self.claims_need_terms(key) and any(map(has_one_winner, update.operations)):
+        if self.claims_need_terms(key) and any(map(allows_only_one_winner, update.operations)):
             return UpdateMode.CLAIM
         return UpdateMode.MERGE
 

@@ -109,7 +109,7 @@ class TermRegistry(Part):
         self._promises = acceptor.promises
         self._partition_of = view.ring.partition_of
         self._send = send
-        self._passed_ms = time.majority_passed_ms
+        self._passed_ms = time.majority_lower_bound_ms
         self._clock_s = asyncio.get_running_loop().time
         self._cluster_name = ctx.cluster.name
         self._cluster = b""
@@ -167,7 +167,7 @@ class TermRegistry(Part):
         floor_us = self._floor_us() if may_delete else self._promises.floor_us
         if not self._promises.has_promised(term.partition, term.name, floor_us):
             return b""
-        return stamps.term_ballot(self._cluster, floor_us, term.name)
+        return stamps.ballot_of_ordered_update(self._cluster, floor_us, term.name)
 
     def ballot_of_plain_set(self) -> bytes:
         """The ballot of a plain SET.

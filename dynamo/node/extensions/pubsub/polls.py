@@ -43,7 +43,7 @@ class SubscriptionPoller(Part):
             self._is_started = True
             self._poll_all()
 
-    def unknown_peers(self) -> Set[NodeId]:
+    def unsynced_peers(self) -> Set[NodeId]:
         """The reachable peers that may have subscribers which the table lacks."""
         return self._view.reachable - self._up_to_date_nodes
 

@@ -142,6 +142,5 @@ def _size_bytes(topic: Topic) -> int:
 
 def _steps(topic: Topic, pattern: GlobPattern) -> int:
     return (
-        pattern.match_steps_max(bytes(CHANNEL_BYTES_MAX))
-        + len(topic.name) // _PARSED_BYTES_PER_STEP
+        pattern.match_cost_max(bytes(CHANNEL_BYTES_MAX)) + len(topic.name) // _PARSED_BYTES_PER_STEP
     )

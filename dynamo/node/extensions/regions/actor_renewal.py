@@ -18,7 +18,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from dynamo.core.cluster.features import Feature
-from dynamo.core.regions.facts import NodeInnerActors
+from dynamo.core.regions.facts import NodePauseActors
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.tombstone_collection import CrossRegionClockPoller
@@ -73,7 +73,7 @@ class ActorRenewer:
             self._renewed_s = now_s
             self._objects.dot_generator.renew_actor()
 
-    async def renew_for_pause(self, rounds: Iterable[CrossRegionClockPoller]) -> None:
+    async def renew_actor_for_pause(self, rounds: Iterable[CrossRegionClockPoller]) -> None:
         """While a region is paused, switch to a new actor whose writes cannot have reached it.
 
         The actor is published with the config hashes (*seals*) of the paused shares. Does nothing
@@ -82,7 +82,7 @@ class ActorRenewer:
         view = self._view
         seals = tuple(sorted(one.seal for one in rounds if one.paused))
         inner, dot_generator = (
-            view.regions.inner_actors.get(view.me, NodeInnerActors()),
+            view.regions.pause_actors_by_node.get(view.me, NodePauseActors()),
             self._objects.dot_generator,
         )
         if seals and (dot_generator.actor, seals) not in inner.actors[-1:]:

@@ -18,11 +18,15 @@ from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.anti_entropy.comparison import NODES_MAX, partitions_from_bits
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.flush.flusher import Flusher
-from dynamo.node.extensions.regions.chunks import answer_fill, answer_read
+from dynamo.node.extensions.regions.chunks import read_chunks_for_region, store_chunks_from_region
 from dynamo.node.extensions.regions.quorums import quorum_digests, quorums_by_partition
-from dynamo.node.extensions.regions.receiving import receive
+from dynamo.node.extensions.regions.receiving import store_states_from_region
 from dynamo.node.extensions.regions.relay import TombstoneRelay
-from dynamo.node.extensions.regions.sending.anti_entropy import LISTED_MAX, owner_of, tree_of
+from dynamo.node.extensions.regions.sending.anti_entropy import (
+    LISTED_MAX,
+    first_reachable_replica,
+    share_hash_tree,
+)
 from dynamo.node.extensions.regions.sending.pieces import PieceAssembler
 from dynamo.node.extensions.regions.sending.replication_streams import ReplicationStreams
 from dynamo.node.extensions.regions.services import RegionServices
@@ -33,7 +37,7 @@ from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages import regions as messages
 from dynamo.rpc.messages.anti_entropy import DigestsReply
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.chunks import RegionFillTries, RegionReadChunks
+from dynamo.rpc.messages.chunks import RegionReadChunks, RegionStoreChunks
 from dynamo.rpc.messages.generations import RegionGeneration
 from dynamo.rpc.messages.replicas import CopyReply
 
@@ -47,7 +51,7 @@ It equals the caller's digest as rarely as any other value would.
 """
 
 
-class RegionAnswers(Part):
+class RegionRequestHandler(Part):
     """Answers requests of other regions, also those that a local peer relays to this node."""
 
     def __init__(
@@ -80,8 +84,8 @@ class RegionAnswers(Part):
 
     def handlers(self) -> Handlers:
         return {
-            messages.RegionTrees: immediate_handler(self._answer_trees),
-            messages.RegionDigests: immediate_handler(self._answer_digests),
+            messages.RegionReadTrees: immediate_handler(self._answer_trees),
+            messages.RegionReadDigests: immediate_handler(self._answer_digests),
         }
 
     def region_handlers(self) -> Handlers:
@@ -102,24 +106,28 @@ class RegionAnswers(Part):
                 )
             ),
             messages.RegionPut: crossing(
-                lambda page, asked: receive(self._ctx, self._services, page, asked)
+                lambda page, asked: store_states_from_region(self._ctx, self._services, page, asked)
             ),
-            messages.RegionPiece: crossing(self._piece_assembler.forward),
-            RegionFillTries: crossing(
-                later(lambda request, _: answer_fill(self._ctx, self._services, request))
+            messages.RegionPutPiece: crossing(self._piece_assembler.forward),
+            RegionStoreChunks: crossing(
+                later(
+                    lambda request, _: store_chunks_from_region(self._ctx, self._services, request)
+                )
             ),
             RegionReadChunks: crossing(
-                later(lambda request, _: answer_read(self._services.chunks, request))
+                later(lambda request, _: read_chunks_for_region(self._services.chunks, request))
             ),
-            messages.RegionTrees: crossing(later(self._trees_of_nodes)),
-            messages.RegionDigests: crossing(later(self._digests_of_nodes)),
-            messages.RegionSearch: crossing(later(self._answer_search)),
+            messages.RegionReadTrees: crossing(later(self._trees_of_nodes)),
+            messages.RegionReadDigests: crossing(later(self._digests_of_nodes)),
+            messages.RegionSessionSearch: crossing(later(self._answer_search)),
             messages.RegionBarrier: crossing(self._sync_barrier),
             RegionGeneration: crossing(later(self._flusher.answer_region_generation)),
             messages.RegionTombstoneCheck: crossing(
                 later(lambda request, _: relay.ask_why_not_collectable(request))
             ),
-            messages.RegionCollect: crossing(later(lambda request, _: relay.collect(request))),
+            messages.RegionCollectTombstones: crossing(
+                later(lambda request, _: relay.collect(request))
+            ),
         }
 
     def _only_for_shared_keys(self, handler: Handler) -> Handler:
@@ -162,13 +170,13 @@ class RegionAnswers(Part):
 
     # -- the status of this region ---------------------------------------------------------------
 
-    def _pong(self, region: RegionId) -> messages.Pong:
+    def _pong(self, region: RegionId) -> messages.RegionPingReply:
         ctx, region_config = self._ctx, self._local.config
         shares = [share for share in region_config.shares.values() if region in share.among]
         if shares and ctx.clock_s() >= self._asked_s.get(region, 0.0):
             self._asked_s[region] = ctx.clock_s() + ctx.config.replica_timeout_s
             self._tasks.spawn(self._ask_outboxes(region), "outboxes for a region")
-        return messages.Pong(
+        return messages.RegionPingReply(
             [share.origin for share in shares],
             [self._local.share_settings_hash(share) for share in shares],
             self._delivered_ms.get(region, 0),
@@ -198,7 +206,10 @@ class RegionAnswers(Part):
     ) -> messages.OwnersReply:
         view = self._view
         if not request.origin:
-            owners = [owner_of(view, partition) or "" for partition in range(view.ring.partitions)]
+            owners = [
+                first_reachable_replica(view, partition) or ""
+                for partition in range(view.ring.partitions)
+            ]
         elif share := self._local.config.share_with_region(request.origin, RegionId(asked.node)):
             owners = [*map("+".join, quorums_by_partition(view, share))]
         else:
@@ -217,24 +228,22 @@ class RegionAnswers(Part):
 
     def _sync_barrier(self, request: messages.RegionBarrier, asked: IncomingCall) -> None:
         barriers = self._channels.stream_of(request.origin, asked.node).barriers
-        asked.respond(messages.BarrierReached(barriers.has_synced_for(request.ticket)))
+        asked.respond(messages.BarrierReached(barriers.has_synced_since_request(request.ticket)))
 
     # -- keys ------------------------------------------------------------------------------------
 
     async def _answer_search(
-        self, request: messages.RegionSearch, asked: IncomingCall
+        self, request: messages.RegionSessionSearch, asked: IncomingCall
     ) -> CopyReply:
         entry = SessionEntry(decode_context(request.context), request.primaries)
         return CopyReply(
             encode_siblings(
-                await self._session_search.search_for_other_region(
-                    request.key, entry, asked.deadline_s
-                )
+                await self._session_search.search_this_region(request.key, entry, asked.deadline_s)
             )
         )
 
     async def _trees_of_nodes(
-        self, request: messages.RegionTrees, _asked: IncomingCall
+        self, request: messages.RegionReadTrees, _asked: IncomingCall
     ) -> DigestsReply:
         asked = {NodeId(node): replace(request, node=node) for node in request.node.split("+")}
         try:
@@ -248,7 +257,7 @@ class RegionAnswers(Part):
         return DigestsReply([one[0] if len({*one}) == 1 else _MISMATCH_DIGEST for one in columns])
 
     async def _digests_of_nodes(
-        self, request: messages.RegionDigests, _: IncomingCall
+        self, request: messages.RegionReadDigests, _: IncomingCall
     ) -> DigestsReply:
         self._prefix(request.origin, request.keys, LISTED_MAX)
         if node := NodeId(request.node):
@@ -266,19 +275,21 @@ class RegionAnswers(Part):
             raise self._not_shared_error()
         return self._local.config.shares[origin].prefix
 
-    def _answer_trees(self, request: messages.RegionTrees) -> DigestsReply:
+    def _answer_trees(self, request: messages.RegionReadTrees) -> DigestsReply:
         prefix, in_all = (
             self._prefix(request.origin, request.nodes, NODES_MAX),
             self._view.ring.partitions,
         )
         if len(request.partitions) != in_all // 8:
             raise BadRequest(f"not a bit for each of {in_all} partitions")
-        tree = tree_of(self._stores.trees, partitions_from_bits(request.partitions), prefix, in_all)
+        tree = share_hash_tree(
+            self._stores.trees, partitions_from_bits(request.partitions), prefix, in_all
+        )
         if not all(0 < node < tree.nodes for node in request.nodes):
             raise BadRequest(f"the tree has {tree.nodes} nodes")
         return DigestsReply([tree.digest(node) for node in request.nodes])
 
-    def _answer_digests(self, request: messages.RegionDigests) -> DigestsReply:
+    def _answer_digests(self, request: messages.RegionReadDigests) -> DigestsReply:
         self._prefix(request.origin, request.keys, LISTED_MAX)
         index = self._stores.trees.index
         self._stores.objects.fetcher.require_index_cached(request.keys)

@@ -25,11 +25,11 @@ from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.extensions.regions.tombstone_collection import in_flight_wait_s
 from dynamo.rpc.messages.chunks import (
     ChunksReply,
-    FillTries,
     MissingChunksReply,
     ReadChunks,
-    RegionFillTries,
     RegionReadChunks,
+    RegionStoreChunks,
+    StoreChunks,
 )
 from dynamo.rpc.messages.regions import RegionPut
 from dynamo.storage.chunks.key_chunks import Roots
@@ -69,7 +69,7 @@ class CollectionTransfer:
     async def run(self, *, is_paced: bool) -> None:
         """Send the chunks that the region lacks, then the root record. Raises `DynamoError`."""
         [key], roots = self._head.keys, roots_of_encoded(self._head.states[0])
-        sources = self._services.chunks.sources(key)
+        sources = self._services.chunks.chunk_sources(key)
 
         async def read(request: ReadChunks) -> list[bytes]:
             bytes_max = self._local.page_bytes(self._region, is_paced=is_paced)
@@ -100,28 +100,28 @@ class CollectionTransfer:
         self._recorded_s = now_s
         self._stores.watch.record_key_removal(head.keys[0])
 
-    async def _fill(self, is_paced: bool, page: FillTries) -> MissingChunksReply:
+    async def _fill(self, is_paced: bool, page: StoreChunks) -> MissingChunksReply:
         await self._admit()
-        request = RegionFillTries(self._head.origin, page.key, page.roots, page.chunks)
+        request = RegionStoreChunks(self._head.origin, page.key, page.roots, page.chunks)
         size_bytes = sum(map(len, page.chunks))
         wanted = await self._link.call_in_window(
             self._region, request, TrafficLane.LARGE, size_bytes
         )
         self.arrived_bytes += size_bytes
         if is_paced:
-            await self._local.pause_after(page.chunks)
+            await self._local.pause_after_sending(page.chunks)
         return wanted
 
 
-async def answer_fill(
-    ctx: NodeContext, services: RegionServices, request: RegionFillTries
+async def store_chunks_from_region(
+    ctx: NodeContext, services: RegionServices, request: RegionStoreChunks
 ) -> MissingChunksReply:
     """Forward a page of chunks from another region to a primary."""
-    began_s, page = ctx.clock_s(), FillTries(request.key, request.roots, request.chunks, 0)
+    began_s, page = ctx.clock_s(), StoreChunks(request.key, request.roots, request.chunks, 0)
     return replace(await _fill_here(services, page), took_ms=ctx.ms_since(began_s))
 
 
-async def _fill_here(services: RegionServices, page: FillTries) -> MissingChunksReply:
+async def _fill_here(services: RegionServices, page: StoreChunks) -> MissingChunksReply:
     """Store a page of chunks on the first primary in this region that accepts it."""
     view, name = services.view, services.local.config.name
     problem, primaries = str(too_few_primaries_error(name)), quorum_of(view, page.key).primaries
@@ -133,10 +133,10 @@ async def _fill_here(services: RegionServices, page: FillTries) -> MissingChunks
     raise NotReady(problem)
 
 
-async def answer_read(chunks: ChunkCopier, asked: RegionReadChunks) -> ChunksReply:
+async def read_chunks_for_region(chunks: ChunkCopier, asked: RegionReadChunks) -> ChunksReply:
     """Read a page of chunks for another region."""
     request = ReadChunks(asked.key, asked.roots, asked.ids, asked.is_deep, asked.bytes_max, 0)
-    return await chunks.read_page(chunks.sources(asked.key), request)
+    return await chunks.read_page(chunks.chunk_sources(asked.key), request)
 
 
 async def fetch_chunks_from_region(

@@ -25,7 +25,7 @@ from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.base import R, Request
-from dynamo.rpc.messages.regions import Pong, RegionPing
+from dynamo.rpc.messages.regions import RegionPing, RegionPingReply
 from dynamo.rpc.peers import Peers
 from dynamo.rpc.regions.handshake import RegionHandshakeParty, split_peer_name
 from dynamo.rpc.regions.wire import RegionWire
@@ -231,7 +231,7 @@ class RegionLink:
             self._peers.reset_connection(dialled)
             raise PeerUnreachable("its name was that of a removed region until now")
 
-    async def ping(self, region: RegionId) -> Pong | None:
+    async def ping(self, region: RegionId) -> RegionPingReply | None:
         """Ping the contact of a linked region. If that fails, switch to the next address."""
         contact, dialled = self.contact(region), self._contact_name(region)
         carried = contact.carried

@@ -121,7 +121,7 @@ class LocalRegion:
         page, cache = replace(page, is_timed=True), self._objects.chunks.cache
         if cache.receivers and lane is TrafficLane.QUEUE:
             roots = [root for state in page.states for root in roots_of_encoded(state)]
-            page.chunks = cache.take_unsent(roots, region, self.page_bytes(region))
+            page.chunks = cache.take_unsent_chunks(roots, region, self.page_bytes(region))
         size_bytes = sum(map(len, (*page.keys, *page.states, *page.chunks)))
         try:
             stored = await self._link.call_in_window(region, page, lane, size_bytes)
@@ -132,7 +132,7 @@ class LocalRegion:
         refused = [key for at, key in enumerate(page.keys) if at in lacking] if lacking else []
         self.counts.keys_sent += len(page.keys) - len(refused)
         if is_paced:
-            await self.pause_after(page.states)
+            await self.pause_after_sending(page.states)
         return refused
 
     async def ask_all(self, request: Request[R]) -> dict[NodeId, R]:
@@ -176,7 +176,7 @@ class LocalRegion:
                 raise BadRequest("too many regions and shares were added in this cluster's life")
             await self._publisher.publish(fact, peers_max=FACTS_MAX)
 
-    async def pause_after(self, states: Sequence[bytes]) -> None:
+    async def pause_after_sending(self, states: Sequence[bytes]) -> None:
         """Pause after anti-entropy has sent states, to spare client requests and the link."""
         units = state_cost_units(states)
         # Full pages mean that a region is being filled or is catching up, so they are paced like

@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.core.ids import is_node_id
-from dynamo.core.regions.region_config import RegionId, Share, decode_as
+from dynamo.core.regions.region_config import RegionId, Share, decode_region_record
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
@@ -22,7 +22,7 @@ from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.rollback_guard import RollbackGuard
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.rpc.messages.regions import Pong, RegionShares
+from dynamo.rpc.messages.regions import RegionPingReply, RegionShares
 
 log = logging.getLogger(__name__)
 
@@ -103,7 +103,7 @@ class RegionPinger:
             with suppress(Overloaded):  # the next refused dial leads to another try
                 await self._local.publish(facts.fences.refusal_fact(region, reason))
 
-    async def _apply_pong(self, region: RegionId, pong: Pong, took_ms: int) -> None:
+    async def _apply_pong(self, region: RegionId, pong: RegionPingReply, took_ms: int) -> None:
         facts, heard = self._view.regions, self.remote_statuses[region]
         self._on_answer(region)
         heard.terms = dict(zip(pong.origins, pong.terms, strict=False))
@@ -127,7 +127,7 @@ class RegionPinger:
 
     async def _fetch_offer(self, region: RegionId) -> None:
         held = await self._link.call(region, RegionShares())
-        shares = (decode_as(encoded, Share) for encoded in held.shares)
+        shares = (decode_region_record(encoded, Share) for encoded in held.shares)
         self.remote_statuses[region].shares = {share.origin: share for share in shares}
         known = self._local.config.regions[region]
         known = replace(known, gone=tuple(filter(is_node_id, held.gone[:GONE_MAX])))

@@ -23,7 +23,7 @@ from dynamo.errors import DynamoError, NotReady
 from dynamo.node.calls import Send, call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.rpc.messages.regions import RegionDigests
+from dynamo.rpc.messages.regions import RegionReadDigests
 
 
 class Quorum(NamedTuple):
@@ -108,11 +108,11 @@ async def quorum_digests(
 ) -> list[int]:
     """For each key, the digest of the state that its quorum holds; 0 if there is none."""
     quorums = dict(zip(keys, quorums_of(view, keys), strict=True))
-    asked: dict[NodeId, RegionDigests] = {}
+    asked: dict[NodeId, RegionReadDigests] = {}
     for key, quorum in quorums.items():
         for node in filter(view.reachable.__contains__, quorum.primaries):
             if node not in asked:
-                asked[node] = RegionDigests(origin, node, [], view.ring.epoch)
+                asked[node] = RegionReadDigests(origin, node, [], view.ring.epoch)
             asked[node].keys.append(key)
     holders = {key: defaultdict[int, set[NodeId]](set) for key in keys}
     for node, reply in (await call_all(send, asked, ctx.config.replica_timeout_s)).items():

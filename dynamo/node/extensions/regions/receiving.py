@@ -22,7 +22,7 @@ from dynamo.rpc.messages.regions import RegionPut, RegionStored
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
 
-def receive(
+def store_states_from_region(
     ctx: NodeContext, services: RegionServices, page: RegionPut, asked: IncomingCall
 ) -> None:
     """Store another region's states, and answer once each has its write quorum (`quorums.py`).

@@ -14,7 +14,7 @@ from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.encoding.codec import decode_siblings, encode_context
 from dynamo.core.encoding.session_tokens import SessionEntry
-from dynamo.core.regions.facts import are_inner_actors
+from dynamo.core.regions.facts import are_drawn_during_pause
 from dynamo.core.regions.region_config import NAME, RegionId, Share, ShareStage
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import DynamoError, NotReady
@@ -24,12 +24,12 @@ from dynamo.node.extensions.pubsub.broker import Broker
 from dynamo.node.extensions.regions.actor_renewal import ActorRenewer
 from dynamo.node.extensions.regions.admin.region_commands import RegionCommands
 from dynamo.node.extensions.regions.admin.reporter import RegionReporter
-from dynamo.node.extensions.regions.answers import RegionAnswers
+from dynamo.node.extensions.regions.answers import RegionRequestHandler
 from dynamo.node.extensions.regions.chunks import fetch_chunks_from_region
 from dynamo.node.extensions.regions.pinger import PING_S, RegionPinger, RemoteRegionStatus
 from dynamo.node.extensions.regions.relay import TombstoneRelay
 from dynamo.node.extensions.regions.rollback_guard import RollbackGuard
-from dynamo.node.extensions.regions.sending.messages import RegionBridge
+from dynamo.node.extensions.regions.sending.messages import RegionPubSubBridge
 from dynamo.node.extensions.regions.sending.pieces import PieceAssembler
 from dynamo.node.extensions.regions.sending.replication_streams import ReplicationStreams
 from dynamo.node.extensions.regions.services import RegionServices
@@ -42,7 +42,7 @@ from dynamo.node.part import Part
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.tasks import Tasks
 from dynamo.node.tombstones.collector import TombstoneCollector
-from dynamo.rpc.messages.regions import RegionSearch
+from dynamo.rpc.messages.regions import RegionSessionSearch
 
 TASKS_MAX: Final = 4096
 
@@ -111,7 +111,7 @@ class RegionReplication:
         self.report = reporting.report
         self.commands = RegionCommands(ctx, services, publisher, self.channels, reporting)
         self._piece_assembler = assembling = PieceAssembler(ctx, services)
-        answers = RegionAnswers(
+        answers = RegionRequestHandler(
             ctx,
             services,
             time,
@@ -122,7 +122,7 @@ class RegionReplication:
             assembling,
             tasks,
         )
-        self._bridge = bridge = RegionBridge(
+        self._bridge = bridge = RegionPubSubBridge(
             ctx, services.view, services.local, services.link, broker
         )
         services.link.handlers |= {**answers.region_handlers(), **bridge.region_handlers()}
@@ -203,7 +203,7 @@ class RegionReplication:
         async def run() -> None:
             while self._rounds.get(origin) is rounds:
                 try:
-                    await rounds.step()
+                    await rounds.poll_clocks_if_needed()
                 except DynamoError:  # a disk error
                     await asyncio.sleep(PING_S)
 
@@ -229,8 +229,8 @@ class RegionReplication:
         await asyncio.sleep(PING_S / 2)
         self._actor_renewer.renew()
         self._piece_assembler.drop_idle()
-        await self._actor_renewer.renew_for_pause(self._rounds.values())
-        await self._share_joiner.ask_for_barriers()
+        await self._actor_renewer.renew_actor_for_pause(self._rounds.values())
+        await self._share_joiner.request_sync_barriers()
 
     # -- session tokens --------------------------------------------------------------------------
 
@@ -241,15 +241,17 @@ class RegionReplication:
         region_config = self._local.config
         if (share := region_config.share_of(key)) is None:
             return {}
-        is_inner = are_inner_actors(entry.context, self._rounds[share.origin].inner)
-        request = RegionSearch(share.origin, key, encode_context(entry.context), entry.primaries)
+        is_inner = are_drawn_during_pause(entry.context, self._rounds[share.origin].inner)
+        request = RegionSessionSearch(
+            share.origin, key, encode_context(entry.context), entry.primaries
+        )
         return {
             region_config.name_of(region): partial(self._search, region, request)
             for region in region_config.other_regions_of(share)
             if region in region_config.linked_regions or not is_inner
         }
 
-    async def _search(self, region: RegionId, request: RegionSearch) -> Siblings:
+    async def _search(self, region: RegionId, request: RegionSessionSearch) -> Siblings:
         if not self._link.is_open(request.origin, region, [request.key]):
             raise NotReady("the link is closed")
         state = decode_siblings((await self._link.call(region, request)).data)

@@ -11,12 +11,12 @@ from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.removal_tracker import ProcessTimestamp
 from dynamo.node.tombstones.answers import KEYS_MAX
-from dynamo.node.tombstones.questions import CollectableKey, TombstoneQuestions
+from dynamo.node.tombstones.questions import CollectableKey, LocalTombstoneInquiry
 from dynamo.node.tombstones.rounds import ClockPoll
 from dynamo.rpc.messages.regions import (
     CollectionBlockers,
     RegionClocks,
-    RegionCollect,
+    RegionCollectTombstones,
     RegionTombstoneCheck,
 )
 from dynamo.rpc.messages.tombstones import TombstoneClockPoll, TombstonesKept
@@ -79,7 +79,7 @@ class TombstoneRelay:
         waits = await self._questions(collectable, settled).check(collectable)
         return CollectionBlockers([waits.get(key, "") for key in request.keys])
 
-    async def collect(self, request: RegionCollect) -> TombstonesKept:
+    async def collect(self, request: RegionCollectTombstones) -> TombstonesKept:
         """Remove deleted and expired keys from this region's primaries.
 
         Returns the keys that a primary may keep.
@@ -96,9 +96,9 @@ class TombstoneRelay:
 
     def _questions(
         self, collectable: Sequence[CollectableKey], settled: ClockPoll
-    ) -> TombstoneQuestions:
+    ) -> LocalTombstoneInquiry:
         partitions = sorted({one.partition for one in collectable})
         timeout_s = self._ctx.config.replica_timeout_s
-        return TombstoneQuestions(
+        return LocalTombstoneInquiry(
             self._view, self._send, partitions, settled, call_timeout_s=timeout_s
         )

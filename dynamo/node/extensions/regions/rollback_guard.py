@@ -2,9 +2,9 @@
 
 Old disks may hold values that were deleted since, and whose tombstones are gone. So each region has
 a *rollback counter*. Collecting a tombstone takes two waiting periods (`tombstone_collection.py`),
-and while the collector polls it, the region raises its counter twice in each period. It stores the
-counter on all its nodes first, and then reports it to the other regions. Both ends of a handshake
-refuse a region whose disks have a lower counter than it has reported.
+and while the collector polls it, the region raises its counter at least twice a period. It stores
+the counter on all its nodes first, and then reports it to the other regions. Both ends of a
+handshake refuse a region whose disks have a lower counter than it has reported.
 
 For example, region A is backed up at 5 and later reports 9. Restored, it presents 5 and
 is refused. A refused region takes part in no poll, so its counter never catches up.

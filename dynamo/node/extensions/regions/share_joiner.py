@@ -39,7 +39,7 @@ class ShareJoiner:
         if share.stage is ShareStage.JOINING and not rounds.paused:
             await self._advance(share, ShareStage.FILLING)
 
-    async def ask_for_barriers(self) -> None:
+    async def request_sync_barriers(self) -> None:
         """Ask the other regions to send all keys of newly shared buckets; serve these once done."""
         region_config = self._local.config
         filling = [one for one in region_config.shares.values() if one.stage is ShareStage.FILLING]

@@ -30,7 +30,7 @@ import msgspec
 from dynamo.core.encoding.codec import clock_of, decode_clock
 from dynamo.core.ids import NodeId
 from dynamo.core.objects.dead_keys import cancels_writes_until_ms
-from dynamo.core.regions.facts import are_inner_actors
+from dynamo.core.regions.facts import are_drawn_during_pause
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.node.calls import raise_if_error
@@ -47,7 +47,7 @@ from dynamo.rpc.messages.regions import (
     ReadPausedActors,
     RegionClockPoll,
     RegionClocks,
-    RegionCollect,
+    RegionCollectTombstones,
     RegionTombstoneCheck,
 )
 
@@ -171,12 +171,14 @@ class CrossRegionClockPoller(ClockPoller):
         members = {region: one.members for region, one in answers.items()}
         return ClockPoll(msgspec.msgpack.encode(members), clocks)
 
-    def new_inquiry(self, _partitions: Sequence[int], settled: ClockPoll) -> "CrossRegionInquiry":
+    def new_inquiry(
+        self, _partitions: Sequence[int], settled: ClockPoll
+    ) -> "CrossRegionTombstoneCheck":
         """The checks that all regions must pass before dead keys are collected."""
-        return CrossRegionInquiry(self._local, self._link, self._relay, self, settled)
+        return CrossRegionTombstoneCheck(self._local, self._link, self._relay, self, settled)
 
 
-class CrossRegionInquiry:
+class CrossRegionTombstoneCheck:
     """Collects deleted and expired keys of a shared bucket, once all its regions agree."""
 
     def __init__(
@@ -210,7 +212,7 @@ class CrossRegionInquiry:
         # paused region may hold those.
         if self._paused_regions and (
             cancels_writes_until_ms(state) >= 0
-            or not are_inner_actors(decode_clock(clock_of(state)).entries, self._inner_actors)
+            or not are_drawn_during_pause(decode_clock(clock_of(state)).entries, self._inner_actors)
         ):
             return f"the paused region {self._paused_regions[0]} may hold it"
         return ""
@@ -266,7 +268,9 @@ class CrossRegionInquiry:
         return {key: why if is_own else f"in {name}: {why:.100}" for key, why in reasons if why}
 
     async def _collect(self, region: RegionId, collectable: Sequence[CollectableKey]) -> set[bytes]:
-        request = RegionCollect(self._origin, *self._keys_and_digests(region, collectable))
+        request = RegionCollectTombstones(
+            self._origin, *self._keys_and_digests(region, collectable)
+        )
         if region == self._me:
             return {*(await self._relay.collect(request)).keys}
         return {*(await self._link.call(region, request)).keys} & {*request.keys}

@@ -36,7 +36,7 @@ from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.space.replica_survey import ReplicaSurvey, eviction_of
+from dynamo.node.extensions.space.replica_survey import EvictionReplicaReader, eviction_policy_of
 from dynamo.node.extensions.space.victims import SMALL_BYTES, Victim, VictimSelector
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -74,7 +74,7 @@ class Evictor:
         stores: Stores,
         send: Send,
         victims: VictimSelector,
-        survey: ReplicaSurvey,
+        survey: EvictionReplicaReader,
     ) -> None:
         self._view = view
         self._stores = stores
@@ -97,8 +97,8 @@ class Evictor:
         final_ms = {
             victim: self._victims.expiry_final_by_ms(victim.key, by_ms) for victim in victims
         }
-        progress_poller = await self._survey.ask_clocks([victim.key for victim in victims])
-        for victim, answers in zip(victims, progress_poller, strict=True):
+        clocks_by_key = await self._survey.ask_clocks([victim.key for victim in victims])
+        for victim, answers in zip(victims, clocks_by_key, strict=True):
             if answers is None:
                 continue
             with suppress(DynamoError):  # a disk or peer failed; the next pass retries the key
@@ -116,7 +116,7 @@ class Evictor:
             return True
         return (
             (at_ms or math.inf) <= victim.until_ms
-            and eviction_of(self._view, victim.key) is not EvictionPolicy.NONE
+            and eviction_policy_of(self._view, victim.key) is not EvictionPolicy.NONE
             and (evicts_small or bytes_with_chunks(state) > SMALL_BYTES)
         )
 
@@ -149,7 +149,7 @@ class Evictor:
         Returns the encoded state.
         """
         # A cache may lose a concurrent write, but must not show a stale one.
-        is_cache = eviction_of(self._view, key) is not EvictionPolicy.NONE
+        is_cache = eviction_policy_of(self._view, key) is not EvictionPolicy.NONE
         tombstone = tombstone_for(
             merged, wins=is_cache and self._view.level >= Feature.WINNING_DELETES.level
         )

@@ -26,10 +26,10 @@ from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.core.quorums.tally import QuorumVerdict, Tally
 from dynamo.errors import QuorumError, StorageError, out_of_space
 from dynamo.node.calls import DONE, Send, call_all
-from dynamo.node.extensions.space.replica_survey import eviction_of
+from dynamo.node.extensions.space.replica_survey import eviction_policy_of
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, immediate_handler
-from dynamo.node.requests.writes.write import no_space_error
+from dynamo.node.requests.writes.write import no_space_message
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.space import AllowDiskReserve, ReadSpace, SpaceForKey
 from dynamo.storage.objects import ObjectStore
@@ -37,7 +37,7 @@ from dynamo.storage.objects import ObjectStore
 ASK_S_MAX: Final = 0.5
 
 
-class QuorumSpace(Part):
+class QuorumDiskSpaceChecker(Part):
     """Asks a key's replicas for their free space, and answers such requests. Keys are encoded.
 
     Attributes:
@@ -59,7 +59,7 @@ class QuorumSpace(Part):
 
     def has_eviction(self, key: bytes) -> bool:
         """Whether the bucket of a key has eviction."""
-        return eviction_of(self._view, key) is not EvictionPolicy.NONE
+        return eviction_policy_of(self._view, key) is not EvictionPolicy.NONE
 
     # -- the coordinator -------------------------------------------------------------------------
 
@@ -96,9 +96,9 @@ class QuorumSpace(Part):
         ]
         self.full.update(full)
         if full and (refusal := self._refusal(key, quorum, full)):
-            raise out_of_space(refusal, no_space_error(full, evicts=self.has_eviction(key)))
+            raise out_of_space(refusal, no_space_message(full, evicts=self.has_eviction(key)))
 
-    async def open_reserves(self, key: bytes) -> None:
+    async def allow_disk_reserves(self, key: bytes) -> None:
         """Let the key's primaries use their reserved disk space for the removal that follows."""
         self._open(request := AllowDiskReserve(key))
         await self._ask_others(request)
@@ -132,7 +132,7 @@ class QuorumSpace(Part):
             decode_siblings(objects.get(key) or b"")
         )
         free_bytes, spare_bytes = space.free_content_bytes()
-        is_freeing = not space.has_given_up and (space.is_short or self.has_eviction(key))
+        is_freeing = not space.has_given_up_freeing and (space.is_short or self.has_eviction(key))
         return SpaceForKey(
             held_bytes, None if is_freeing else free_bytes, spare_bytes, space.is_short
         )

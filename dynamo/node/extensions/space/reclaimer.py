@@ -91,7 +91,7 @@ class SpaceReclaimer(Part):
                 log.warning("space could not be freed", extra={"reason": str(error)})
                 is_freed = False
             if not is_freed:
-                space.give_up()
+                space.give_up_freeing_space()
                 pause_s = self._pause_s
         space.demand.clear()
         await wait_for_event(space.demand, pause_s)
@@ -148,7 +148,7 @@ class SpaceReclaimer(Part):
             )
             # Keys that another replica has just evicted count as progress too: all replicas choose
             # the same keys, and one may always be a moment ahead.
-            if is_stored or await self._victims.is_any_gone(batch):
+            if is_stored or await self._victims.is_any_evicted(batch):
                 is_freed = True
                 await self._stores.objects.chunks.wait_until_freed(
                     [one.key for one in batch], FREED_S_MAX

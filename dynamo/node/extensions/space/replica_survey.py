@@ -43,7 +43,7 @@ HintReports = Mapping[NodeId, Hints | None]
 AskHints = Callable[[], Awaitable[HintReports]]
 
 
-def eviction_of(view: ClusterView, key: bytes) -> EvictionPolicy:
+def eviction_policy_of(view: ClusterView, key: bytes) -> EvictionPolicy:
     """The eviction policy of an encoded key's bucket."""
     properties = view.properties.properties_of(decode_key(key)[:2])
     return EvictionPolicy.NONE if properties is None else properties.eviction
@@ -69,14 +69,14 @@ def rule_out_ttl_extension(view: ClusterView, key: bytes, nodes: Set[NodeId]) ->
     return tally.verdict is QuorumVerdict.LOST
 
 
-class SurveyAnswers(NamedTuple):
+class ReplicaClocks(NamedTuple):
     """The encoded clocks of a key at other nodes: of the primaries' copies, and of all hints."""
 
     copies: Mapping[NodeId, CopyReply]
     hints: list[bytes]
 
 
-class ReplicaSurvey:
+class EvictionReplicaReader:
     """Finds out what the replicas of a key hold together. Keys are encoded."""
 
     def __init__(
@@ -96,7 +96,7 @@ class ReplicaSurvey:
         view = self._view
         return [node for node in view.primaries(key) if node != view.me and node in view.reachable]
 
-    async def ask_clocks(self, keys: Sequence[bytes]) -> list[SurveyAnswers | None]:
+    async def ask_clocks(self, keys: Sequence[bytes]) -> list[ReplicaClocks | None]:
         """The clocks of each key at other nodes; None where too few answer.
 
         Raises:
@@ -115,7 +115,7 @@ class ReplicaSurvey:
             view.preference_list(key, properties.n_val).stand_ins
         )
 
-    async def _ask_about(self, key: bytes, reports: HintReports) -> SurveyAnswers | None:
+    async def _ask_about(self, key: bytes, reports: HintReports) -> ReplicaClocks | None:
         # Ask stand-ins first, or a hint could be handed to a primary between the two requests.
         stand_ins = self._view.reachable.intersection(reports) - {*self._view.primaries(key)}
         if (hints := await self._ask_stand_ins(key, stand_ins, reports)) is None:
@@ -126,9 +126,9 @@ class ReplicaSurvey:
         if not self._are_enough(key, copies, stand_ins):
             slow = [node for node in self.other_primaries(key) if node not in copies]
             copies |= await self._ask_primaries(slow, key, self._timeout_s)
-        return SurveyAnswers(copies, hints) if self._are_enough(key, copies, stand_ins) else None
+        return ReplicaClocks(copies, hints) if self._are_enough(key, copies, stand_ins) else None
 
-    async def merge_copies(self, key: bytes, answers: SurveyAnswers) -> Siblings:
+    async def merge_copies(self, key: bytes, answers: ReplicaClocks) -> Siblings:
         """The merge of what this node and the primaries that have answered hold of a key.
 
         Raises:
@@ -137,7 +137,7 @@ class ReplicaSurvey:
         """
         fetcher, theirs = self._stores.objects.fetcher, EMPTY
         if fetcher.would_wait(key):
-            await fetcher.await_fetch([key], self._clock_s() + self._timeout_s)
+            await fetcher.fetch_for_write([key], self._clock_s() + self._timeout_s)
         merged = await fetcher.steps.run(self._stores.merged_copy_and_hints, key)
         for node, clock in answers.copies.items():
             if not merged.clock().covers(decode_clock_reply(clock.data)):
@@ -157,7 +157,7 @@ class ReplicaSurvey:
         sure = {node for node, held in copies.items() if not held.may_lack}
         if not self._stores.may_have_lost(key):
             sure.add(view.me)
-        if eviction_of(view, key) is EvictionPolicy.NONE:
+        if eviction_policy_of(view, key) is EvictionPolicy.NONE:
             return rule_out_ttl_extension(view, key, sure | stand_ins)
         has_majority = 2 * len(sure.intersection(primaries := view.primaries(key))) > len(primaries)
         return has_majority or copies.keys() >= {*self.other_primaries(key)}

@@ -16,16 +16,16 @@ from typing import Final, NamedTuple
 from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.updates import SETTLED_MS
-from dynamo.core.ids import decode_key, prefixes_of
+from dynamo.core.ids import bucket_and_type_prefixes, decode_key
 from dynamo.core.objects.dead_keys import death_ms
 from dynamo.errors import CodecError, Corrupted
 from dynamo.node.calls import await_commit
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.space.replica_survey import eviction_of, rule_out_ttl_extension
+from dynamo.node.extensions.space.replica_survey import eviction_policy_of, rule_out_ttl_extension
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
-from dynamo.storage.records import CUT_BYTES, after_prefix, partition_prefix
+from dynamo.storage.records import CUT_BYTES, partition_prefix, prefix_range_end
 from dynamo.storage.tables import Table
 
 SMALL_BYTES: Final = 192
@@ -79,7 +79,7 @@ class VictimSelector:
         self._view = view
         self._stores = stores
         self._steps = stores.engine.steps
-        self._passed_ms = time.majority_passed_ms
+        self._passed_ms = time.majority_lower_bound_ms
         self._rng = ctx.rng
 
     def expired_by_ms(self) -> int:
@@ -88,7 +88,7 @@ class VictimSelector:
 
     def expiry_final_by_ms(self, key: bytes, by_ms: int) -> int:
         """Like `expired_by_ms`, for one key. Without eviction, other regions may extend its TTL."""
-        evicts = eviction_of(self._view, key) is not EvictionPolicy.NONE
+        evicts = eviction_policy_of(self._view, key) is not EvictionPolicy.NONE
         return by_ms if evicts else self._view.regions.expiry_settled_ms(key, by_ms)
 
     def _is_replaceable(self, key: bytes, at_ms: float, by_ms: int) -> bool:
@@ -97,7 +97,7 @@ class VictimSelector:
         Other expired keys must not crowd such keys out of the list of keys to evict.
         """
         view = self._view
-        return eviction_of(view, key) is not EvictionPolicy.NONE or (
+        return eviction_policy_of(view, key) is not EvictionPolicy.NONE or (
             at_ms <= self.expiry_final_by_ms(key, by_ms)
             and rule_out_ttl_extension(view, key, view.reachable)
         )
@@ -122,7 +122,7 @@ class VictimSelector:
                     rank = -size_bytes if is_settled else 1 / size_bytes
                     expired.offer(rank, Victim(key, by_ms, size_bytes))
             elif size_bytes >= evicted_bytes_min:
-                policy = eviction_of(self._view, key)
+                policy = eviction_policy_of(self._view, key)
                 if policy is EvictionPolicy.VOLATILE_TTL and at_ms < math.inf:
                     nearest.offer(at_ms, Victim(key, at_ms, size_bytes))
                 elif policy is EvictionPolicy.ALLKEYS_RANDOM and not await self._steps.run(
@@ -136,7 +136,7 @@ class VictimSelector:
         evicted = sorted(nearest.lowest(CHOSEN_ONE_IN) + drawn.lowest(CHOSEN_ONE_IN))
         return self._own_first(expired.lowest(1)) + self._own_first(evicted)
 
-    async def is_any_gone(self, victims: Iterable[Victim]) -> bool:
+    async def is_any_evicted(self, victims: Iterable[Victim]) -> bool:
         """Whether only a tombstone is left of one of these keys, so it will not be chosen again.
 
         Raises:
@@ -184,7 +184,7 @@ class VictimSelector:
                 yield row.key, at_ms or math.inf, len(state)
             if state is not None or not row.sequence % _PAGE:
                 await asyncio.sleep(0)
-        for partition in () if only_hints else await self._steps.take_items(expiring.partitions()):
+        for partition in () if only_hints else await self._steps.read_items(expiring.partitions()):
             after, more = b"", True
             while more:
                 entries, after = await run(expiring.page, partition, after, _PAGE)
@@ -216,10 +216,10 @@ class VictimSelector:
             after = storage_key
             if (key := self._key_at(storage_key)) is None:
                 continue
-            if eviction_of(self._view, key) is not EvictionPolicy.ALLKEYS_RANDOM:
-                bucket = partition_prefix(partition) + prefixes_of(key)[0]
+            if eviction_policy_of(self._view, key) is not EvictionPolicy.ALLKEYS_RANDOM:
+                bucket = partition_prefix(partition) + bucket_and_type_prefixes(key)[0]
                 if len(bucket) < CUT_BYTES:
-                    after = after_prefix(bucket) or storage_key
+                    after = prefix_range_end(bucket) or storage_key
             elif not self._stores.deleted.has(storage_key):
                 keys.append(key)
         return (keys, after) if storage_keys else None

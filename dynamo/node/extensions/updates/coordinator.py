@@ -13,9 +13,9 @@ from dynamo.core.datatypes.operations import (
     Result,
     Update,
     is_claim,
-    touch_from_now,
+    touch_with_remaining_ttl,
 )
-from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import decode_clock, encode_siblings
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key, encode_key
@@ -28,7 +28,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import DynamoError, NotReady, QuorumError
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.paxos.modes import UpdateModes
+from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.extensions.updates.update import UpdateSteps
@@ -84,7 +84,7 @@ class DataTypeCoordinator(Coordinator):
         ctx: NodeContext,
         view: ClusterView,
         time: ClusterTime,
-        modes: UpdateModes,
+        modes: UpdateModeSelector,
         batcher: Batcher,
         writer: Writer,
         puts: PutSteps,
@@ -106,7 +106,7 @@ class DataTypeCoordinator(Coordinator):
     def _encode_if_served(self, key: Key) -> bytes:
         """Encode a key. Raises `NotReady` while this region does not serve its bucket."""
         encoded = self._view.generations.encode_key(key)
-        if self._regions.region_config.closed_prefixes or self._regions.fenced:
+        if self._regions.region_config.not_yet_served_prefixes or self._regions.fenced:
             self._regions.check_bucket_is_served(encoded)
         return encoded
 
@@ -184,7 +184,10 @@ class DataTypeCoordinator(Coordinator):
             RequestError: as for `get` and `put`.
         """
         sure_ms, deadline_s = self._time.synchronised_now_ms, self._clock_s() + timeout_s
-        pauses_s, update = list(TOUCH_PAUSES_S), Update((touch_from_now(expires_at_ms, sure_ms()),))
+        pauses_s, update = (
+            list(TOUCH_PAUSES_S),
+            Update((touch_with_remaining_ttl(expires_at_ms, sure_ms()),)),
+        )
 
         def terms() -> dict[str, Any]:
             left_s = max(deadline_s - self._clock_s(), 0.0)
@@ -299,7 +302,7 @@ class DataTypeCoordinator(Coordinator):
                     raise
         tombstone = Value(body=b"", content_type="", modified_at_ms=ctx.wall_ms(), deleted=True)
         if seen:
-            tombstone = to_value(Version(seen), tombstone.modified_at_ms)
+            tombstone = encode_version(DatatypeVersion(seen), tombstone.modified_at_ms)
         putting = self.put(key, tombstone, context, write, conflicts, is_blind=is_blind, **terms())
         return await putting.with_result(result_of)
 
@@ -313,7 +316,7 @@ class DataTypeCoordinator(Coordinator):
         """
         me, encoded = self._ctx.me, encode_key(key)
         route = self._view.route(encoded, quorum.n, sloppy=quorum.sloppy)
-        if route.is_coordinator(me) or not coordinators_before(me, route):
+        if route.can_coordinate(me) or not coordinators_before(me, route):
             self._writer.check_route(encoded, quorum, trace)
 
 

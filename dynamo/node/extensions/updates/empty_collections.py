@@ -27,7 +27,7 @@ JOIN_S_MAX: Final = 900.0
 WAITING_MAX: Final = 1000
 
 
-class EmptyCollectionMerger(Part):
+class CollectionSiblingMerger(Part):
     """Merges the siblings of large collections that the scrubber reports, and stores the result."""
 
     def __init__(

@@ -106,7 +106,7 @@ class UpdateForwarder:
 
         Returns False if certainly no primary has tried the update.
         """
-        ctx, primaries = self._ctx, self._view.lagging_last(route.preference.primaries)
+        ctx, primaries = self._ctx, self._view.sort_lagging_last(route.preference.primaries)
         earlier = [*takewhile(ctx.me.__ne__, primaries)]
         if self._view.reachable.issuperset(earlier):
             return False
@@ -128,7 +128,9 @@ class UpdateForwarder:
         certainly no primary has tried the update.
         """
         later = [
-            *dropwhile(self._ctx.me.__ne__, self._view.lagging_last(route.preference.primaries))
+            *dropwhile(
+                self._ctx.me.__ne__, self._view.sort_lagging_last(route.preference.primaries)
+            )
         ][1:]
         nodes = [node for node in later if node in self._view.reachable]
         with suppress(StaleEpoch):
@@ -141,7 +143,9 @@ class UpdateForwarder:
         Raises:
             NotReady: no primary before the sender has tried the update.
         """
-        earlier = [*takewhile(sender.__ne__, self._view.lagging_last(route.preference.primaries))]
+        earlier = [
+            *takewhile(sender.__ne__, self._view.sort_lagging_last(route.preference.primaries))
+        ]
         nodes = [node for node in coordinators_before(self._ctx.me, route) if node in earlier]
         try:
             if await self._forwarder.forward_to_any(request, nodes, route.epoch):

@@ -6,14 +6,16 @@ from dynamo.core.versioning.stamps import term_number, term_of
 from dynamo.errors import BallotTooLow, ChunksMissing, DynamoError, OutcomeUnknown, RequestError
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.extensions.paxos.terms import TermRegistry
-from dynamo.node.extensions.space.quorum_space import QuorumSpace
+from dynamo.node.extensions.space.quorum_space import QuorumDiskSpaceChecker
 from dynamo.node.requests.writes.write import WriteHooks
 
 
-class ExtensionHooks(WriteHooks):
+class WriteRefusalHooks(WriteHooks):
     """Handles replicas' refusals of a write. Here a write's `condition` is its ordering stamp."""
 
-    def __init__(self, space: QuorumSpace, terms: TermRegistry, chunks: ChunkCopier) -> None:
+    def __init__(
+        self, space: QuorumDiskSpaceChecker, terms: TermRegistry, chunks: ChunkCopier
+    ) -> None:
         self._space = space
         self._terms = terms
         self._chunks = chunks
@@ -35,7 +37,7 @@ class ExtensionHooks(WriteHooks):
         self._terms.on_write_refused(key, condition)
         return OutcomeUnknown("the key's coordinator changed while it was written")
 
-    def is_head(self, state: bytes) -> bool:
+    def is_collection_root(self, state: bytes) -> bool:
         return bool(roots_of_encoded(state))
 
     def paxos_term_of(self, condition: bytes) -> int | None:

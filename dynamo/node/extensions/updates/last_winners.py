@@ -69,7 +69,7 @@ class LastConditionalWrites:
             return
         until_s = self._clock_s() + (until_s - self._clock_s()) / 3
         with suppress(DeadlineExceeded):
-            found = await self._search.search_for_other_region(
+            found = await self._search.search_this_region(
                 request.encoded, SessionEntry(winner.dot, 0), until_s
             )
             request.state = request.state.merge(found)

@@ -10,7 +10,7 @@ from dynamo.core.datatypes.operations import (
     ReplaceObject,
     TouchObject,
     Update,
-    is_consistent,
+    is_on_consistent_bucket,
     unpack_object_result,
 )
 from dynamo.core.encoding.codec import decode_siblings
@@ -62,7 +62,7 @@ class ObjectRequests:
             LevelTooLow: the bucket is consistent, and the cluster is below feature level 6.
             RequestError: as for `DataTypeCoordinator.update`.
         """
-        if is_consistent(operation):
+        if is_on_consistent_bucket(operation):
             self._view.require_feature(Feature.CONSISTENT_BUCKETS)
             session = None  # linearizability already guarantees more than a session token
         request: AnyUpdateRequest = self._coordinator.update(
@@ -128,6 +128,6 @@ def object_result(request: AnyUpdateRequest) -> ObjectResult:
     require_match(
         result.mismatch,
         is_from_stand_ins=result.is_from_stand_ins,
-        is_consistent=is_consistent(operation),
+        is_consistent=is_on_consistent_bucket(operation),
     )
     return result

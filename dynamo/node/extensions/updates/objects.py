@@ -48,7 +48,7 @@ class ObjectUpdater:
         Raises:
             BadRequest: the key would have too many siblings, or too large ones.
             BallotTooLow: `before` lacks the key's last conditional write.
-            QuorumError: see `ObjectView.require_known_absence`.
+            QuorumError: see `ObjectView.refuse_if_absence_unconfirmed`.
         """
         operation = request.object_operation
         assert operation is not None, "the caller has checked it"
@@ -91,7 +91,7 @@ class ObjectUpdater:
         result = ObjectResult(view.exists, mismatch, view.is_from_stand_ins)
         if mismatch is not None:
             return UpdateOutcome(before, [result.to_result()])
-        view.require_known_absence(conflicts)
+        view.refuse_if_absence_unconfirmed(conflicts)
         deletes = is_tombstone(operation.value)
         if deletes and context is None and not (update_context.deletes_win or is_live(before)):
             return UpdateOutcome(before, [result.to_result()])
@@ -99,7 +99,7 @@ class ObjectUpdater:
         # condition such as `If-Match: *` says nothing of the values outside the client's context.
         # It leaves them alone if they are siblings, and hides them otherwise.
         may_miss_values = view.exists and not (
-            operation.condition.names_version or (deletes and context is None)
+            operation.condition.requires_exact_version or (deletes and context is None)
         )
         spares_siblings = may_miss_values and conflicts is Conflicts.SIBLINGS
         if may_miss_values and context and conflicts is Conflicts.LATEST:

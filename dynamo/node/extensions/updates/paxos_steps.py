@@ -16,7 +16,7 @@ from dynamo.core.versioning.stamps import (
     OrderPosition,
     cluster_of,
     highest_stamps,
-    is_own_stamp,
+    is_uninherited_stamp,
     term_of,
 )
 from dynamo.errors import BallotTooLow, DeadlineExceeded, DynamoError
@@ -103,7 +103,7 @@ def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
     base, unstamped = b"", dict[Actor, int]()
     for actor, (counter, values) in state.entries.items():
         for value in values:
-            if not (is_own_stamp(stamp := stamp_of(value)) and stamp.startswith(cluster)):
+            if not (is_uninherited_stamp(stamp := stamp_of(value)) and stamp.startswith(cluster)):
                 unstamped[actor] = counter
                 stamp = highest_stamps([stamp]).get(cluster, b"")
             base = max(base, stamp)

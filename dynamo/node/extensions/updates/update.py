@@ -59,7 +59,7 @@ from dynamo.errors import (
     OutcomeUnknown,
     QuorumError,
 )
-from dynamo.node.extensions.paxos.modes import UpdateModes
+from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.extensions.paxos.terms import CannotCoordinate, TermRegistry
 from dynamo.node.extensions.updates import paxos_steps
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder, to_message
@@ -100,7 +100,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         self,
         view: ClusterView,
         time: ClusterTime,
-        modes: UpdateModes,
+        modes: UpdateModeSelector,
         terms: TermRegistry,
         begin: Callable[[AnyKeyRequest], None],
         groups: UpdateGrouper,
@@ -165,7 +165,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
                 # 3, 4. Apply (`make_state_function`), and write with a stamp: the second phase.
                 await self._update_writer.store(request)
             except paxos_steps.NeedsWriteBack as unreplicated:
-                await self._update_writer.replicate(request, unreplicated.found)
+                await self._update_writer.write_back_read_state(request, unreplicated.found)
                 raise
         except DynamoError as error:
             error.definite |= attempt.minted_by is None
@@ -218,8 +218,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         await self._updater.read_all_if_incomplete(request, until_s)
         if request.has_missed_winner:
             await self._winners.merge_last_winner(request, until_s)
-        if self._updater.should_settle_expiry(request):
-            await self._updater.settle_expiry(request, until_s)
+        if self._updater.should_confirm_expiry(request):
+            await self._updater.confirm_expiry(request, until_s)
 
     def admit(self, request: AnyUpdateRequest, route: Route) -> FallbackReason | None:
         quorum = request.write
@@ -250,7 +250,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         ):
             return FallbackReason.CHUNKS
         try:
-            settles = not request.mode.is_stamped and self._updater.should_settle_expiry(request)
+            settles = not request.mode.is_stamped and self._updater.should_confirm_expiry(request)
         except CodecError:  # the slow path raises this error again
             settles = True
         return FallbackReason.EXPIRY if settles else None
@@ -264,7 +264,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         copies_flushed_key = Restore in map(type, request.change.operations)
         return getattr(request.error, "definite", False) and not copies_flushed_key
 
-    def rekey(self, request: AnyUpdateRequest) -> None:
+    def rekey_after_flush(self, request: AnyUpdateRequest) -> None:
         if request.session:
             request.known = request.session.covering_context(request.encoded, {})
 
@@ -315,7 +315,9 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
 
     # -- the answer --------------------------------------------------------------------------------
 
-    def take_reply(self, request: AnyUpdateRequest, node: NodeId, reply: UpdateDone) -> bool:
+    def apply_forwarded_reply(
+        self, request: AnyUpdateRequest, node: NodeId, reply: UpdateDone
+    ) -> bool:
         try:
             decode_clock(reply.clock)
             request.clock, request.results = reply.clock, _unpack_results(reply.results)

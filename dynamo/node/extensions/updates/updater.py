@@ -20,8 +20,8 @@ from dynamo.core.datatypes.operations import (
     Remove,
     ReplaceObject,
     Update,
+    allows_only_one_winner,
     has_absolute_expiry,
-    has_one_winner,
     makes_no_members,
 )
 from dynamo.core.datatypes.update_context import UpdateContext
@@ -32,8 +32,8 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, are_majorities, 
 from dynamo.core.versioning.siblings import Siblings, join_contexts
 from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, QuorumError, RequestError
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.collections.workspaces import WorkspaceProvider
-from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModes
+from dynamo.node.extensions.collections.workspaces import ChunkWorkspaceProvider
+from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModeSelector
 from dynamo.node.extensions.paxos.terms import TermRegistry
 from dynamo.node.extensions.updates import paxos_steps
 from dynamo.node.extensions.updates.objects import ObjectUpdater
@@ -46,7 +46,7 @@ from dynamo.node.requests.key_request import make_extra_read
 from dynamo.node.requests.phases import HAS_READ
 
 SETTLING_S_MAX: Final = 0.25
-"""The timeout of the optional read of all primaries in `settle_expiry`."""
+"""The timeout of the optional read of all primaries in `confirm_expiry`."""
 
 
 def quorums_for(
@@ -56,7 +56,7 @@ def quorums_for(
     for only in update.operations[:1]:
         if type(only) is ReplaceObject and not only.is_ordered:  # it reads as a get does
             return _as_get(read, only.notfound_ok, only.basic_quorum), write
-    if any(map(has_one_winner, update.operations)):
+    if any(map(allows_only_one_winner, update.operations)):
         read, write = _with_majorities(read, write)
     if read.sloppy or not read.notfound_ok:
         read = _for_update(read)
@@ -104,9 +104,9 @@ class Updater:
         view: ClusterView,
         time: ClusterTime,
         replica: Replica,
-        modes: UpdateModes,
+        modes: UpdateModeSelector,
         terms: TermRegistry,
-        workspaces: WorkspaceProvider,
+        workspaces: ChunkWorkspaceProvider,
         scripts: ScriptRunner,
         objects: ObjectUpdater,
     ) -> None:
@@ -132,13 +132,13 @@ class Updater:
         request.attempt.sends_until_s = self._clock_s() + self._stragglers_s_max
         request.attempt.round_trip_s = self._last_read_s
         if not request.mode.is_stamped:
-            passed_ms = self._time.majority_passed_ms() - updates.SETTLED_MS
+            passed_ms = self._time.majority_lower_bound_ms() - updates.SETTLED_MS
             request.attempt.settled_ms = self._view.regions.expiry_settled_ms(
                 request.encoded, passed_ms
             )
 
-    def should_settle_expiry(self, request: AnyUpdateRequest) -> bool:
-        """Whether an update should read all primaries (`settle_expiry`), to drop expired data.
+    def should_confirm_expiry(self, request: AnyUpdateRequest) -> bool:
+        """Whether an update should read all primaries (`confirm_expiry`), to drop expired data.
 
         Unless the quorums are strict majorities, only a read of all primaries proves that no
         replica has extended the TTL of the expired data.
@@ -149,14 +149,14 @@ class Updater:
         ):
             return False
         primaries = self._view.preference_list(request.encoded, request.write.n).primaries
-        if (self._view.reachable - self._view.lagging).issuperset(primaries) and updates.can_shrink(
-            request.state, request.attempt.settled_ms
-        ):
+        if (self._view.reachable - self._view.lagging).issuperset(
+            primaries
+        ) and updates.has_droppable_data(request.state, request.attempt.settled_ms):
             return True
         request.attempt.settled_ms = 0
         return False
 
-    async def settle_expiry(self, request: AnyUpdateRequest, until_s: float) -> None:
+    async def confirm_expiry(self, request: AnyUpdateRequest, until_s: float) -> None:
         """Read all primaries, to prove that no TTL was extended, and merge into `request.state`.
 
         If the read fails, the update treats no expiry as final.
@@ -354,7 +354,7 @@ class Updater:
             )
         elif request.key[:2] == SCRIPTS_BUCKET:
             refusal = "stored scripts keep the order in which they were added"
-        workspace = self._workspaces.for_update(request.encoded, refusal)
+        workspace = self._workspaces.workspace_for_update(request.encoded, refusal)
         # An update may pause and save its progress only if this node has the key and free space.
         has_key = not held.is_empty or before.is_empty
         workspace.pauses_commands = (

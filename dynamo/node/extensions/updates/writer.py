@@ -1,7 +1,7 @@
 """Stores and sends an update on the slow path, with retries for large collections and full disks.
 
 A put needs no such retry. It keeps or drops the large collections in the local copy and never adds
-one, so it reads no chunk (`KeyChunks.batch_for_head`).
+one, so it reads no chunk (`KeyChunks.plan_batch_for_roots`).
 """
 
 from collections import deque
@@ -28,8 +28,8 @@ from dynamo.errors import (
 )
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import QUICK_S, ChunkCopier
-from dynamo.node.extensions.collections.workspaces import WorkspaceProvider
-from dynamo.node.extensions.space.quorum_space import QuorumSpace
+from dynamo.node.extensions.collections.workspaces import ChunkWorkspaceProvider
+from dynamo.node.extensions.space.quorum_space import QuorumDiskSpaceChecker
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.phases import WritingPhase
 from dynamo.node.requests.writes.writer import Writer
@@ -54,9 +54,9 @@ class UpdateWriter:
         self,
         ctx: NodeContext,
         writer: Writer,
-        workspaces: WorkspaceProvider,
+        workspaces: ChunkWorkspaceProvider,
         copier: ChunkCopier,
-        space: QuorumSpace,
+        space: QuorumDiskSpaceChecker,
     ) -> None:
         self.space = space
         self._ctx = ctx
@@ -125,7 +125,7 @@ class UpdateWriter:
             node, turn_s = left.popleft(), min(until_s, clock_s() + QUICK_S)
             try:
                 with suppress(NoDiskSpace):  # left to `_check_space`: a removal needs no space
-                    await self._copier.copy_tries_to(
+                    await self._copier.copy_chunks_to(
                         node, key, roots_of_siblings(request.state), turn_s
                     )
             except DynamoError as error:
@@ -170,7 +170,7 @@ class UpdateWriter:
                     writer.versions.forget(request.encoded)
                 raise
             attempt.is_forgotten = was_definite = error.definite
-            await self.space.open_reserves(request.encoded)
+            await self.space.allow_disk_reserves(request.encoded)
             if self._ctx.loop.time() >= min(request.deadline_s, attempt.sends_until_s):
                 raise
         try:
@@ -203,7 +203,7 @@ class UpdateWriter:
             self._writer.versions.forget(key)
             raise
 
-    async def replicate(self, request: AnyUpdateRequest, found: Siblings) -> None:
+    async def write_back_read_state(self, request: AnyUpdateRequest, found: Siblings) -> None:
         """Write the state that an update has read back to a majority, under the update's stamp."""
         attempt = request.attempt
         if self._ctx.loop.time() >= min(request.deadline_s, attempt.sends_until_s):

@@ -22,7 +22,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.reads.latencies import PeerLatencies
-from dynamo.node.requests.reads.read import Read
+from dynamo.node.requests.reads.read import SlowPathRead
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesReply, ReplicaGets
 
@@ -33,7 +33,7 @@ _Expected = dict[bytes, tuple[bytes, int]]
 """By encoded key, the clock that a read returned, and its N."""
 
 
-def is_answer(reply: Reply | DynamoError, keys: int) -> TypeGuard[CopiesReply]:
+def is_valid_batch_reply(reply: Reply | DynamoError, keys: int) -> TypeGuard[CopiesReply]:
     """Whether `reply` is a valid answer to a batch of `keys` reads."""
     return type(reply) is CopiesReply and len(reply.data) == keys >= len(reply.skipped)
 
@@ -84,7 +84,7 @@ class BackgroundReadRepair:
     def _compare(
         self, expected: _Expected, sent_s: float, node: NodeId, reply: Reply | DynamoError
     ) -> None:
-        if not is_answer(reply, len(expected)):
+        if not is_valid_batch_reply(reply, len(expected)):
             self._latencies.record_answer(node, self._ctx.config.replica_timeout_s)
             return
         self._latencies.record_answer(node, self._ctx.stopwatch_s() - sent_s)
@@ -99,7 +99,7 @@ class BackgroundReadRepair:
         route = self._view.route(key, n, sloppy=False)
         try:
             quorum = ReadQuorum(n=n, r=min(len(route.slots), n))
-            read = Read(self._ctx, self._time, self._senders, key, route, quorum)
+            read = SlowPathRead(self._ctx, self._time, self._senders, key, route, quorum)
         except QuorumError:  # the primaries have gone or changed since
             return
         self._keys_in_repair.add(key)

@@ -15,7 +15,7 @@ from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.phases import HAS_READ, QUEUED, ROUTED, ReadingPhase
-from dynamo.node.requests.reads.read import CopyRemoved, Read
+from dynamo.node.requests.reads.read import CopyRemoved, SlowPathRead
 from dynamo.node.requests.reads.session_search import SessionSearch
 
 
@@ -76,7 +76,7 @@ class Reader:
                 # 2. Ask them all for their versions.
                 trace_recorder = None if request.trace is None else request.trace.begin_read(ctx.me)
                 condition = request.attempt.read_condition
-                read = Read(
+                read = SlowPathRead(
                     ctx, self._time, self._senders, key, route, quorum, trace_recorder, condition
                 )
                 request.reply_trace = read.reply_trace
@@ -85,7 +85,8 @@ class Reader:
             ctx.deadlines.add(read, until_s)
             try:
                 # 3. Wait for R answers, and keep the versions that no other supersedes (4.4).
-                # 4. Answer. The `Read` goes on, and repairs the primaries that are behind (5).
+                # 4. Answer. The `SlowPathRead` goes on, and repairs the primaries that are behind
+                # (5).
                 request.state, request.phase = await read.done, HAS_READ
                 request.primaries = read.answered_primary_count()
                 request.holders = request.primaries if read.is_unanimous() else 0

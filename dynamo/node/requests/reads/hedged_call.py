@@ -10,7 +10,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, PeerLost
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
-from dynamo.node.requests.reads.background_read_repair import is_answer
+from dynamo.node.requests.reads.background_read_repair import is_valid_batch_reply
 from dynamo.node.requests.reads.latencies import PeerLatencies
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import CopiesReply, ReplicaGets
@@ -74,7 +74,7 @@ class HedgedCall:
         ctx = self._ctx
         self._timer.cancel()
         ctx.deadlines.remove(self)
-        if is_answer(reply, self._key_count):
+        if is_valid_batch_reply(reply, self._key_count):
             came_s = ctx.stopwatch_s()
             self._latencies.record_answer(node, came_s - self._sent_s, was_overdue=self._is_overdue)
             self._on_answer(reply, came_s)

@@ -58,7 +58,7 @@ class CopyRemoved(Exception):
     """
 
 
-class Read:
+class SlowPathRead:
     """One read and the answers to it.
 
     Attributes:

@@ -18,7 +18,7 @@ from msgspec import Struct
 from dynamo.core.cluster.ring import Route
 from dynamo.core.encoding.codec import clock_of, decode_clock, decode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.requirements import min_acks, requirements_of, usual_min_acks
+from dynamo.core.quorums.requirements import min_acks, min_acks_outside_move, requirements_of
 from dynamo.core.receipts import QuorumTrace
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.context import NodeContext
@@ -32,7 +32,7 @@ from dynamo.node.requests.phases import HAS_READ, ReadingPhase
 from dynamo.node.requests.reads.background_read_repair import BackgroundReadRepair
 from dynamo.node.requests.reads.hedged_call import HedgedCall
 from dynamo.node.requests.reads.latencies import PeerLatencies, ReplicaChoice
-from dynamo.node.requests.reads.read import Read
+from dynamo.node.requests.reads.read import SlowPathRead
 from dynamo.node.requests.tracing import Replies, trace_of_replies
 from dynamo.rpc.messages.replicas import (
     KEYS_MAX,
@@ -68,7 +68,7 @@ class _BatchedRead(Struct, eq=False):
     hedges: int = 0
     is_open: bool = True
     is_unanimous: bool = True
-    fallback_read: Read | None = None
+    fallback_read: SlowPathRead | None = None
 
     def reply_trace(self) -> QuorumTrace:
         """The answers so far, for a receipt. All of them have the same clock."""
@@ -124,7 +124,7 @@ class ReadBatches:
                 route = self._view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
             if route.preference.sets:
                 choice = self._choose_during_move(request, route)
-            elif count := usual_min_acks(quorum, bool(route.preference.machines)):
+            elif count := min_acks_outside_move(quorum, bool(route.preference.machines)):
                 choice = self._latencies.choose(route.slots, count)
             else:
                 choice = None
@@ -344,10 +344,10 @@ class ReadBatches:
     def hand_over_to_slow_path(
         self, read: _BatchedRead, why: FallbackReason, *, needs_object: bool
     ) -> None:
-        """Move a read to the slow path, where a `Read` of all primaries reuses its answers."""
+        """Move a read to the slow path, which asks all primaries and reuses its answers."""
         request, unasked = read.request, read.choice.spares[read.hedges :]
         key, ballot = request.encoded, request.attempt.read_condition
-        read.fallback_read = of_all = Read(
+        read.fallback_read = of_all = SlowPathRead(
             self._ctx, self._time, self._senders, key, read.route, request.read, None, ballot
         )
         request.phase, request.reply_trace = ReadingPhase(of_all), of_all.reply_trace
@@ -356,6 +356,6 @@ class ReadBatches:
         self._fall_back(read, why)
 
     def _fall_back(self, read: _BatchedRead, why: FallbackReason) -> None:
-        """Move a read to the slow path, which begins anew unless the read has a `Read` already."""
+        """Move a read to the slow path, which begins anew unless it has a `SlowPathRead`."""
         read.is_open = False
         self._to_slow_path(read.request, why)

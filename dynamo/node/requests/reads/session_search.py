@@ -127,9 +127,7 @@ class SessionSearch(Part):
     def _regions_to_search(self, key: bytes, entry: SessionEntry) -> Abroad:
         return {name: search for one in self.abroad for name, search in one(key, entry).items()}
 
-    async def search_for_other_region(
-        self, key: bytes, entry: SessionEntry, until_s: float
-    ) -> Siblings:
+    async def search_this_region(self, key: bytes, entry: SessionEntry, until_s: float) -> Siblings:
         """Search this cluster on behalf of another region. Raises as `add_session_writes`."""
         return await self._search(key, entry, EMPTY, until_s, {})
 

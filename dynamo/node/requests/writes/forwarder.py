@@ -76,7 +76,7 @@ class WriteForwarder:
         if not isinstance(reply, DynamoError):
             with suppress(OutcomeUnknown):
                 request.acks = min(max(reply.acks, 0), N_MAX)
-                if request.steps.take_reply(request, node, reply):
+                if request.steps.apply_forwarded_reply(request, node, reply):
                     self._accept([request])
                     return
         # A write that was certainly not sent is sent by the slow path, which waits for a
@@ -92,7 +92,7 @@ class WriteForwarder:
         if request.phase is not QUEUED:  # a batch has begun to coordinate it
             return None
         route = self._view.route(request.encoded, request.write.n, sloppy=request.write.sloppy)
-        is_for_here = route.is_coordinator(self._ctx.me) and not request.needs_first_primary
+        is_for_here = route.can_coordinate(self._ctx.me) and not request.needs_first_primary
         return None if is_for_here else route
 
     async def forward(self, request: AnyWriteRequest, route: Route) -> bool:
@@ -118,12 +118,12 @@ class WriteForwarder:
                 if is_done or route.epoch == self._view.ring.epoch:
                     return is_done
             route = self._view.route(request.encoded, request.write.n, sloppy=request.write.sloppy)
-            if route.is_coordinator(ctx.me) and not request.needs_first_primary:
+            if route.can_coordinate(ctx.me) and not request.needs_first_primary:
                 return False
 
     def _may_do_better(self, request: AnyWriteRequest, route: Route, refusal: DynamoError) -> bool:
         """Whether this node should coordinate a write that the primaries before it have refused."""
-        is_primary, quorum = route.is_coordinator(self._ctx.me), request.write
+        is_primary, quorum = route.can_coordinate(self._ctx.me), request.write
         if isinstance(refusal, QuorumError):  # this node may reach more replicas
             return is_primary or quorum.sloppy
         stand_ins = self._view.reachable.intersection(route.preference.stand_ins)
@@ -190,7 +190,7 @@ class WriteForwarder:
                 )
         if not isinstance(reply, DynamoError):
             request.acks = min(max(reply.acks, 0), N_MAX)
-            request.steps.take_reply(request, node, reply)
+            request.steps.apply_forwarded_reply(request, node, reply)
             return True
         is_lost = isinstance(reply, PeerError)
         if isinstance(reply, UnknownEpoch | NotReady) or (is_lost and reply.definite):

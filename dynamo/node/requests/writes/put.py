@@ -173,7 +173,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         timeout_s = min(ctx.config.replica_timeout_s, max(deadline_s - ctx.loop.time(), 0.0))
         return await self._contexts.expand(key, context, slots, timeout_s)
 
-    def rekey(self, request: _Put) -> None:
+    def rekey_after_flush(self, request: _Put) -> None:
         request.change = put = replace(request.change, key=request.encoded, hidden=())
         if request.session and put.conflicts is not Conflicts.SIBLINGS:
             put.context = request.session.covering_context(put.key, put.context)
@@ -197,7 +197,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         is_sent = request.return_state and len(state) <= self._ctx.config.siblings_bytes_max
         return PutDone(request.acks, state if is_sent else b"", "")
 
-    def take_reply(self, request: _Put, _node: NodeId, reply: PutDone) -> bool:
+    def apply_forwarded_reply(self, request: _Put, _node: NodeId, reply: PutDone) -> bool:
         request.attempt.written = reply.state
         return bool(reply.state) or not request.return_state
 

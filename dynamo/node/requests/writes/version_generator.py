@@ -19,14 +19,14 @@ from msgspec import Struct
 
 from dynamo.core.encoding.codec import (
     encode_siblings,
+    has_expiry_or_datatype,
     is_tombstone,
-    needs_level_2,
     siblings_bytes,
     uncompressed_bytes,
 )
-from dynamo.core.expiry.expiry_times import expired_dots
+from dynamo.core.expiry.expiry_times import context_of_expired_values
 from dynamo.core.ids import Actor, decode_key
-from dynamo.core.objects.conflicts import apply_policy, state_after_write
+from dynamo.core.objects.conflicts import apply_conflict_policy, state_after_write
 from dynamo.core.objects.hidden_writes import hidden_by_write
 from dynamo.core.objects.touches import is_touch, state_after_touch
 from dynamo.core.quorums.quorum import Conflicts
@@ -83,7 +83,7 @@ class PutChange(Struct):
     @property
     def replaces_all_values(self) -> bool:
         """Whether it replaces all values that its coordinator holds by one that never expires."""
-        may_die = is_tombstone(self.value) or needs_level_2(self.value)
+        may_die = is_tombstone(self.value) or has_expiry_or_datatype(self.value)
         return self.conflicts is not Conflicts.SIBLINGS and not may_die
 
 
@@ -149,12 +149,12 @@ class VersionGenerator:
                 siblings_bytes(state) + uncompressed_bytes(value) > self._siblings_bytes_max
             )
             until_ms = self._cluster_ms if is_crowded else partial(self._settled_ms, put.key)
-            context = join_contexts(context, expired_dots(state, until_ms))
+            context = join_contexts(context, context_of_expired_values(state, until_ms))
         elif self._is_hinted(put.key):
             # A hint may be ahead of the local copy, if the copy was damaged or this node was a
             # stand-in.
             held = state.merge(known := self.known(put.key))
-            value, context = apply_policy(known, value, context, put.conflicts)
+            value, context = apply_conflict_policy(known, value, context, put.conflicts)
         if put.context and put.conflicts is Conflicts.LATEST and not put.is_blind:
             put.hidden = hidden_by_write(held, value, put.context, self._cluster_ms)
         after = state_after_write(state, actor, minted_count, value, context, put.conflicts)

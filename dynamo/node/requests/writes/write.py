@@ -87,14 +87,14 @@ class WriteHooks(Protocol):
     def on_refused(self, key: bytes, condition: bytes, refusal: DynamoError) -> RequestError | None:
         """Record a refusal. May return the error that the client gets if the quorum is not met."""
 
-    def is_head(self, state: bytes) -> bool:
+    def is_collection_root(self, state: bytes) -> bool:
         """Whether an encoded state is a large collection's root record, without its chunks."""
 
     def paxos_term_of(self, condition: bytes) -> int | None:
         """The Paxos term number to show in the receipt of a write with this condition, if any."""
 
 
-class Write:
+class SlowPathWrite:
     """One write and the answers to it.
 
     Attributes:
@@ -387,7 +387,7 @@ class Write:
         """
         causes = []
         if full := [node for node, reply in replies.items() if type(reply) is NoDiskSpace]:
-            causes.append(no_space_error(full, evicts=self._hooks.frees_space(self._key)))
+            causes.append(no_space_message(full, evicts=self._hooks.frees_space(self._key)))
         if full := [node for node, reply in replies.items() if type(reply) is HintsFull]:
             causes.append(_HINTS_FULL.format(", ".join(sorted(full))))
         return out_of_space(error, "; ".join(causes)) if causes else error
@@ -404,7 +404,9 @@ class Write:
         # If this node failed as a stand-in for a large collection, it can still keep a hint,
         # because such a hint needs no chunks.
         me = self._ctx.me
-        if not replaced and (failed != me or (primary != me and self._hooks.is_head(self._state))):
+        if not replaced and (
+            failed != me or (primary != me and self._hooks.is_collection_root(self._state))
+        ):
             self._keep_hint(primary)
 
     def on_own_disk_late(self) -> None:
@@ -444,7 +446,7 @@ class Write:
 
     def _keep_hint(self, primary: NodeId) -> None:
         """Keep a hint here. If this fails, anti-entropy repairs the primary."""
-        if self._hooks.is_head(self._state):
+        if self._hooks.is_collection_root(self._state):
             self._primaries_to_hint += (primary,)
             return
         try:
@@ -501,7 +503,7 @@ def _too_few_nodes(tally: Tally) -> QuorumError:
     return QuorumError(what, needed=needed, got=got, definite=True)
 
 
-def no_space_error(nodes: Iterable[NodeId], *, evicts: bool) -> str:
+def no_space_message(nodes: Iterable[NodeId], *, evicts: bool) -> str:
     """The error message for nodes that lack disk space. `evicts`: the bucket has eviction on."""
     remedy = "let more keys be evicted (TTLs, or allkeys-random)"
     return (

@@ -92,7 +92,7 @@ class Checkpoint:
             self._progress.notify()
 
 
-def drain(store: LmdbStore, memtables: Sequence[Memtable]) -> None:
+def drain_memtables(store: LmdbStore, memtables: Sequence[Memtable]) -> None:
     """Write memtables, given newest first, to LMDB, using as little free space as possible.
 
     Raises:

@@ -32,7 +32,7 @@ from dynamo.errors import CommitFailed, NoDiskSpace, StorageError
 from dynamo.storage.commits import may_use_reserve
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.lmdb_store import Changes, CheckpointPosition, LmdbStore
-from dynamo.storage.disk.log.checkpoint import Checkpoint, drain
+from dynamo.storage.disk.log.checkpoint import Checkpoint, drain_memtables
 from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
 from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log, remove_log
 from dynamo.storage.disk.log.memtable import Memtable
@@ -106,7 +106,7 @@ class LoggedStore:
                 self._fail(error)
         return [self.failure] * len(batches)
 
-    def do_idle_step(self) -> None:
+    def advance_idle_checkpoint(self) -> None:
         """While idle, start or finish a checkpoint, so that the log gets empty. Never raises."""
         if self._log is None or self.is_settled:
             return
@@ -286,7 +286,7 @@ class LoggedStore:
         """Drain the log into LMDB and close it. If LMDB has no space, mark the log as stuck."""
         self._join_checkpoint()
         try:
-            drain(self._store, self.overlay.memtables)
+            drain_memtables(self._store, self.overlay.memtables)
             self._store.write({}, CheckpointPosition(log.position.generation + 1))
         except NoDiskSpace:
             self._is_stuck = True

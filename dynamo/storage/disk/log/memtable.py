@@ -111,7 +111,7 @@ class Memtable:
         first = next(self._orders[table].keys_from(start), None)
         return first is not None and (stop is None or first < stop)
 
-    def free_one_run(self) -> bool:
+    def free_some_keys(self) -> bool:
         """Free a discarded memtable's keys of one two-byte prefix. False if none was left."""
         for table, values in self.values.items():
             if keys := self._orders[table].pop():

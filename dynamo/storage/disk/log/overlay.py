@@ -14,7 +14,7 @@ from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.memtable import Memtable, Row, merge_rows
 from dynamo.storage.engine import Batch, PutRow
-from dynamo.storage.steps import StepRunner
+from dynamo.storage.steps import RestartableReadRunner
 from dynamo.storage.tables import KeyRange, Table
 
 _T = TypeVar("_T")
@@ -31,7 +31,7 @@ class MemtableOverlay:
     def __init__(self, store: LmdbStore) -> None:
         self.memtables: tuple[Memtable, ...] = ()
         self._visible_memtables: tuple[Memtable, ...] = ()
-        self.steps: StepRunner | None = None
+        self.steps: RestartableReadRunner | None = None
         self._store = store
         # Row counts, only of tables passed to `count`: each costs a read for every write.
         self._counts: dict[Table, int] = {}
@@ -56,13 +56,13 @@ class MemtableOverlay:
         newer, older = memtables[0].values[table], memtables[-1].values[table]
         return self._store.get_all(table, keys, newer, older)
 
-    def unchanged_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
+    def keys_not_in_memtables(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
         """The keys that no memtable has, so that a read of them looks into LMDB."""
         for memtable in self.memtables:
             keys = [*filterfalse(memtable.values[table].__contains__, keys)]
         return keys
 
-    def stored_range(self, rows: KeyRange) -> KeyRange:
+    def lmdb_range_for_scan(self, rows: KeyRange) -> KeyRange:
         """The range that a scan reads in LMDB: longer by the rows at its start that are deleted."""
         deleted = 0
         for memtable in self.memtables:
@@ -152,7 +152,9 @@ class MemtableOverlay:
             table: [one.key for batch in batches for one in batch if one.table is table]
             for table in [*self._counts]
         }
-        self._store.pages.load_keys({one: self.unchanged_keys(one, keys[one]) for one in keys}, 0)
+        self._store.pages.load_keys(
+            {one: self.keys_not_in_memtables(one, keys[one]) for one in keys}, 0
+        )
 
     def make_visible(self, batches: Sequence[Batch]) -> None:
         """Let reads see batches that have become durable. Never raises."""

@@ -18,18 +18,18 @@ from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
+    ClusterSample,
     HeldValue,
     Operation,
     Outcome,
     Placement,
-    Probe,
     RecordedFault,
     ReplicaState,
-    Sample,
+    SelfTestResult,
     TimeBounds,
     Trial,
     TrialEvent,
-    TrialHead,
+    TrialMetadata,
 )
 from chaos.checkers.recordings.values import TaggedValue
 
@@ -73,7 +73,7 @@ class Told:
     mode: ConsistencyMode = SIBLINGS
     operations: list[Operation] = field(default_factory=list)
     states: dict[tuple[str, str], ReplicaState] = field(default_factory=dict)
-    samples: list[Sample] = field(default_factory=list)
+    samples: list[ClusterSample] = field(default_factory=list)
     head: dict[str, object] = field(default_factory=dict)
     _now_s: float = 1.0
 
@@ -171,7 +171,7 @@ class Told:
             "hints": HINTS,
         }
         return Trial(
-            head=TrialHead(**{**usual, **self.head}),  # type: ignore[arg-type]
+            head=TrialMetadata(**{**usual, **self.head}),  # type: ignore[arg-type]
             operations=tuple(self.operations),
             samples=tuple(self.samples) or (sample(1.0), sample(2.0)),
             final=tuple(state for state in self.states.values()),
@@ -194,10 +194,10 @@ def stamped(write: Operation, modified_at_ms: int) -> HeldValue:
     return HeldValue(text=text_of(write), modified_at_ms=modified_at_ms)
 
 
-def sample(at_s: float, **figures: float) -> Sample:
+def sample(at_s: float, **figures: float) -> ClusterSample:
     """A look at nodes that are all well but for `figures`."""
     usual = {"up": 5.0, "peers_connected": 4.0, "os_pid": 1.0, "task_failures_total": 0.0}
-    return Sample(
+    return ClusterSample(
         at_s=at_s,
         nodes={node: {**usual, **figures} for node in NODES},
         states=dict.fromkeys(NODES, "serving"),
@@ -215,8 +215,8 @@ def fault(kind: str, from_s: float, until_s: float | None, *targets: str) -> Rec
     )
 
 
-def probe(name: str, *, passed: bool = True) -> Probe:
-    return Probe(name=name, passed=passed, description=f"{name} was looked at")
+def probe(name: str, *, passed: bool = True) -> SelfTestResult:
+    return SelfTestResult(name=name, passed=passed, description=f"{name} was looked at")
 
 
 def marks(**at_s: float) -> tuple[TrialEvent, ...]:

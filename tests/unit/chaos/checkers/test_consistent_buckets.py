@@ -4,7 +4,7 @@ import pytest
 
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import CONSISTENT
-from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial, TrialHead
+from chaos.checkers.recordings.recording import Action, Operation, Outcome, Trial, TrialMetadata
 from chaos.checkers.rules import consistent_buckets
 
 OUTCOMES = {204: Outcome.OK, 412: Outcome.FAIL, 503: Outcome.INFO}
@@ -34,7 +34,7 @@ def verdict_of(*requests):
         )
         for index, one in enumerate([put(0, "a"), get(2, "a"), *requests])
     ]
-    head = TrialHead(name="t", title="t", duration_s=20, nodes=("n1",), modes=(CONSISTENT,))
+    head = TrialMetadata(name="t", title="t", duration_s=20, nodes=("n1",), modes=(CONSISTENT,))
     return consistent_buckets.check(Trial(head=head, operations=tuple(operations))).verdict
 
 

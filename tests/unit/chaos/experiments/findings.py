@@ -7,7 +7,7 @@ from msgspec.structs import astuple
 
 from chaos.checkers.findings import Findings, Table
 from chaos.checkers.outcomes import Rule, RuleOutcome
-from chaos.checkers.recordings.recording import Sample
+from chaos.checkers.recordings.recording import ClusterSample
 from chaos.report.sentences import describe_findings
 from chaos.report.tables import format_table
 from tests.unit.chaos.checkers.histories import sample
@@ -44,7 +44,7 @@ def _require_reportable(findings: Findings) -> None:
         format_table(*astuple(table))
 
 
-def looked(at_s: float, **nodes: Mapping[str, float]) -> Sample:
+def looked(at_s: float, **nodes: Mapping[str, float]) -> ClusterSample:
     """A look at nodes that are all well but for these figures of theirs."""
     usual = sample(at_s)
     return msgspec.structs.replace(

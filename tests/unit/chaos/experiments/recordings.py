@@ -12,7 +12,7 @@ from chaos.checkers.recordings.recording import (
     Outcome,
     Placement,
     Recording,
-    Run,
+    RunMetadata,
     Trial,
 )
 from chaos.faults.links import split
@@ -20,7 +20,7 @@ from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
 
 
 def recording(*trials: Trial, experiment: str = "made-up") -> Recording:
-    run = Run(
+    run = RunMetadata(
         experiment=experiment,
         seed=7,
         command=f"python -m chaos run {experiment} --seed 7",

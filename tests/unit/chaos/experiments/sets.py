@@ -9,12 +9,12 @@ import msgspec
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
+    ClusterSample,
     HeldValue,
     Operation,
     Outcome,
     RecordedFault,
     ReplicaState,
-    Sample,
     Trial,
 )
 from chaos.checkers.recordings.values import TaggedValue
@@ -49,7 +49,7 @@ class Sets:
     faults: tuple[RecordedFault, ...] = (fault("cut", 10.0, 20.0, "n1->n3"),)
     operations: list[Operation] = field(default_factory=list)
     states: list[ReplicaState] = field(default_factory=list)
-    samples: tuple[Sample, ...] = ()
+    samples: tuple[ClusterSample, ...] = ()
     head: dict[str, object] = field(default_factory=dict)
 
     def read(self, of: Kept, by: str, at_s: float, *shown: Operation) -> Operation:

@@ -8,7 +8,11 @@ import sys
 
 import pytest
 
-from chaos.clusters.real.power_cut import build_library, command_with_sync_tracking, roll_back
+from chaos.clusters.real.power_cut import (
+    build_library,
+    command_with_sync_tracking,
+    roll_back_unsynced_writes,
+)
 from chaos.errors import PowerError
 
 pytestmark = [pytest.mark.linux, pytest.mark.slow]  # LD_PRELOAD, and a C compiler
@@ -48,7 +52,10 @@ class Machine:
         )
 
     def cut(self):
-        return {str(path.relative_to(self.data)) for path in roll_back(self.data, self.copies)}
+        return {
+            str(path.relative_to(self.data))
+            for path in roll_back_unsynced_writes(self.data, self.copies)
+        }
 
     def __getitem__(self, name):
         return (self.data / name).read_bytes()
@@ -195,7 +202,9 @@ def test_one_node_of_several_loses_its_power(machine):
     for node in ("n1", "n2"):
         (machine.data / node).mkdir()
         machine.live(f"open('{node}/f', 'wb').write(b'NEW')")
-    assert roll_back(machine.data / "n1", machine.copies) == [machine.data / "n1" / "f"]
+    assert roll_back_unsynced_writes(machine.data / "n1", machine.copies) == [
+        machine.data / "n1" / "f"
+    ]
     assert (machine["n1/f"], machine["n2/f"]) == (b"", b"NEW")
 
 
@@ -306,7 +315,7 @@ def test_any_sequence_of_writes_and_syncs_leaves_what_a_disk_would_hold(machine,
 def test_a_directory_of_something_else_is_refused(machine):
     machine["f"] = OLD
     with pytest.raises(PowerError):
-        roll_back(machine.data, machine.copies)
+        roll_back_unsynced_writes(machine.data, machine.copies)
     machine.live("open('f', 'wb').write(b'NEW')")
     (machine.copies / "notes.txt").touch()
     with pytest.raises(PowerError):

@@ -9,7 +9,7 @@ import lmdb
 import pytest
 from lmdb.verify import verify
 
-from chaos.clusters.real.power_cut import command_with_sync_tracking, roll_back
+from chaos.clusters.real.power_cut import command_with_sync_tracking, roll_back_unsynced_writes
 
 pytestmark = [pytest.mark.linux, pytest.mark.slow]  # LD_PRELOAD, and a C compiler
 
@@ -55,7 +55,7 @@ def test_with_syncs_every_committed_transaction_is_kept_whenever_power_is_cut(tm
             commits=rng.randrange(1, 30),
             then_s=rng.random() * 0.01,
         )
-        roll_back(store, copies)
+        roll_back_unsynced_writes(store, copies)
         assert verify(str(store / "data.mdb")) == []
         with lmdb.open(str(store), readonly=True) as env, env.begin() as transaction:
             lost = [n for n in range(last + 1) if transaction.get(b"%d" % n) != b"committed"]
@@ -67,6 +67,6 @@ def test_without_syncs_transactions_are_lost(tmp_path):
     life(store, copies, 0, sync=False, commits=20, then_s=0.0)
     with lmdb.open(str(store), readonly=True) as env, env.begin() as transaction:
         assert transaction.get(b"19") == b"committed", "a kill alone loses nothing"
-    assert store / "data.mdb" in roll_back(store, copies)
+    assert store / "data.mdb" in roll_back_unsynced_writes(store, copies)
     with lmdb.open(str(store)) as env, env.begin() as transaction:
         assert transaction.get(b"19") is None

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from chaos.checkers.findings import (
     Anomalies,
     Availability,
-    CapDot,
+    CapMapPoint,
     Findings,
-    Judgement,
     Measurement,
     RequestDiagram,
+    RunJudgement,
     StalenessCurve,
     StalenessPoint,
     Table,
@@ -20,17 +20,17 @@ from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
+    ClusterSample,
     Operation,
     Outcome,
-    Probe,
     RecordedFault,
     Recording,
-    Run,
-    Sample,
+    RunMetadata,
+    SelfTestResult,
     TimeBounds,
     Trial,
     TrialEvent,
-    TrialHead,
+    TrialMetadata,
 )
 from chaos.checkers.recordings.values import TaggedValue
 
@@ -60,7 +60,7 @@ def recording_of(
     """A run with such trials, and what checkers would note of its operations."""
     rng = random.Random(seed)
     made = tuple(trial_of(name, rng, rate) for name in trials)
-    run = Run(
+    run = RunMetadata(
         experiment="half-split",
         seed=seed,
         command=f"python -m chaos run half-split --seed {seed}",
@@ -73,7 +73,7 @@ def recording_of(
 
 
 def trial_of(name: str, rng: random.Random, rate: float) -> Trial:
-    head = TrialHead(
+    head = TrialMetadata(
         name=name,
         title=f"links cut by {name}",
         duration_s=END_S,
@@ -97,7 +97,9 @@ def trial_of(name: str, rng: random.Random, rate: float) -> Trial:
             ),
         ),
         probes=(
-            Probe(name="leak", passed=True, description="all links cut: no node heard another"),
+            SelfTestResult(
+                name="leak", passed=True, description="all links cut: no node heard another"
+            ),
         ),
         converged_after_s=2.2,
         hints={"stored": 412, "delivered": 409, "superseded": 3, "expired": 0, "held": 0},
@@ -159,7 +161,7 @@ def _came_of_it(rng: random.Random, at_s: float, mode: str, side: str) -> tuple[
     return Outcome.FAIL, usual_s
 
 
-def _samples(rng: random.Random) -> tuple[Sample, ...]:
+def _samples(rng: random.Random) -> tuple[ClusterSample, ...]:
     sent = {f"{a}>{b}": 0 for a in NODES for b in NODES if a != b}
     made = []
     for step in range(int(END_S / 0.25) + 1):
@@ -170,7 +172,7 @@ def _samples(rng: random.Random) -> tuple[Sample, ...]:
         lasting = min(max(at_s - CUT_S, 0) / 8, 1) if at_s < HEALED_S else 0.0
         tail = max(0.0, 1 - (at_s - HEALED_S) / 2.2) if at_s >= HEALED_S else 0.0
         made.append(
-            Sample(
+            ClusterSample(
                 at_s=at_s,
                 nodes={node: {"hints_held": round(80 * (lasting + tail))} for node in NODES},
                 states=dict.fromkeys(NODES, "serving"),
@@ -192,10 +194,10 @@ def _notes(trial: Trial, rng: random.Random) -> Anomalies:
     )
 
 
-def judgement_of(recording: Recording, verdict: Verdict = Verdict.PASS) -> Judgement:
+def judgement_of(recording: Recording, verdict: Verdict = Verdict.PASS) -> RunJudgement:
     """What would be concluded from it, every kind of finding included."""
     run = recording.run
-    return Judgement(
+    return RunJudgement(
         experiment=run.experiment,
         title="Half split: AP or CP is a choice of each request",
         hypothesis="Strict quorums refuse on the side that lacks replicas; sloppy ones never do.",
@@ -328,20 +330,20 @@ def _lanes(trial: str) -> RequestDiagram:
     )
 
 
-def cap_dots(rng: random.Random) -> tuple[CapDot, ...]:
+def cap_dots(rng: random.Random) -> tuple[CapMapPoint, ...]:
     names = [mode.name for mode in MODES]
     names += [ConsistencyMode(r=1, w=1, sloppy=True, conflicts=Conflicts.LWW).name]
     names += [ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW).name]
     dots = []
     for name in names:
         dots.append(
-            CapDot(mode=name, fault="none", unavailable=0, stale=0.0, lost=0.0, requests=2000)
+            CapMapPoint(mode=name, fault="none", unavailable=0, stale=0.0, lost=0.0, requests=2000)
         )
         for fault, weight in (("2|3", 1.0), ("1|4", 0.5), ("kill", 0.3)):
             strict = "strict" in name
             heavy = 50 if "2/2" in name else 10 if "1/1" in name else 70
             dots.append(
-                CapDot(
+                CapMapPoint(
                     mode=name,
                     fault=fault,
                     unavailable=weight * heavy * strict + rng.random() * strict,

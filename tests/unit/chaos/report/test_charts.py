@@ -10,16 +10,16 @@ from matplotlib.lines import Line2D
 from matplotlib.text import Text
 from matplotlib.transforms import Bbox
 
-from chaos.checkers.findings import Anomalies, CapDot, RequestDiagram, StalenessPoint
+from chaos.checkers.findings import Anomalies, CapMapPoint, RequestDiagram, StalenessPoint
 from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial, TrialEvent
 from chaos.checkers.recordings.windows import Window
 from chaos.report.charts.availability import draw_availability
 from chaos.report.charts.cap_map import draw_cap_map
-from chaos.report.charts.lanes import draw_lanes, label_request
+from chaos.report.charts.lanes import draw_request_diagram, label_request
 from chaos.report.charts.staleness import confidence_interval
 from chaos.report.charts.timeline import draw_timeline
 from chaos.report.style import ANSWERED, Chart, chart_style
-from chaos.report.times import choose_windows, fault_spans, make_bins, sides_of
+from chaos.report.times import choose_counted_windows, fault_spans, make_bins, sides_of
 from tests.unit.chaos.report.synthetic import MODES, cap_dots, judgement_of, recording_of
 
 RECORDING, NOTES = recording_of(rate=60)
@@ -98,12 +98,14 @@ def test_faults_that_overlap_are_one_span_and_an_open_one_lasts_to_the_end() -> 
 
 def test_the_window_of_a_fault_begins_when_the_nodes_know() -> None:
     trial = with_faults(fault("cut", 2, 9), marks=(TrialEvent(name="settled", at_s=3.5),))
-    assert choose_windows(trial).spans == (Window(3.5, 9),)
+    assert choose_counted_windows(trial).spans == (Window(3.5, 9),)
 
 
 def test_between_faults_nothing_is_counted_as_during_them() -> None:
     marks = (TrialEvent(name="settled", at_s=3.5),)
-    counted_in = choose_windows(with_faults(fault("kill", 2, 4), fault("kill", 8, 9), marks=marks))
+    counted_in = choose_counted_windows(
+        with_faults(fault("kill", 2, 4), fault("kill", 8, 9), marks=marks)
+    )
     assert [counted_in.contains(at_s) for at_s in (1, 3, 6, 8.5, 10)] == [
         False,
         True,
@@ -154,7 +156,7 @@ def test_the_cap_map_has_a_column_for_each_cost_with_a_mark_for_each_mode_and_fa
 
 def test_on_the_cap_map_a_quorum_is_a_row_and_siblings_are_another_shape_than_lww() -> None:
     near = [
-        CapDot(mode=f"{quorum}{conflicts}", fault="split", unavailable=50, stale=50, lost=50)
+        CapMapPoint(mode=f"{quorum}{conflicts}", fault="split", unavailable=50, stale=50, lost=50)
         for quorum in ("strict 2/2", "sloppy 2/2")
         for conflicts in ("", " lww")
     ]
@@ -178,7 +180,7 @@ def test_no_words_on_the_cap_map_cover_each_other(percent: float) -> None:
     ]
     chart = draw_cap_map(
         [
-            CapDot(mode=mode, fault=fault, unavailable=percent, stale=percent, lost=percent)
+            CapMapPoint(mode=mode, fault=fault, unavailable=percent, stale=percent, lost=percent)
             for fault in ("none", "split", "kill")
             for mode in modes
         ]
@@ -196,7 +198,7 @@ def test_labels_in_lanes_do_not_cover_each_other() -> None:
     shown = RequestDiagram(
         trial="refuse", title="", description="", operations=tuple(range(300, 330))
     )
-    chart = draw_lanes(TRIAL, shown, 1)
+    chart = draw_request_diagram(TRIAL, shown, 1)
     assert chart is not None
     found = boxes(chart, [label_request(one) for one in TRIAL.operations[300:330]])
     assert len(found) == 30
@@ -205,7 +207,7 @@ def test_labels_in_lanes_do_not_cover_each_other() -> None:
 
 def test_lanes_of_operations_that_are_not_there_are_no_picture() -> None:
     assert (
-        draw_lanes(
+        draw_request_diagram(
             TRIAL, RequestDiagram(trial="refuse", title="", description="", operations=(10**6,)), 1
         )
         is None
@@ -216,7 +218,9 @@ def test_lanes_of_one_moment_are_drawn() -> None:
     one = msgspec.structs.replace(TRIAL.operations[0], invoked_s=1.0, returned_s=1.0)
     trial = msgspec.structs.replace(TRIAL, operations=(one,))
     assert (
-        draw_lanes(trial, RequestDiagram(trial="t", title="", description="", operations=(0,)), 1)
+        draw_request_diagram(
+            trial, RequestDiagram(trial="t", title="", description="", operations=(0,)), 1
+        )
         is not None
     )
 

@@ -6,7 +6,13 @@ from xml.etree import ElementTree
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Availability, Findings, Judgement, Measurement, make_observation
+from chaos.checkers.findings import (
+    Availability,
+    Findings,
+    Measurement,
+    RunJudgement,
+    make_observation,
+)
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict
 from chaos.report.export import encode_junit, encode_summary
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
@@ -14,7 +20,7 @@ from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 RECORDING, _ = recording_of(rate=5)
 
 
-def judged(verdict: Verdict, *rules: RuleOutcome, measured: float = 41.0) -> Judgement:
+def judged(verdict: Verdict, *rules: RuleOutcome, measured: float = 41.0) -> RunJudgement:
     figures = (
         Measurement(name="answered_percent", measured=measured, predicted=40.0, tolerance=3.0),
         Measurement(name="only_measured", measured=1.0),
@@ -43,7 +49,7 @@ def judged(verdict: Verdict, *rules: RuleOutcome, measured: float = 41.0) -> Jud
     return msgspec.structs.replace(judgement_of(RECORDING, verdict), findings=findings)
 
 
-def suite_of(judgement: Judgement) -> ElementTree.Element:
+def suite_of(judgement: RunJudgement) -> ElementTree.Element:
     return ElementTree.fromstring(encode_junit(judgement))
 
 
@@ -99,7 +105,7 @@ def test_what_xml_cannot_hold_does_not_break_the_file() -> None:
 
 def test_the_summary_is_the_judgement() -> None:
     judgement = judgement_of(RECORDING)
-    decoded = msgspec.json.decode(encode_summary(judgement), type=Judgement)
+    decoded = msgspec.json.decode(encode_summary(judgement), type=RunJudgement)
     assert json.loads(msgspec.json.encode(decoded)) == json.loads(msgspec.json.encode(judgement))
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Anomalies, Findings, Judgement, make_observation
+from chaos.checkers.findings import Anomalies, Findings, RunJudgement, make_observation
 from chaos.checkers.outcomes import RuleOutcome, Verdict
-from chaos.checkers.recordings.recording import Operation, Recording, Trial, TrialHead
+from chaos.checkers.recordings.recording import Operation, Recording, Trial, TrialMetadata
 from chaos.errors import RecordingError
 from chaos.report.build import build_report
 from chaos.report.gallery import draw_gallery
@@ -37,13 +37,13 @@ def page(built: Path) -> str:
 
 
 def page_alone(
-    recording: Recording, judgement: Judgement, notes: Mapping[str, Anomalies] | None = None
+    recording: Recording, judgement: RunJudgement, notes: Mapping[str, Anomalies] | None = None
 ) -> str:
     with chart_style():
         return render_page(recording, judgement, draw_gallery(recording, judgement, notes or {}))
 
 
-def nothing_found(recording: Recording, verdict: Verdict) -> Judgement:
+def nothing_found(recording: Recording, verdict: Verdict) -> RunJudgement:
     judgement = judgement_of(recording, verdict)
     return msgspec.structs.replace(
         judgement, findings=Findings(observations=(make_observation("The lab broke down."),))
@@ -213,7 +213,7 @@ def spoil(operation: Operation) -> Operation:
 
 def test_a_run_of_which_nothing_is_left_still_has_a_page(tmp_path: Path) -> None:
     recording, _ = recording_of(rate=5)
-    empty = Trial(head=TrialHead(name="t", title="nothing", duration_s=0, nodes=(), modes=()))
+    empty = Trial(head=TrialMetadata(name="t", title="nothing", duration_s=0, nodes=(), modes=()))
     for trials in ((), (empty,)):
         left = msgspec.structs.replace(recording, trials=trials)
         path = build_report(left, nothing_found(left, Verdict.INVALID), tmp_path)

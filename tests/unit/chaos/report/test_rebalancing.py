@@ -2,12 +2,12 @@
 
 import pytest
 
-from chaos.report.rebalancing import ADDED, LOST, compute_moves
+from chaos.report.rebalancing import ADDED, LOST, compute_moved_percentages
 
 
 @pytest.mark.parametrize(("change", "larger"), [(ADDED, 11), (LOST, 10)])
 def test_the_ring_moves_one_nodes_share_and_modulo_most_replicas(change, larger):
-    found = compute_moves(10)[change]
+    found = compute_moved_percentages(10)[change]
     assert found.least == pytest.approx(100 / larger, abs=0.2)
     assert found.ring == pytest.approx(found.least, abs=0.2)
     # The remainders by 10 and by its neighbours are independent, so a replica stays by chance.

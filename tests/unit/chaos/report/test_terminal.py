@@ -7,7 +7,7 @@ import msgspec
 import pytest
 from rich.console import Console
 
-from chaos.checkers.findings import Findings, Judgement
+from chaos.checkers.findings import Findings, RunJudgement
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.recording import Recording
 from chaos.report.terminal import show_judgement
@@ -16,7 +16,7 @@ from tests.unit.chaos.report.synthetic import judgement_of, recording_of
 PAGE = Path("/runs/half-split/7/report.html")
 
 
-def printed(recording: Recording, judgement: Judgement, *, terminal: bool = False) -> list[str]:
+def printed(recording: Recording, judgement: RunJudgement, *, terminal: bool = False) -> list[str]:
     out = io.StringIO()
     console = Console(file=out, width=80, force_terminal=terminal, color_system=None)
     show_judgement(console, recording, judgement, PAGE)

@@ -6,7 +6,7 @@ import pytest
 
 from chaos.simulation.requests import SeenRequest
 from chaos.testing.runs.cases import CallerFault, Case, FaultInterval, Outcome, Run, parse_replay
-from chaos.testing.search.placements import SEARCHED_KINDS, Planner
+from chaos.testing.search.placements import SEARCHED_KINDS, FaultPlanner
 from chaos.testing.search.report import format_coverage
 from chaos.testing.search.search import Search
 from chaos.testing.search.settings import POSSIBLE_KINDS, SearchSettings
@@ -43,7 +43,7 @@ def make_run(texts, case=BASELINE, *, fails=False, **fields):
 
 
 def singles(texts, kinds=SEARCHED_KINDS, nodes=NODES, **fields):
-    return Planner(nodes, kinds).list_single_faults(make_run(texts, **fields))
+    return FaultPlanner(nodes, kinds).list_single_faults(make_run(texts, **fields))
 
 
 @pytest.mark.parametrize("kind", [*POSSIBLE_KINDS, CallerFault.KILL.kind])

@@ -9,7 +9,7 @@ import pytest
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Placement
 from chaos.errors import SettingError
-from chaos.workloads.clients.lab_client import LabClient, RequestLog, Target
+from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, RequestLog
 from chaos.workloads.races import READS_AFTER, ReadWriteRaces
 from chaos.workloads.timed_reads import TimedReads, format_lag_note
 from chaos.workloads.traced import TracedRequests, parse_replica_times_s
@@ -122,6 +122,6 @@ def test_notes_tell_what_replicas_took(note: str, expected: dict[str, float]) ->
 async def test_a_remark_stands_beside_what_has_returned(
     clients: dict[str, LabClient], history: RequestLog
 ) -> None:
-    reply = await clients["w"].get(Target(MODE, "made up", "b", "k", "n1"))
+    reply = await clients["w"].get(LabRequestTarget(MODE, "made up", "b", "k", "n1"))
     history.add_note(reply.index, "seen")
     assert [operation.note for operation in history.operations()] == ["seen"]

@@ -11,7 +11,7 @@ from aiohttp import web
 
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Outcome, Trial, TrialHead
+from chaos.checkers.recordings.recording import Action, Outcome, Trial, TrialMetadata
 from chaos.checkers.rules import (
     definite_failures,
     integrity,
@@ -23,7 +23,7 @@ from chaos.workloads.blind import BlindWrites
 from chaos.workloads.bulk import BulkWrites
 from chaos.workloads.claims import NameClaims
 from chaos.workloads.clients.lab_client import LabClient, RequestLog
-from chaos.workloads.multi_key import Batches, KeyLists
+from chaos.workloads.multi_key import BulkReadsAndWrites, KeyLists
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import PRELOAD, Workload
 from chaos.workloads.write_once import WriteOnce
@@ -57,7 +57,7 @@ class Try:
 
     def broken(self, workload: Workload) -> set[str]:
         """The rules that are broken, now that nobody asks any more."""
-        head = TrialHead(name="t", title="", duration_s=1.0, nodes=("n1",), modes=(MODE,))
+        head = TrialMetadata(name="t", title="", duration_s=1.0, nodes=("n1",), modes=(MODE,))
         trial = Trial(
             head=head,
             operations=self.history.operations(),
@@ -191,7 +191,7 @@ async def test_a_batch_is_one_request_of_each_kind_and_each_key_has_its_own_outc
         return web.json_response({"failed": 1, "results": [refused, *[done] * (count - 1)]})
 
     trial.store.instead = answer
-    await trial.run(Batches(MODE, keys=9), steps=1)
+    await trial.run(BulkReadsAndWrites(MODE, keys=9), steps=1)
     assert Counter(one.path[-3:] for one in trial.store.requests)["put"] == 2
     writes = Counter(op.outcome for op in trial.history.operations() if op.is_write)
     assert writes == {Outcome.INFO: 2, Outcome.OK: 6}

@@ -9,7 +9,7 @@ from chaos.simulation.loop import VirtualLoop, simulate
 from dynamo.client.errors import Lost, Unavailable, Unreachable
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
-from dynamo.client.requests import Attempt, ClientRequest
+from dynamo.client.requests import ClientRequest, EndpointAttempt
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
 
 READ = ClientRequest(method="GET", path="/")
@@ -31,7 +31,7 @@ class Node:
     asked: int = 0
     pinged: int = 0
 
-    async def answer(self, attempt: Attempt) -> str:
+    async def answer(self, attempt: EndpointAttempt) -> str:
         self.asked += 1
         try:
             async with asyncio.timeout(attempt.answer_s):

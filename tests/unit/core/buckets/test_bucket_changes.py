@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from dynamo.core.buckets.bucket_changes import (
     JOINED_BYTES_MAX,
     BucketChanges,
-    bucket_of,
+    bucket_of_fact_name,
     decode_changes,
     encode_changes,
     join_changes,
@@ -189,4 +189,4 @@ def test_any_bytes_are_changes_or_refused(body):
 
 
 def test_the_name_of_a_fact_contains_the_bucket():
-    assert bucket_of(encode_changes(BUCKET, no_changes(N1)).name) == BUCKET
+    assert bucket_of_fact_name(encode_changes(BUCKET, no_changes(N1)).name) == BUCKET

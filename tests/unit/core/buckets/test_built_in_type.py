@@ -13,7 +13,7 @@ DATABASE = Bucket(b"redis", b"0")
 def test_it_is_strict_has_the_default_n_val_and_can_be_loosened():
     registry = PropertyRegistry({}, {"n_val": 2, "r": 1})
     assert registry.properties_of(DATABASE) is None
-    registry.add_built_in()
+    registry.add_built_in_redis_type()
     quorum = registry.properties_of(DATABASE).read_quorum()
     assert (quorum.n, quorum.r, quorum.sloppy) == (2, 2, False)
     registry.apply(registry.decode(registry.change_fact(DATABASE, {"sloppy_quorum": True}, N1)))
@@ -26,7 +26,7 @@ def test_it_is_strict_has_the_default_n_val_and_can_be_loosened():
 @pytest.mark.parametrize("shows", [False, True])
 def test_it_is_listed_only_by_a_node_that_serves_redis_clients(shows):
     registry = PropertyRegistry({}, {}, shows_built_in=shows)
-    registry.add_built_in()
+    registry.add_built_in_redis_type()
     assert (
         (b"redis" in registry.activity_by_type())
         is (Bucket(b"redis", b"") in registry.properties_in_use())
@@ -37,7 +37,7 @@ def test_it_is_listed_only_by_a_node_that_serves_redis_clients(shows):
 def test_a_type_of_the_settings_stays_as_it_is():
     registry = PropertyRegistry({"redis": {"n_val": 5}}, {})
     before = registry.properties_of(DATABASE), registry.n_vals(), registry.activity_by_type()
-    registry.add_built_in()
+    registry.add_built_in_redis_type()
     assert (
         registry.properties_of(DATABASE),
         registry.n_vals(),
@@ -53,8 +53,8 @@ def test_a_created_type_stays_as_it_is_in_whichever_order_facts_come(is_active):
     if is_active:
         old.apply(old.decode(fact := old.activation_fact(b"redis", N1)))
     before = old.properties_of(DATABASE), old.n_vals(), old.activity_by_type()
-    old.add_built_in()
-    early.add_built_in()
+    old.add_built_in_redis_type()
+    early.add_built_in_redis_type()
     early.apply(early.decode(fact))
     for registry in (old, early):
         assert (

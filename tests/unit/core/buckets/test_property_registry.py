@@ -109,7 +109,7 @@ def test_a_type_in_the_settings_takes_precedence() -> None:
     properties = registry.properties_of(TYPE)
     assert properties is not None
     assert (properties.n_val, properties.everything["claimant"]) == (2, N2)
-    assert not registry.is_created(CARTS)
+    assert not registry.is_created_at_run_time(CARTS)
 
 
 # -- refusals ------------------------------------------------------------------------------------
@@ -228,7 +228,7 @@ def test_books_with_the_same_facts_have_the_same_types(
         try:
             if step == "create":
                 facts.append(taken(registry, registry.creation_fact(CARTS, given_, node)))
-            elif step == "activate" and registry.is_created(CARTS):
+            elif step == "activate" and registry.is_created_at_run_time(CARTS):
                 facts.append(taken(registry, registry.activation_fact(CARTS, node)))
                 was_active = True
             elif step == "change" and registry.properties_of(TYPE) is not None:

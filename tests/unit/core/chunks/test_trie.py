@@ -31,7 +31,7 @@ def test_a_trie_is_a_sorted_dictionary_with_one_shape(batches, probe):
         assert root == edit_trie(workspace, None, items)
         assert list(trie.items_from(workspace, root, 2)) == sorted(items.items())[2:]
         assert trie.value_at(workspace, root, probe) == items.get(probe)
-        assert trie.count_below(workspace, root, probe) == sum(key < probe for key in items)
+        assert trie.count_keys_below(workspace, root, probe) == sum(key < probe for key in items)
         differing = sorted({key for key, _ in old.items() ^ items.items()})
         assert list(trie.differing_keys(workspace, old_root, root)) == differing
     for chunk_id, (data, _) in workspace.made.items() if root else ():

@@ -7,9 +7,9 @@ from hypothesis import strategies as st
 from dynamo.core.cluster.peer_admission import (
     MembershipStatement,
     PeerRelation,
-    encode_names,
+    encode_node_id_set,
     has_caught_up,
-    is_replaced,
+    is_own_disk_replaced,
     must_stop_after_split,
     relation_of,
 )
@@ -17,7 +17,9 @@ from dynamo.core.cluster.peer_admission import (
 
 def standing(removed="", reached="", **fields):
     return MembershipStatement(
-        removed=encode_names(removed), reached=encode_names(reached), **{"born_ms": 1, **fields}
+        removed=encode_node_id_set(removed),
+        reached=encode_node_id_set(reached),
+        **{"born_ms": 1, **fields},
     )
 
 
@@ -69,7 +71,7 @@ def test_a_removed_node_is_not_believed_that_its_remover_is_removed_too():
 )
 def test_only_a_later_placement_replaces_a_disk_that_was_listed(disk, listed, epoch, is_past):
     theirs = standing(your_disk=listed, epoch=epoch)
-    assert is_replaced(standing(disk=disk, epoch=5), theirs) == is_past
+    assert is_own_disk_replaced(standing(disk=disk, epoch=5), theirs) == is_past
 
 
 @given(st.integers(1, 4), st.integers(1, 4))

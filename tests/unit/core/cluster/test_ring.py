@@ -153,7 +153,7 @@ def test_a_raised_n_val_counts_in_the_old_set_until_its_partition_has_moved():
 def test_newcomers_and_stand_ins_coordinate_no_writes_from_their_own_copy():
     preference = moving(FOUR, "abe").preference_list(0, 3)
     route = Route(preference.sloppy_slots_among("bcde"), preference, 2)
-    assert [*filter(route.is_coordinator, "abcde")] == ["b", "c"]
+    assert [*filter(route.can_coordinate, "abcde")] == ["b", "c"]
 
 
 # -- slots -------------------------------------------------------------------------------------

@@ -69,7 +69,7 @@ def test_the_ends_of_a_large_list_are_found_without_making_chunks(length, change
     with patch.object(chunked, "edit_trie_in_steps", wraps=chunked.edit_trie_in_steps) as edits:
         for change, at_end in changes[:100]:
             end = names[-at_end]
-            assert members.end_element_name(at_end=at_end) == end
+            assert members.first_or_last_element_name(at_end=at_end) == end
             assert not edits.called
             if change == "f":
                 members.flush()

@@ -28,7 +28,7 @@ from dynamo.core.datatypes.operations import (
 from dynamo.core.datatypes.updates import MEMBERS_MAX, UpdateContext, state_after_update
 from dynamo.core.datatypes.versions import unpack_content
 from dynamo.core.encoding.codec import encode_siblings, encode_value
-from dynamo.core.expiry.expiry_times import expired_dots
+from dynamo.core.expiry.expiry_times import context_of_expired_values
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, CodecError
@@ -283,7 +283,7 @@ def test_a_plain_write_keeps_an_expired_sibling_that_has_removed_a_member():
     removing.run(Remove(SET, (b"removed",)), Touch(NOW_MS + 1))
     adding.run(Add(SET, (b"new",)), Touch(None))
     state = removing.merged(adding).state
-    state = state.supersede(expired_dots(state, lambda: NOW_MS + 1))
+    state = state.supersede(context_of_expired_values(state, lambda: NOW_MS + 1))
     assert content_of(values_of(state), NOW_MS + 1).value == [b"kept", b"new"]
 
 

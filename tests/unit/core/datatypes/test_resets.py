@@ -16,8 +16,14 @@ from dynamo.core.datatypes.operations import (
     SetText,
     Touch,
 )
-from dynamo.core.datatypes.updates import can_shrink
-from dynamo.core.datatypes.versions import KeyCreations, Version, resets_of, to_value, to_version
+from dynamo.core.datatypes.updates import has_droppable_data
+from dynamo.core.datatypes.versions import (
+    DatatypeVersion,
+    KeyCreations,
+    decode_version,
+    encode_version,
+    resets_of,
+)
 from dynamo.core.encoding.codec import encode_siblings
 from dynamo.core.objects.dead_keys import is_collectable, is_dead, tombstone_for
 from dynamo.core.versioning.siblings import EMPTY
@@ -53,7 +59,7 @@ def test_the_reset_of_an_actor_that_has_gone_stays_until_long_after_it_is_settle
     removing.take(gone.state)
     removing.run(Delete(), 1000)
     for settled_ms, kept in (0, 1), (KEPT_MS, 1), (KEPT_MS + 1000, 0):
-        assert can_shrink(removing.state, settled_ms) == (not kept)
+        assert has_droppable_data(removing.state, settled_ms) == (not kept)
         removing.run(AddInteger(Kind.STRING, 1), 2 * KEPT_MS, settled_ms=settled_ms)
         assert len(resets(removing)) == kept
 
@@ -119,7 +125,7 @@ def test_a_reset_that_must_stay_does_not_make_each_update_read_all_primaries():
     counting.run(AddInteger(Kind.STRING, 1), 1000)
     counting.take(removing.state)
     counting.run(AddInteger(Kind.STRING, 1), 9 * KEPT_MS, settled_ms=9 * KEPT_MS)
-    assert not can_shrink(counting.state, 9 * KEPT_MS)
+    assert not has_droppable_data(counting.state, 9 * KEPT_MS)
 
 
 @pytest.mark.parametrize("expires_at_ms", [None, 14 * 86_400_000])
@@ -165,4 +171,6 @@ def test_a_logout_ends_a_session_from_before_level_4():
 
 def test_an_end_beyond_all_times_is_malformed():
     with pytest.raises(CodecError):
-        to_version(to_value(Version({}, level=4, ended=KeyCreations([], 2**64 - 1)), 0))
+        decode_version(
+            encode_version(DatatypeVersion({}, level=4, ended=KeyCreations([], 2**64 - 1)), 0)
+        )

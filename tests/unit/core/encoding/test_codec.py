@@ -29,7 +29,7 @@ from dynamo.core.encoding.codec import (
     encode_value,
     encoded_context_of,
     index_entries,
-    is_plain,
+    is_single_plain_value,
     recorded_death_ms,
     supersedes,
 )
@@ -464,7 +464,7 @@ def test_malformed_values_are_no_tombstones(state: Siblings) -> None:
 
 @given(valued_states.map(encode_siblings) | damaged(single_states) | single_states)
 def test_a_plain_state_has_no_death_no_index_entries_and_no_chunks(data: bytes) -> None:
-    if is_plain(data):
+    if is_single_plain_value(data):
         assert (recorded_death_ms(data), index_entries(data), roots_of_encoded(data)) == (
             None,
             [],
@@ -474,14 +474,14 @@ def test_a_plain_state_has_no_death_no_index_entries_and_no_chunks(data: bytes) 
 
 @pytest.mark.parametrize("usual", [Value(body=b"x", content_type="text/plain"), STAMPED_VALUE])
 def test_a_usual_value_is_plain_until_it_needs_another_table(usual: Value) -> None:
-    assert is_plain(state_with(usual))
+    assert is_single_plain_value(state_with(usual))
     for field in (
         {"deleted": True},
         {"expires_at_ms": 2**41},
         {"indexes": (("a_bin", "x"),)},
         {"content_type": CHUNKED, "datatype_state": b"\xc4\0"},
     ):
-        assert not is_plain(state_with(replace(usual, **field)))
+        assert not is_single_plain_value(state_with(replace(usual, **field)))
 
 
 def test_a_state_without_values_never_dies() -> None:

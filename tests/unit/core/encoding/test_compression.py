@@ -27,7 +27,7 @@ from dynamo.core.encoding.compression import (
     decompress_body,
 )
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.objects.conflicts import apply_policy
+from dynamo.core.objects.conflicts import apply_conflict_policy
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
@@ -63,9 +63,9 @@ def test_every_reader_sees_in_a_compressed_value_what_it_sees_in_the_plain_one(v
     assert (
         len(small) <= uncompressed_bytes(small) == len(plain) <= COMPRESSION_RATIO_MAX * len(small)
     )
-    for read in (codec.is_tombstone, codec.needs_level_2, codec.split_value):
+    for read in (codec.is_tombstone, codec.has_expiry_or_datatype, codec.split_header_and_body):
         assert read(small) == read(plain)
-    for read in (codec.recorded_death_ms, codec.index_entries, codec.is_plain):
+    for read in (codec.recorded_death_ms, codec.index_entries, codec.is_single_plain_value):
         assert read(encode_siblings(state_of(small))) == read(encode_siblings(state_of(plain)))
 
 
@@ -116,7 +116,7 @@ def test_a_bomb_is_refused_before_it_takes_memory(claimed_bytes, states_size):
 
 
 def test_a_write_that_gets_a_later_time_stays_compressed():
-    raised, _ = apply_policy(state_of(SMALL), SMALL, {}, Conflicts.LAST_WRITE_WINS)
+    raised, _ = apply_conflict_policy(state_of(SMALL), SMALL, {}, Conflicts.LAST_WRITE_WINS)
     assert (len(raised), decode_value(raised)) == (len(SMALL), replace(TEXT, modified_at_ms=6))
 
 

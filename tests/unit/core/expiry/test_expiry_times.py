@@ -6,7 +6,7 @@ import random
 import pytest
 
 from dynamo.core.encoding.codec import encode_siblings, encode_value
-from dynamo.core.expiry.expiry_times import expired_dots, values_with_expiry
+from dynamo.core.expiry.expiry_times import context_of_expired_values, values_with_expiry
 from dynamo.core.ids import Actor
 from dynamo.core.objects import conflicts, touches, views
 from dynamo.core.objects.dead_keys import death_ms, is_dead
@@ -40,7 +40,7 @@ class Replica:
         )
         context = context or {}
         if self.policy is Conflicts.SIBLINGS:
-            context = join_contexts(context, expired_dots(self.state, lambda: now_ms))
+            context = join_contexts(context, context_of_expired_values(self.state, lambda: now_ms))
         self.state = conflicts.state_after_write(
             self.state, self.actor, next(self.floors), encode_value(value), context, self.policy
         )

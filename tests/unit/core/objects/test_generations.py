@@ -13,6 +13,6 @@ def test_keys_may_be_dropped_only_once_their_flush_is_on_disk():
     fact = generations.apply(
         generations.next_generation(generations.current_generation(bucket)).to_fact()
     )
-    assert not generations.first_unflushed_number(bucket)
+    assert not generations.first_unflushed_generation(bucket)
     generations.note_stored(fact)
-    assert generations.first_unflushed_number(bucket)
+    assert generations.first_unflushed_generation(bucket)

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from dynamo.core.encoding.codec import decode_value, encode_siblings, encode_value, with_times
 from dynamo.core.objects.conflicts import (
     Liveness,
+    context_of_hidden_values,
     liveness_of,
-    values_hidden_by_dead_ones,
     visible_values,
 )
 from dynamo.core.objects.dead_keys import death_ms, is_collectable, tombstone_for
@@ -58,12 +58,11 @@ def test_without_a_recorded_policy_the_bucket_decides():
     state = concurrent((None, {}), (None, DELETED))
     assert (shown(state, LATEST), shown(state, SIBLINGS)) == ([], [0])
     assert death_ms(encode_siblings(state)) is None
-    assert values_hidden_by_dead_ones(state, SIBLINGS, 60) == {}
+    assert context_of_hidden_values(state, SIBLINGS, 60) == {}
     assert (
-        death_ms(encode_siblings(state.supersede(values_hidden_by_dead_ones(state, LATEST, 60))))
-        == 0
+        death_ms(encode_siblings(state.supersede(context_of_hidden_values(state, LATEST, 60)))) == 0
     )
-    assert values_hidden_by_dead_ones(concurrent((None, {}), (None, EXPIRES)), LATEST, 40) == {}
+    assert context_of_hidden_values(concurrent((None, {}), (None, EXPIRES)), LATEST, 40) == {}
 
 
 def test_siblings_show_a_conflict_of_live_values_and_a_write_after_the_delete():

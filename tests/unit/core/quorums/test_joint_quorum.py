@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.quorums.requirements import (
     min_acks,
+    min_acks_outside_move,
     requirements_of,
     scaled_quorum,
-    usual_min_acks,
 )
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally, Tally
 
@@ -65,7 +65,7 @@ def test_the_usual_count_of_a_batch_is_that_of_the_requirements(machines):
             ReadQuorum(n=3, r=count, pr=of_primaries, node_confirms=confirms),
         ):
             acks = min_acks(requirements_of(quorum, (), (), machines))
-            assert usual_min_acks(quorum, bool(machines)) == (acks and acks.count)
+            assert min_acks_outside_move(quorum, bool(machines)) == (acks and acks.count)
 
 
 def test_quorums_that_meet_do_so_in_a_set_of_any_size():

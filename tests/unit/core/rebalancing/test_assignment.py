@@ -8,13 +8,13 @@ import pytest
 
 from dynamo.core.cluster.ring import PARTITIONS_MAX
 from dynamo.core.cluster.zones import failure_domains_of
-from dynamo.core.rebalancing.assignment import MemberLoad, assign_partitions
+from dynamo.core.rebalancing.assignment import MemberWeightAndDomains, assign_partitions
 from dynamo.core.rebalancing.balance import SlotTable, fair_loads
 from tests.unit.core.rebalancing.sizes import IS_THOROUGH, seeds
 
 
 def equal(size, zones=("",)):
-    return {f"n{i}": MemberLoad(1, zones[i % len(zones)]) for i in range(size)}
+    return {f"n{i}": MemberWeightAndDomains(1, zones[i % len(zones)]) for i in range(size)}
 
 
 def born(members, partitions=256):
@@ -101,7 +101,9 @@ def test_buckets_with_fewer_replicas_are_even_too(n):
     ],
 )
 def test_load_follows_weight_as_far_as_distinct_nodes_and_zones_allow(weights, zones, held):
-    members = {f"n{i}": share for i, share in enumerate(map(MemberLoad, weights, zones))}
+    members = {
+        f"n{i}": share for i, share in enumerate(map(MemberWeightAndDomains, weights, zones))
+    }
     for replicas in born(members), assign_partitions(born(equal(4)), members, 3):
         assert [loads(replicas)[node] for node in members] == held
 
@@ -144,7 +146,7 @@ def test_after_any_change_zones_are_apart_loads_are_fair_and_a_second_deal_moves
     for _ in range(6):
         members = {node: share for node, share in members.items() if rng.random() < 0.8}
         for number in rng.sample(range(14), rng.randint(1, 5)):
-            members[f"n{number}"] = MemberLoad(
+            members[f"n{number}"] = MemberWeightAndDomains(
                 rng.choice([1, 1, 2, 5, 1000]), str(rng.randrange(zones))
             )
         n = rng.choice([1, 2, 3, 3, 3, 5])
@@ -178,7 +180,9 @@ def test_after_any_change_machines_are_apart_too(seed):
         for number in rng.sample(range(14), rng.randint(1, 6)):
             machine = rng.randrange(len(zones))
             name = rng.choice([f"m{machine}"] * 5 + [""])
-            members[f"n{number}"] = MemberLoad(rng.choice([1, 1, 2, 5, 1000]), zones[machine], name)
+            members[f"n{number}"] = MemberWeightAndDomains(
+                rng.choice([1, 1, 2, 5, 1000]), zones[machine], name
+            )
         n = rng.choice([1, 2, 3, 3, 3, 5])
         now = assign_partitions(now, members, n)
         for nodes in now:
@@ -189,7 +193,7 @@ def test_after_any_change_machines_are_apart_too(seed):
 
 
 def test_machines_of_equal_nodes_in_two_racks_get_equal_shares():
-    members = {f"n{i}": MemberLoad(1, "ab"[i % 2], f"m{i % 4}") for i in range(16)}
+    members = {f"n{i}": MemberWeightAndDomains(1, "ab"[i % 2], f"m{i % 4}") for i in range(16)}
     assert_even(born(members), 16)
 
 
@@ -201,6 +205,8 @@ def test_a_cluster_without_machines_is_dealt_as_release_0_1_0_deals_it(seed, che
     for _ in range(20):
         members = {node: share for node, share in members.items() if rng.random() < 0.8}
         for number in rng.sample(range(14), 3):
-            members[f"n{number}"] = MemberLoad(rng.choice([1, 1, 2, 5]), rng.choice("aabc"))
+            members[f"n{number}"] = MemberWeightAndDomains(
+                rng.choice([1, 1, 2, 5]), rng.choice("aabc")
+            )
         dealt.append(now := assign_partitions(now, members, rng.choice([2, 3, 5])))
     assert zlib.crc32(repr(dealt).encode()) == checksum

@@ -16,8 +16,13 @@ from dynamo.core.rebalancing.move_progress import (
     decode_progress,
     encode_progress,
 )
-from dynamo.core.rebalancing.paxos import AcceptorState, Ballot, decode_promises, encode_promises
-from dynamo.core.rebalancing.report import status_of
+from dynamo.core.rebalancing.paxos import (
+    AcceptorState,
+    Ballot,
+    decode_acceptor_state,
+    encode_acceptor_state,
+)
+from dynamo.core.rebalancing.report import move_status_of
 from dynamo.core.rebalancing.transitions import begin_rebalance
 from dynamo.errors import CodecError
 from tests.unit.core.rebalancing.clusters import SEAT, TYPE, born, seats, surveyed
@@ -31,13 +36,13 @@ PROGRESS = MoveProgress(epoch=2, seat=SEAT, copied=frozenset([1, 5]), copy_s=0.5
 
 def use_placement(fact):
     placement = decode_placement(fact)
-    status_of(surveyed(placement))
+    move_status_of(surveyed(placement))
     for partition in range(8):
         assert ring_of(placement).preference_list(partition, 3).primaries
 
 
 def use_progress(data):
-    status = status_of(
+    status = move_status_of(
         ClusterMoveProgress(PLACEMENT, dict.fromkeys(seats(5), decode_progress(data)))
     )
     assert status.bytes_left >= 0
@@ -48,7 +53,10 @@ def use_progress(data):
     [
         (FACT.body, lambda data: use_placement(FACT._replace(body=data))),
         (FACT.version, lambda data: use_placement(FACT._replace(version=data))),
-        (encode_promises(PROMISES), lambda data: decode_promises(data).next_ballot("n1")),
+        (
+            encode_acceptor_state(PROMISES),
+            lambda data: decode_acceptor_state(data).next_ballot("n1"),
+        ),
         (encode_progress(PROGRESS), use_progress),
     ],
     ids=["placement", "version", "promises", "progress"],
@@ -66,7 +74,7 @@ def test_damage_causes_no_other_error_than_a_refusal(data, use):
 
 
 def test_promises_and_progress_survive_their_encoding():
-    assert decode_promises(encode_promises(PROMISES)) == PROMISES
+    assert decode_acceptor_state(encode_acceptor_state(PROMISES)) == PROMISES
     assert decode_progress(encode_progress(PROGRESS)) == PROGRESS
 
 
@@ -105,7 +113,7 @@ def test_a_placement_that_contradicts_itself_is_refused(wrong):
 )
 def test_promises_that_no_voter_makes_are_refused(wrong):
     with pytest.raises(CodecError):
-        decode_promises(msgpack.packb(PROMISES._replace(**wrong)))
+        decode_acceptor_state(msgpack.packb(PROMISES._replace(**wrong)))
 
 
 @pytest.mark.parametrize(

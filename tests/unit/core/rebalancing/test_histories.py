@@ -12,9 +12,9 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Bucket, encode_bucket, type_prefix
 from dynamo.core.rebalancing import next_placement as due_module
 from dynamo.core.rebalancing import transitions, waves
-from dynamo.core.rebalancing.changes import Changes, planned_placement
+from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.next_placement import due_placement
-from dynamo.core.rebalancing.report import preview_of, status_of
+from dynamo.core.rebalancing.report import move_status_of, preview_of
 from dynamo.errors import BadRequest
 from tests.unit.core.rebalancing.clusters import BUCKET, N_IS_3, SEAT, TYPE, born, surveyed
 from tests.unit.core.rebalancing.sizes import seeds
@@ -109,7 +109,7 @@ class History:
             "weight": {other: rng.randint(1, 4)},
             "zone": {other: rng.choice(self.zones)},
         }
-        changes = Changes(**dict(rng.sample([*wishes.items()], rng.randint(1, 2))))
+        changes = MembershipChanges(**dict(rng.sample([*wishes.items()], rng.randint(1, 2))))
         survey = self.survey(silent=changes.dead or self.some([one], 0.5), **self.stranger())
         with contextlib.suppress(BadRequest):
             after = planned_placement(changes, survey)
@@ -138,7 +138,7 @@ class History:
             "the dead stay dead"
         )
         assert (
-            status_of(survey).copies_moving
+            move_status_of(survey).copies_moving
             <= preview_of("", before, survey.progress_by_node).copies_moving
         )
 

@@ -7,10 +7,10 @@ import pytest
 
 from dynamo.core.cluster.placement import PlacementRole, decode_placement
 from dynamo.core.rebalancing import transitions
-from dynamo.core.rebalancing.changes import Changes, planned_placement
+from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.move_progress import MoveProgress, decode_progress, encode_progress
 from dynamo.core.rebalancing.next_placement import due_placement
-from dynamo.core.rebalancing.report import preview_of, status_of
+from dynamo.core.rebalancing.report import move_status_of, preview_of
 from dynamo.errors import BadRequest
 from tests.unit.core.rebalancing.clusters import (
     N_IS_3,
@@ -72,21 +72,21 @@ def test_a_node_that_names_no_machine_any_more_is_a_machine_by_itself():
 
 def test_a_gateway_does_not_decide_the_zone_of_its_machine():
     gateways = {f"g{i}": {"seat": SEAT._replace(weight=0, machine=f"n{i}")} for i in (1, 2)}
-    status = status_of(surveyed(next_of(surveyed(born(6, "abc"), **gateways))))
+    status = move_status_of(surveyed(next_of(surveyed(born(6, "abc"), **gateways))))
     zones = {share.node: share.zone for share in status.nodes}
     assert (zones["n1"], zones["g1"], status.zones_shared) == ("a", "a", [])
 
 
 def test_a_successor_on_another_machine_gets_no_replica_slot_beside_its_neighbours():
     survey = surveyed(on_machines(6, 3), n7=asking(machine="m2"))
-    assert machines_of(planned_placement(Changes(replace={"n1": "n7"}), survey)) == {3}
+    assert machines_of(planned_placement(MembershipChanges(replace={"n1": "n7"}), survey)) == {3}
 
 
 def test_a_zone_is_given_to_a_whole_machine():
     survey = surveyed(on_machines(6, 3))
-    assert planned_placement(Changes(zone={"n4": "a"}), survey).members["n1"].zone == "a"
+    assert planned_placement(MembershipChanges(zone={"n4": "a"}), survey).members["n1"].zone == "a"
     with pytest.raises(BadRequest, match="one machine"):
-        planned_placement(Changes(zone={"n1": "a", "n4": "b"}), survey)
+        planned_placement(MembershipChanges(zone={"n1": "a", "n4": "b"}), survey)
 
 
 def test_a_gateway_joins_without_a_move_and_without_free_space():
@@ -98,11 +98,11 @@ def test_a_gateway_joins_without_a_move_and_without_free_space():
 
 def test_a_gateway_does_not_count_as_a_member_that_is_left():
     with pytest.raises(BadRequest, match="2 would be left"):
-        planned_placement(Changes(weight={"n1": 0}), surveyed(born(3)))
+        planned_placement(MembershipChanges(weight={"n1": 0}), surveyed(born(3)))
 
 
 def test_a_node_that_becomes_a_gateway_keeps_a_share_if_that_is_given_up_or_others_die():
-    moving = planned_placement(Changes(weight={"n1": 0}), surveyed(born(4)))
+    moving = planned_placement(MembershipChanges(weight={"n1": 0}), surveyed(born(4)))
     assert held_by(finished(moving), "n1") == 0
     assert next_of(surveyed(transitions.abort_moves(moving))) is None
     assert all("n1" in nodes for nodes in next_of(surveyed(moving, removed=["n2"])).target_replicas)
@@ -111,7 +111,7 @@ def test_a_node_that_becomes_a_gateway_keeps_a_share_if_that_is_given_up_or_othe
 def notes_of(placement, **new):
     survey = surveyed(placement, **new)
     return preview_of(
-        "", planned_placement(Changes(join=[*new]), survey), survey.progress_by_node
+        "", planned_placement(MembershipChanges(join=[*new]), survey), survey.progress_by_node
     ).notes
 
 

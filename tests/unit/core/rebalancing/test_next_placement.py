@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.cluster.replica_counts import NVals
-from dynamo.core.rebalancing.changes import Changes, planned_placement
+from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.next_placement import due_placement
 from dynamo.core.rebalancing.transitions import abort_moves, begin_rebalance
 from tests.unit.core.rebalancing.clusters import (
@@ -76,14 +76,14 @@ def test_the_share_of_a_removed_node_is_copied_and_then_its_seat_is_dropped():
 
 
 def test_a_leaver_is_gone_when_it_says_in_this_epoch_that_it_is_empty():
-    dismissed = finished(planned_placement(Changes(leave=["n4"]), surveyed(FOUR)))
+    dismissed = finished(planned_placement(MembershipChanges(leave=["n4"]), surveyed(FOUR)))
     assert next_of(surveyed(dismissed)) is None
     assert next_of(surveyed(dismissed, n4={"is_empty": True, "epoch": 2})) is None
     assert next_of(surveyed(dismissed, n4={"is_empty": True})).departed_members == {"n4"}
 
 
 def test_a_leaver_stays_if_a_removal_leaves_too_few_others():
-    leaving = planned_placement(Changes(leave=["n4"]), surveyed(FOUR))
+    leaving = planned_placement(MembershipChanges(leave=["n4"]), surveyed(FOUR))
     assert next_of(surveyed(leaving, removed=["n1"])).staying_members == {"n2", "n3", "n4"}
 
 

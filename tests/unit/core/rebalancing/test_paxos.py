@@ -11,8 +11,8 @@ from dynamo.core.rebalancing.paxos import (
     Ballot,
     Proposal,
     VoteRequest,
-    decode_promises,
-    encode_promises,
+    decode_acceptor_state,
+    encode_acceptor_state,
     is_quorum,
 )
 from tests.unit.core.rebalancing.sizes import seeds
@@ -85,7 +85,7 @@ class Election:
         self.rng = random.Random(seed)
         self.voters = "abcde"[: self.rng.randint(2, 5)]
         self.unlucky = self.voters[: len(self.voters) // 2]
-        self.disks = dict.fromkeys(self.voters, encode_promises(AcceptorState()))
+        self.disks = dict.fromkeys(self.voters, encode_acceptor_state(AcceptorState()))
         self.wiped = set()
         self.proposals = []
         self.messages = []
@@ -109,7 +109,7 @@ class Election:
 
     def wipe(self):
         voter = self.rng.choice(self.unlucky)
-        self.disks[voter] = encode_promises(AcceptorState())
+        self.disks[voter] = encode_acceptor_state(AcceptorState())
         self.wiped.add(voter)
 
     def ask_all(self, proposal):
@@ -125,8 +125,8 @@ class Election:
                 message[0](*message[1:])
 
     def vote(self, proposal, voter, request):
-        promises, vote = decode_promises(self.disks[voter]).vote(request)
-        self.disks[voter] = encode_promises(self.stored(promises))
+        promises, vote = decode_acceptor_state(self.disks[voter]).vote(request)
+        self.disks[voter] = encode_acceptor_state(self.stored(promises))
         self.messages.append((self.count, proposal, voter, request, vote, voter not in self.wiped))
 
     def stored(self, promises):

@@ -5,13 +5,13 @@ from dataclasses import replace
 from msgspec.structs import astuple
 
 from dynamo.core.cluster.placement import PlacementRole
-from dynamo.core.rebalancing.changes import Changes, planned_placement
-from dynamo.core.rebalancing.report import ASSUMED_BYTES_PER_S, preview_of, status_of
+from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
+from dynamo.core.rebalancing.report import ASSUMED_BYTES_PER_S, move_status_of, preview_of
 from dynamo.core.rebalancing.transitions import begin_rebalance, finish_moves
 from tests.unit.core.rebalancing.clusters import COPY_BYTES, SEAT, born, finished, seats, surveyed
 
 FOUR = born(4)
-REPLACING = planned_placement(Changes(replace={"n4": "n5"}), surveyed(FOUR, n5={}))
+REPLACING = planned_placement(MembershipChanges(replace={"n4": "n5"}), surveyed(FOUR, n5={}))
 MOVING = [*REPLACING.targets]
 
 
@@ -34,7 +34,7 @@ def test_a_preview_counts_copies_bytes_and_time():
 
 def test_a_preview_names_dead_and_silent_nodes_and_too_few_zones_as_risks():
     survey = surveyed(born(6, "ab"), silent=["n5", "n6"])
-    after = planned_placement(Changes(dead=["n6"]), survey)
+    after = planned_placement(MembershipChanges(dead=["n6"]), survey)
     risks = preview_of("p", after, survey.progress_by_node).risks
     for risk, fact in zip(risks, ["16 partitions", "n6", "n5", "2 zones"], strict=True):
         assert fact in risk
@@ -42,7 +42,7 @@ def test_a_preview_names_dead_and_silent_nodes_and_too_few_zones_as_risks():
 
 def test_copies_count_as_done_before_and_after_their_switch():
     for placement in REPLACING, finish_moves(REPLACING, REPLACING.members, MOVING[:4]):
-        status = status_of(surveyed(placement, copied=MOVING[:10], n5={"copy_s": 2.0}))
+        status = move_status_of(surveyed(placement, copied=MOVING[:10], n5={"copy_s": 2.0}))
         assert (status.copies_done, status.copies_moving) == (10, 14)
         assert (status.bytes_left, status.left_s, status.waits) == (14 * COPY_BYTES, 28.0, [])
         assert astuple(status.moves[0])[1:] == (["n4"], ["n5"], 1.0, False)
@@ -50,7 +50,7 @@ def test_copies_count_as_done_before_and_after_their_switch():
 
 
 def test_there_is_no_estimate_before_the_first_copy():
-    assert status_of(surveyed(REPLACING)).left_s is None
+    assert move_status_of(surveyed(REPLACING)).left_s is None
 
 
 def test_a_pace_that_nodes_have_measured_replaces_the_assumed_one():
@@ -58,24 +58,26 @@ def test_a_pace_that_nodes_have_measured_replaces_the_assumed_one():
     survey = surveyed(REPLACING, **paces)
     preview = preview_of("p", REPLACING, survey.progress_by_node)
     assert (preview.duration_s, preview.is_pace_measured) == (24 / 2, True)
-    assert status_of(survey).left_s == 24 / 2
-    assert status_of(surveyed(REPLACING, **paces, n5={"copy_s": 2.0})).left_s == 24 * 2
+    assert move_status_of(survey).left_s == 24 / 2
+    assert move_status_of(surveyed(REPLACING, **paces, n5={"copy_s": 2.0})).left_s == 24 * 2
 
 
 def test_a_move_that_is_held_up_names_the_node_instead_of_an_estimate():
     stuck = {"copy_s": 2.0, "obstacle": "is full"}
     for silent, wait in ([], ("n5", 24, "is full")), (["n4"], ("n4", 24, "does not answer")):
-        status = status_of(surveyed(REPLACING, silent=silent, n5=stuck))
+        status = move_status_of(surveyed(REPLACING, silent=silent, n5=stuck))
         assert ([*map(astuple, status.waits)], status.left_s) == ([wait], None)
 
 
 def test_a_removed_node_is_dead_at_once_and_nothing_waits_for_it():
-    status = status_of(surveyed(REPLACING, removed=["n4"]))
+    status = move_status_of(surveyed(REPLACING, removed=["n4"]))
     assert (states(status)["n4"], status.waits) == ("dead", [])
 
 
 def test_a_node_that_will_be_taken_in_without_an_operator_is_joining_already():
-    status = status_of(surveyed(FOUR, n5={}, n6={"seat": SEAT._replace(state=PlacementRole.WAITS)}))
+    status = move_status_of(
+        surveyed(FOUR, n5={}, n6={"seat": SEAT._replace(state=PlacementRole.WAITS)})
+    )
     assert (status.waiting, states(status)) == (["n5", "n6"], {"n5": "joining"})
 
 
@@ -87,11 +89,13 @@ def test_fewer_are_reached_than_needed_exactly_if_nothing_can_be_decided():
         (surveyed(FOUR, removed=["n3", "n4"]), (2, 2)),
         (surveyed(FOUR, silent=["n4"], n1=wiped), (4, 3)),
     ]:
-        assert astuple(status_of(survey).majority) == needed_and_reached
+        assert astuple(move_status_of(survey).majority) == needed_and_reached
 
 
 def test_partitions_that_lack_a_zone_are_listed_until_they_have_moved():
     zoned = replace(FOUR, members=seats(4, "abc"))
     both = [p for p, nodes in enumerate(FOUR.replicas) if {"n1", "n4"} <= {*nodes}]
-    assert status_of(surveyed(zoned)).zones_shared == both != []
-    assert status_of(surveyed(finished(begin_rebalance(zoned, zoned.members)))).zones_shared == []
+    assert move_status_of(surveyed(zoned)).zones_shared == both != []
+    assert (
+        move_status_of(surveyed(finished(begin_rebalance(zoned, zoned.members)))).zones_shared == []
+    )

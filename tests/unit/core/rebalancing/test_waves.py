@@ -8,10 +8,10 @@ from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.cluster.replica_counts import NVals
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.rebalancing import transitions
-from dynamo.core.rebalancing.changes import Changes, planned_placement
+from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.move_progress import ChunkProgress
 from dynamo.core.rebalancing.next_placement import due_placement
-from dynamo.core.rebalancing.report import status_of
+from dynamo.core.rebalancing.report import move_status_of
 from dynamo.core.rebalancing.waves import WAVE_COPIES_MIN, split_into_waves
 from tests.unit.core.rebalancing.clusters import COPY_BYTES, N_IS_3, TYPE, born, seats, surveyed
 
@@ -65,7 +65,7 @@ def test_requests_of_a_queued_partition_go_on_as_before():
 
 
 def test_the_status_counts_queued_copies_too():
-    status = status_of(surveyed(growing()))
+    status = move_status_of(surveyed(growing()))
     assert (status.copies_moving, status.copies_done, status.is_settled) == (48, 0, False)
 
 
@@ -97,7 +97,7 @@ def _without(placement, node="n1"):
 def test_partitions_that_lose_a_replica_are_not_queued():
     placement = growing(5)
     survey = surveyed(placement, silent=["n1"])
-    after = split_into_waves(planned_placement(Changes(dead=["n1"]), survey), survey, 1)
+    after = split_into_waves(planned_placement(MembershipChanges(dead=["n1"]), survey), survey, 1)
     assert after.queued
     assert all("n1" not in after.replicas[partition] for partition in after.queued)
 

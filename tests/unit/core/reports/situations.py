@@ -5,9 +5,9 @@ from collections import Counter
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.node_health import (
     ClusterHealthInput,
-    Counts,
+    EventCounts,
     LocalHealthReport,
-    Moving,
+    MoveSummary,
     NodeHealth,
     Quorums,
 )
@@ -37,7 +37,7 @@ def situation(
         "held_bytes": 10**9,
         "room_bytes": 10**10,
         "unreached": down,
-        "recent": Counts(node_gets=1000),
+        "recent": EventCounts(node_gets=1000),
     }
     nodes = [
         NodeHealth(
@@ -58,5 +58,5 @@ def situation(
         n_val=ns[0],
         replica_sets=sets,
         quorums=quorums or {needing(n, n // 2 + 1): [f"type {n}"] for n in ns},
-        moving=moving or Moving(),
+        moving=moving or MoveSummary(),
     )

@@ -2,7 +2,7 @@ from dynamo.core.reports.traffic import (
     COUNTED_KEYS_MAX,
     REQUESTS_MAX,
     FrequentKeys,
-    NodeRequest,
+    NodeNotableRequest,
     NodeTraffic,
     traffic_of,
 )
@@ -18,8 +18,8 @@ def test_a_hot_key_is_found_among_any_number_of_others_in_bounded_memory():
 
 def test_rates_add_up_and_slow_requests_do_not_displace_a_failure():
     name = ("t", "b", "k")
-    slow = [NodeRequest(age, name, "get", 60, None, "{}") for age in range(30)]
-    failed = NodeRequest(900, name, "put", 1, "timeout", "no receipt")
+    slow = [NodeNotableRequest(age, name, "get", 60, None, "{}") for age in range(30)]
+    failed = NodeNotableRequest(900, name, "put", 1, "timeout", "no receipt")
     traffic = traffic_of(
         {
             "n1": NodeTraffic(requests_s=9, hot=[(name, 2, 1)], notable=slow),

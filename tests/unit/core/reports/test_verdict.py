@@ -4,7 +4,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from dynamo.core.reports.local_copies import KeptHints
-from dynamo.core.reports.node_health import Counts, Latencies, Moving
+from dynamo.core.reports.node_health import EventCounts, Latencies, MoveSummary
 from dynamo.core.reports.tombstones import ExpiredKeys
 from dynamo.core.reports.verdict import judge_health
 from tests.unit.core.reports.situations import needing, replicas_of, situation
@@ -20,7 +20,7 @@ def with_n4(**changes):
 
 
 def joins(**moving):
-    return situation(5, joining=["n5"], moving=Moving(partitions=40, **moving))
+    return situation(5, joining=["n5"], moving=MoveSummary(partitions=40, **moving))
 
 
 CASES = {
@@ -40,12 +40,12 @@ CASES = {
     "disk full": (situation(n2={"room_bytes": 0}), "bad", ["n2", "space"]),
     "disk filling": (situation(n2={"room_bytes": 10**8}), "warn", ["n2", "90 %"]),
     "disk stalled": (situation(n2={"stalled_s": 4}), "bad", ["n2"]),
-    "commits": (situation(n2={"recent": Counts(commits_failed=7)}), "bad", ["n2", "7 writes"]),
-    "damage": (situation(n2={"recent": Counts(corrupted_records=1)}), "warn", ["n2"]),
-    "hint room": (situation(n2={"recent": Counts(hints_refused=1)}), "warn", ["n2", "hints"]),
-    "one unmet": (situation(n2={"recent": Counts(reads_unmet=1)}), "ok", ["3 live"]),
-    "unmet": (situation(n2={"recent": Counts(reads_unmet=30)}), "warn", ["30", "quorum"]),
-    "overload": (situation(n2={"recent": Counts(http_shed=900)}), "bad", ["900", "overload"]),
+    "commits": (situation(n2={"recent": EventCounts(commits_failed=7)}), "bad", ["n2", "7 writes"]),
+    "damage": (situation(n2={"recent": EventCounts(corrupted_records=1)}), "warn", ["n2"]),
+    "hint room": (situation(n2={"recent": EventCounts(hints_refused=1)}), "warn", ["n2", "hints"]),
+    "one unmet": (situation(n2={"recent": EventCounts(reads_unmet=1)}), "ok", ["3 live"]),
+    "unmet": (situation(n2={"recent": EventCounts(reads_unmet=30)}), "warn", ["30", "quorum"]),
+    "overload": (situation(n2={"recent": EventCounts(http_shed=900)}), "bad", ["900", "overload"]),
     "slow for clients": (situation(n2=SLOW | {"requests_s": 5}), "warn", ["n2 is slow"]),
     "one slow request": (situation(n2=SLOW | {"requests_s": 0.02}), "ok", ["3 live"]),
     "slow for peers": (with_n4(answer_ms=400), "warn", ["n4 is slow"]),
@@ -54,7 +54,11 @@ CASES = {
     "expired keys": (situation(n2={"expired": STUCK}), "warn", ["n2", "12,000", "n3 is away"]),
     "expired keys go": (situation(n2={"expired": replace(STUCK, obstacle="")}), "ok", ["3 live"]),
     "wrong clock": (situation(n2={"clock_error_s": 61}), "warn", ["n2", "61"]),
-    "leaver waits": (situation(moving=Moving(waits={"n2": "is full"})), "warn", ["waits for n2"]),
+    "leaver waits": (
+        situation(moving=MoveSummary(waits={"n2": "is full"})),
+        "warn",
+        ["waits for n2"],
+    ),
     "rivals": (situation(n2={"rivals": ["n7", "n8"]}), "bad", ["n7 and n8"]),
     "stranger": (situation(n2={"strangers": ["n3"]}), "warn", ["another cluster", "n3"]),
     "restarted": (situation(n2={"awaited": ["n4"]}), "ok", ["3 live"]),
@@ -98,7 +102,7 @@ def test_a_node_that_is_down_cannot_wait_if_the_disk_of_another_fills_up():
 
 
 def test_a_lesser_trouble_does_not_say_that_a_single_copy_is_safe():
-    now = situation(2, ns=(1,), joining=["n2"], moving=Moving(partitions=9))
+    now = situation(2, ns=(1,), joining=["n2"], moving=MoveSummary(partitions=9))
     assert "safe" not in judge_health(now).meaning
 
 
@@ -120,7 +124,7 @@ def test_data_is_never_called_safe_if_a_loss_left_a_partition_one_replica(count,
 
 @pytest.mark.parametrize("name", ["writes_unmet", "http_shed", "commits_failed", "hints_refused"])
 def test_failures_count_only_while_they_go_on(name):
-    recent, well = Counts(node_puts=1000, **{name: 900}), Counts(node_puts=9)
+    recent, well = EventCounts(node_puts=1000, **{name: 900}), EventCounts(node_puts=9)
     failing = judge_health(
         situation(n2={"recent": recent, "current": replace(well, **{name: 900})})
     )

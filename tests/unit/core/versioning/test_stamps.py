@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
-from dynamo.core.datatypes.versions import Version, to_value, to_version
+from dynamo.core.datatypes.versions import DatatypeVersion, decode_version, encode_version
 from dynamo.core.encoding.codec import (
     STAMPED,
     are_all_stamped,
@@ -29,7 +29,7 @@ def of_set(instant_us, base=b"", cluster=OWN):
 
 
 def of_update(base, term=FIRST, floor_us=0, serial=5):
-    return stamps.stamp_after(base, stamps.term_ballot(OWN, floor_us, term), serial)
+    return stamps.stamp_after(base, stamps.ballot_of_ordered_update(OWN, floor_us, term), serial)
 
 
 def test_an_update_comes_between_its_base_and_the_next_set():
@@ -50,9 +50,11 @@ def test_the_highest_stamp_of_each_cluster_counts_and_so_does_none():
 @given(st.integers(0, 40), st.integers(1, 300))
 def test_a_stamp_is_found_whatever_the_length_of_the_state(actors, counter):
     seen = {bytes([number]) * 8: counter + number for number in range(actors)}
-    value = to_value(Version(seen, stamp=of_set(7)), 0)
-    assert stamp_of(encode_value(value)) == to_version(value).stamp == of_set(7)
-    assert without_stamp(encode_value(value)) == encode_value(to_value(Version(seen), 0))
+    value = encode_version(DatatypeVersion(seen, stamp=of_set(7)), 0)
+    assert stamp_of(encode_value(value)) == decode_version(value).stamp == of_set(7)
+    assert without_stamp(encode_value(value)) == encode_value(
+        encode_version(DatatypeVersion(seen), 0)
+    )
 
 
 def test_the_body_of_a_plain_object_is_never_taken_for_a_stamp():
@@ -68,7 +70,10 @@ def test_any_bytes_can_be_searched_for_stamps(data):
 @given(st.none() | st.integers(0, 2**53), st.sampled_from([5, 1_800_000_000_000]), st.booleans())
 def test_a_stamp_does_not_change_when_a_lone_value_dies(until_ms, now_ms, is_deleted):
     lives = [] if is_deleted else [Content(Kind.STRING, ContentNode(), now_ms, until_ms)]
-    values = [to_value(Version({}, lives, 3, stamp=stamp), now_ms) for stamp in (of_set(7), b"")]
+    values = [
+        encode_version(DatatypeVersion({}, lives, 3, stamp=stamp), now_ms)
+        for stamp in (of_set(7), b"")
+    ]
     stamped, plain = (
         encode_siblings(EMPTY.write(b"a" * 8, encode_value(v), {}, 0)) for v in values
     )
@@ -83,4 +88,4 @@ def test_a_merging_value_hides_what_the_values_that_it_replaces_have_hidden():
     later, losers = of_update(of_set(5)), [of_update(of_set(4)), of_set(4, cluster=OTHER)]
     assert stamps.winning_stamps([merging, *losers, later]) == {merging, later}
     assert stamps.winning_stamps([merging, *losers]) == {merging}
-    assert stamps.is_plausible(merging)
+    assert stamps.is_plausible_stamp(merging)

@@ -3,7 +3,7 @@ import json
 
 from dynamo.api import api
 from dynamo.api.admission import AdmissionControl
-from dynamo.node.reports.last_minute import LastMinute
+from dynamo.node.reports.last_minute import LastMinuteCounts
 from tests.unit.http.nodes import add_members, running, until
 from tests.unit.http.talk import talking
 
@@ -63,7 +63,7 @@ async def test_stats_tell_the_last_minute_of_what_is_counted_from_the_start(node
 
 async def test_a_server_that_runs_looks_at_what_is_counted(node, monkeypatch):
     looked = asyncio.Event()
-    monkeypatch.setattr(LastMinute, "take_sample", lambda self, now_s: looked.set())
+    monkeypatch.setattr(LastMinuteCounts, "take_sample", lambda self, now_s: looked.set())
     monkeypatch.setattr(api, "BEAT_S", 0.001)
     async with talking(node), asyncio.timeout(10):
         await looked.wait()
@@ -85,7 +85,7 @@ async def test_an_idle_server_measures_its_lag_again_at_the_next_request(node, m
 async def test_a_node_that_refills_answers_pings_and_is_not_ready(node, talk):
     assert (await talk.get("/ready")).status == 200
     add_members(node, n2=(0,))
-    node.stores.refill.disk_was_lost()
+    node.stores.refill.begin_after_disk_loss()
     unready = await talk.get("/ready")
     assert (unready.status, "refilled" in unready.text) == (503, True)
     assert (await talk.get("/ping")).status == 200
@@ -114,7 +114,7 @@ async def test_the_check_of_quorums_needs_a_node_that_serves_but_no_refill_if_it
     assert (await talk.get("/ready?quorum=http")).status == 200
     assert "redis_port" in (await talk.get("/ready?quorum=redis")).text
     add_members(node, n2=(0,))
-    node.stores.refill.disk_was_lost()
+    node.stores.refill.begin_after_disk_loss()
     assert "refilled" in (await talk.get("/ready")).text
     assert (await talk.get("/ready?quorum=http")).status == 200
     node.is_withdrawn = True

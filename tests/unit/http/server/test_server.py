@@ -10,7 +10,7 @@ from dynamo.errors import StartupError
 from dynamo.http.flow import bodies
 from dynamo.http.server import clients, connection, sender
 from dynamo.http.server.server import HttpServer
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from tests.unit.http.nodes import HeldReads, running, until
 from tests.unit.http.talk import PLAIN, connected, serving, talking
 
@@ -71,7 +71,7 @@ async def test_a_write_that_too_few_replicas_can_take_is_refused(talk):
 
 
 async def test_a_write_that_finds_the_disk_full_is_refused():
-    engine = MemoryEngine(Disk())
+    engine = MemoryEngine(SimulatedDisk())
     async with running(engine=engine) as node, talking(node) as talk:
         engine.fail_next_commit(CommitFault.FULL)
         told = await talk.put(K)

@@ -15,7 +15,7 @@ from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, DynamoError, ProtocolError
 from dynamo.node.anti_entropy import anti_entropy, comparison
 from dynamo.node.anti_entropy.anti_entropy import AntiEntropy
-from dynamo.node.anti_entropy.comparison import TreeAnswers
+from dynamo.node.anti_entropy.comparison import HashTreeRequestHandler
 from dynamo.node.anti_entropy.divergence import DivergenceChecker
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
@@ -41,7 +41,7 @@ from dynamo.rpc.server import Respond
 from dynamo.storage.derived_tables import ObjectChange
 from dynamo.storage.engine import Operation, PutRow
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import seal, storage_key_of
 from dynamo.storage.tables import Table
@@ -99,7 +99,7 @@ class Traffic:
 class Node:
     """One replica, with everything that an exchange needs."""
 
-    def __init__(self, me: NodeId, disk: Disk, traffic: Traffic) -> None:
+    def __init__(self, me: NodeId, disk: SimulatedDisk, traffic: Traffic) -> None:
         clock_s = asyncio.get_running_loop().time
         engine = MemoryEngine(disk)
         view = ClusterView(me, PARTITIONS, PropertyRegistry({}, {}))
@@ -108,7 +108,9 @@ class Node:
         self.counters = Counters()
         self.trees = MerkleTrees(engine, PARTITIONS, RING.partition_of, lambda bucket: 3)
         self.objects = ObjectStore(engine, RING.partition_of, random.Random(me), [self.trees])
-        self.answers = TreeAnswers(view, self.trees, self.counters, CatchUpTracker(lambda: 0.0))
+        self.answers = HashTreeRequestHandler(
+            view, self.trees, self.counters, CatchUpTracker(lambda: 0.0)
+        )
         hints = HintStore(engine, RING.partition_of, bytes_max=2**20, queued_bytes_max=2**20)
         self.peer: Node | InvalidPeer | None = None
         self._traffic = traffic
@@ -166,15 +168,17 @@ class Node:
         assert await told.error() is None
 
 
-def filled(names: Sequence[bytes]) -> Disk:
+def filled(names: Sequence[bytes]) -> SimulatedDisk:
     """A disk with these keys."""
-    trees = MerkleTrees(MemoryEngine(Disk()), PARTITIONS, RING.partition_of, lambda bucket: 3)
+    trees = MerkleTrees(
+        MemoryEngine(SimulatedDisk()), PARTITIONS, RING.partition_of, lambda bucket: 3
+    )
     operations: list[Operation] = []
     for name in names:
         storage_key = storage_key_of(RING.partition_of(name).to_bytes(2, "big"), name)
         operations.append(PutRow(Table.OBJECTS, storage_key, seal(storage_key, name, OLD)))
         trees.add_derived_operations([ObjectChange(storage_key, name, b"", OLD)], operations)
-    disk = Disk()
+    disk = SimulatedDisk()
     for operation in sorted(operations, key=lambda operation: operation.key):
         disk.apply(operation)
     return disk

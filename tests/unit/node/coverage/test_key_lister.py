@@ -17,7 +17,7 @@ from dynamo.node.extensions.coverage.key_lister import LOOK_AHEAD, KeyLister
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.coverage import ListKeys
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from tests.unit.core.cluster.rings import ring_in_order
 from tests.unit.node.contexts import cluster_time, node_context, replica_with
@@ -48,7 +48,7 @@ class Three:
         self._replicas = {
             node: replica_with(
                 objects=objects,
-                hints=HintStore(MemoryEngine(Disk()), lambda key: 0),
+                hints=HintStore(MemoryEngine(SimulatedDisk()), lambda key: 0),
                 partitions=PARTITIONS,
             )
             for node, objects in self._objects.items()
@@ -66,7 +66,9 @@ class Three:
         )
 
     def _store(self):
-        return ObjectStore(MemoryEngine(Disk()), lambda key: key[-1] % PARTITIONS, random.Random(1))
+        return ObjectStore(
+            MemoryEngine(SimulatedDisk()), lambda key: key[-1] % PARTITIONS, random.Random(1)
+        )
 
     async def hold(self, name, one, other=EMPTY, bucket=b"b"):
         """Let the first replica hold one state of a key, and the second another."""

@@ -22,7 +22,7 @@ from dynamo.errors import (
     StorageError,
 )
 from dynamo.node.extensions.coverage import replica_scans, scans
-from dynamo.node.extensions.coverage.scans import Coverage, PartitionScan
+from dynamo.node.extensions.coverage.scans import ListingContext, PartitionScan
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.storage.hints.hint_format import hint_storage_key
@@ -103,7 +103,7 @@ def coverage(
     view = ClusterView(N1, 8, PropertyRegistry({}, {}))
     view.ring = RING
     view.reachable = set(reachable)
-    return Coverage(
+    return ListingContext(
         view,
         others.send,
         clock_s,

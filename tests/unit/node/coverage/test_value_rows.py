@@ -4,16 +4,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.encoding.codec import encode_siblings, encode_value
-from dynamo.core.queries.rows import row_start
+from dynamo.core.queries.rows import encode_term_prefix
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.node.extensions.coverage import value_rows
-from dynamo.node.extensions.coverage.value_rows import UNUSED_S_MAX, RowsCache, RowStarts
+from dynamo.node.extensions.coverage.value_rows import UNUSED_S_MAX, EncodedTermSet, IndexRowsCache
 
 FIELD = b"t_bin"
 STARTS = st.lists(st.sampled_from([b"\0", b"\1", b"\2", b"a"]), max_size=3).map(
-    lambda parts: row_start(FIELD, b"".join(parts))
+    lambda parts: encode_term_prefix(FIELD, b"".join(parts))
 )
 
 
@@ -29,19 +29,21 @@ def state(**expiry_ms_by_terms):
 class Node:
     def __init__(self):
         self.now_ms = self.clock_s = 0
-        self.cache = RowsCache(lambda: self.now_ms, lambda: self.clock_s)
+        self.cache = IndexRowsCache(lambda: self.now_ms, lambda: self.clock_s)
 
     def rows(self, encoded, key=b"k"):
         return self.cache.rows(key, encoded, FIELD, Conflicts.SIBLINGS)
 
     def shown(self, encoded):
         starts = self.rows(encoded).shown
-        return starts and "".join(o for o in "abcdefgh" if row_start(FIELD, o.encode()) in starts)
+        return starts and "".join(
+            o for o in "abcdefgh" if encode_term_prefix(FIELD, o.encode()) in starts
+        )
 
 
 @given(st.sets(STARTS), STARTS, st.integers(1, 4))
 def test_joined_starts_are_a_set(starts, sought, head_bytes):
-    joined, head = RowStarts(starts), sought[:head_bytes]
+    joined, head = EncodedTermSet(starts), sought[:head_bytes]
     assert (sought in joined) == (sought in starts)
     assert set(joined.beginning_with(head)) == {one for one in starts if one.startswith(head)}
 

@@ -9,14 +9,14 @@ from dynamo.errors import CommitFailed
 from dynamo.node.membership import fact_store as fact_memory
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.storage.engine import PutRow
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
 
 OLD, NEW = Fact(b"mn1", b"1", b"old"), Fact(b"mn1", b"2", b"new")
 
 
 async def test_newest_facts_are_loaded_after_a_restart() -> None:
-    disk = Disk()
+    disk = SimulatedDisk()
     registry = FactRegistry([OLD, Fact(b"mn2", b"1", b"x")])
     memory = FactStore(MemoryEngine(disk), registry)
     memory.save(b"mn2")
@@ -27,14 +27,14 @@ async def test_newest_facts_are_loaded_after_a_restart() -> None:
 
 
 async def test_fact_that_is_not_learnt_yet_is_loaded_too() -> None:
-    disk = Disk()
+    disk = SimulatedDisk()
     memory = FactStore(MemoryEngine(disk), FactRegistry([OLD]))
     await memory.write(NEW)
     assert FactStore(MemoryEngine(disk), FactRegistry()).load() == [NEW]
 
 
 async def test_fact_that_does_not_decode_is_left_out() -> None:
-    disk = Disk()
+    disk = SimulatedDisk()
     memory = FactStore(MemoryEngine(disk), FactRegistry([NEW]))
     await memory.save_durably(b"mn1")
     disk.apply(PutRow(Table.META, b"fact:broken", b"\xc1"))
@@ -42,7 +42,7 @@ async def test_fact_that_does_not_decode_is_left_out() -> None:
 
 
 async def test_fact_that_could_not_be_stored_is_reported() -> None:
-    engine = MemoryEngine(Disk())
+    engine = MemoryEngine(SimulatedDisk())
     engine.fail_next_commit(CommitFault.FULL)
     with pytest.raises(CommitFailed):
         await FactStore(engine, FactRegistry([NEW])).save_durably(b"mn1")
@@ -52,13 +52,13 @@ async def test_fact_that_could_not_be_stored_is_stored_later(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(fact_memory, "RETRY_S", 0.001)
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     memory = FactStore(engine, FactRegistry([OLD, Fact(b"mn2", b"1", b"x")]))
     engine.fail_next_commit(CommitFault.FULL)
     memory.save(b"mn1")
     async with asyncio.timeout(5):
-        await memory.step()
+        await memory.retry_unsaved_facts()
         await memory.save_durably(b"mn2")
     assert sorted(memory.load()) == [OLD, Fact(b"mn2", b"1", b"x")]
 
@@ -66,6 +66,6 @@ async def test_fact_that_could_not_be_stored_is_stored_later(
 async def test_longest_name_that_gossip_brings_fits_the_disk() -> None:
     name = b"?" * NAME_BYTES_MAX
     assert decode_fact(encode_fact(Fact(name, b"1", b"x"))).name == name
-    memory = FactStore(MemoryEngine(Disk()), FactRegistry([Fact(name, b"1", b"x")]))
+    memory = FactStore(MemoryEngine(SimulatedDisk()), FactRegistry([Fact(name, b"1", b"x")]))
     await memory.save_durably(name)
     assert [fact.name for fact in memory.load()] == [name]

@@ -12,7 +12,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.publisher import FactPublisher
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 
 N1 = NodeId("n1")
 BUCKET = Bucket(DEFAULT_BUCKET_TYPE, b"b")
@@ -33,7 +33,7 @@ class Publishing:
 
     def __init__(self) -> None:
         self.view = ClusterView(N1, 8, PropertyRegistry({}, {}, claimant=N1))
-        self.engine = MemoryEngine(Disk())
+        self.engine = MemoryEngine(SimulatedDisk())
         self.pushes = Pushes()
         self.publisher = FactPublisher(
             self.view, FactStore(self.engine, self.view.facts), cast("Gossip", self.pushes)

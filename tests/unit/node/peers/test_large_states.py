@@ -15,7 +15,7 @@ from dynamo.node.peers import large_states as module
 from dynamo.node.peers.large_states import (
     BYTES_PER_S_MIN,
     READS_MAX,
-    LargeStateAnswers,
+    LargeStateRequestHandler,
     LargeStateTransfer,
 )
 from dynamo.rpc.messages.base import Done
@@ -47,7 +47,7 @@ class Peer(Replicas):
         self.transfer = LargeStateTransfer(
             self.send, part_bytes_max=part_bytes_max, timeout_s_max=10.0
         )
-        self.answers = LargeStateAnswers(
+        self.answers = LargeStateRequestHandler(
             lambda _: self.held, self.store, part_bytes_max=part_bytes_max
         )
         self.replies = []

@@ -18,7 +18,7 @@ from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet, ReplicaPut
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from tests.unit.node.contexts import node_context, stores_with
 from tests.unit.node.replicas import N1, N2, N3, N4, Pace, Replicas, record
 from tests.unit.storage.samples import TOMBSTONE, A, B, Told, key, state
@@ -32,7 +32,7 @@ class Holder:
     def __init__(self, *, delivers: bool = True, interval_s: float = 60.0) -> None:
         self.replicas = Replicas()
         self.view = ClusterView(N1, 8, PropertyRegistry({}, {}))
-        self.store = HintStore(MemoryEngine(Disk()), lambda key: 0)
+        self.store = HintStore(MemoryEngine(SimulatedDisk()), lambda key: 0)
         self.pace = Pace()
         self.tasks = Tasks(tasks_max=100)
         self.counters = Counters()
@@ -101,7 +101,7 @@ async def holding(
 
 
 def start(holder: Holder) -> None:
-    holder.tasks.repeat(holder.handoff.step, "handoff")
+    holder.tasks.repeat(holder.handoff.start_deliveries, "handoff")
 
 
 NAMES = [b"%03d" % number for number in range(200)]

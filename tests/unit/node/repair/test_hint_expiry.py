@@ -13,14 +13,14 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.errors import BadRequest, Corrupted, PeerLost
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.repair.hint_expiry import HINTS_AT_ONCE, PAUSE_FACTOR, HintAge, HintExpiry
+from dynamo.node.repair.hint_expiry import HINTS_AT_ONCE, PAUSE_FACTOR, HintAgeCutoff, HintExpiry
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaGet, ReplicaPut
 from dynamo.storage.hints.hint_format import HintCounts
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
 from dynamo.storage.trees import MerkleTrees
@@ -49,8 +49,8 @@ class Keeper:
         self.view = ClusterView(N1, 8, PropertyRegistry({}, {"n_val": len(primaries)}))
         self.view.ring = ring_in_order(primaries, 8)
         self.view.reachable |= set(primaries) - {N2}
-        self.store = HintStore(MemoryEngine(Disk()), lambda key: 0, bytes_max=bytes_max)
-        self.disks = {node: Disk() for node in primaries}
+        self.store = HintStore(MemoryEngine(SimulatedDisk()), lambda key: 0, bytes_max=bytes_max)
+        self.disks = {node: SimulatedDisk() for node in primaries}
         self.replicas = {node: self._replica(node) for node in primaries}
         self.silent = set()
         self.refused = set()
@@ -123,7 +123,7 @@ class Keeper:
 
     async def look(self):
         """Let the job take a step. Returns how many hints are left."""
-        await self.expiry.step()
+        await self.expiry.start_expiry_scan()
         for _ in range(500):
             await asyncio.sleep(0)
         assert not len(self.tasks)
@@ -328,7 +328,7 @@ async def test_no_hint_expires_because_the_wall_clock_is_corrected():
 
 
 def test_no_hint_is_too_old_before_the_process_is():
-    age = HintAge(100.0)
+    age = HintAgeCutoff(100.0)
     assert [age.cutoff_ms(now_s, 10**12) for now_s in (5.0, 50.0, 104.9)] == [None] * 3
     assert age.cutoff_ms(105.0, 10**12) is not None
 
@@ -336,7 +336,7 @@ def test_no_hint_is_too_old_before_the_process_is():
 @given(jumps=st.lists(st.tuples(st.floats(0.1, 60.0), st.integers(-200_000, 200_000)), max_size=60))
 def test_no_hint_expires_early_whatever_the_wall_clock_shows(jumps):
     """After the wall clock was right for long enough, ages are exact."""
-    age, now_s, ahead_ms = HintAge(100.0), 1_000.0, 0
+    age, now_s, ahead_ms = HintAgeCutoff(100.0), 1_000.0, 0
     hints: list[tuple[float, int]] = []  # when each was taken, and its stamp
     calm = [(1.0, 0)] * 202
     for passed_s, jump_ms in [*jumps, *calm]:

@@ -20,7 +20,7 @@ from dynamo.node.repair import scrubber
 from dynamo.node.repair.scrubber import Scrubber
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import storage_key_of
 from dynamo.storage.tables import Table
@@ -45,7 +45,7 @@ class Kept:
     """The objects, trees and scrubbing of a node. `crash` restarts them on the same disk."""
 
     def __init__(self) -> None:
-        self.disk = Disk()
+        self.disk = SimulatedDisk()
         self.rng = random.Random(1)
         self.n_of: Callable[[Bucket], int] = n_of
         self._open()

@@ -17,7 +17,7 @@ from dynamo.storage import bucket_ns, tree_journal, tree_snapshots
 from dynamo.storage.engine import TREES_PREFIX
 from dynamo.storage.memory_engine import CommitFault, MemoryEngine
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.records import after_prefix
+from dynamo.storage.records import prefix_range_end
 from dynamo.storage.tables import Table
 from dynamo.storage.trees import MerkleTrees
 from tests.planted.tree_bugs import replay_ignores_gaps
@@ -58,7 +58,7 @@ class Stored(Kept):
 
     async def _keep_stored(self):
         while True:
-            await self.checkpointer.step()
+            await self.checkpointer.checkpoint_when_due()
 
     def restored(self, engine):
         n_vals = lambda bucket: self.n_of(bucket), lambda: self.n_vals_hash
@@ -70,7 +70,7 @@ class Stored(Kept):
         return wrong_partitions(engine, self.restored(engine), PARTITIONS)
 
     def rows(self, prefix):
-        return self.disk.scan(Table.META, prefix, after_prefix(prefix), 10**6)
+        return self.disk.scan(Table.META, prefix, prefix_range_end(prefix), 10**6)
 
     async def filled(self, names=KEYS):
         await asyncio.sleep(1)

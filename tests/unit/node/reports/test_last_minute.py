@@ -1,5 +1,5 @@
 from dynamo.core.support.metrics import CounterMetric, Gauge
-from dynamo.node.reports.last_minute import LastMinute
+from dynamo.node.reports.last_minute import LastMinuteCounts
 
 
 class Counted:
@@ -13,7 +13,7 @@ class Counted:
             CounterMetric("other", "not wanted", lambda: 1),
             Gauge("reads_now", "no count", lambda: 3),
         ]
-        self.minute = LastMinute(metrics, frozenset({"reads", "reads_now", "unknown"}))
+        self.minute = LastMinuteCounts(metrics, frozenset({"reads", "reads_now", "unknown"}))
 
     def pass_by(self, seconds):
         for _ in range(seconds * 20):

@@ -1,4 +1,4 @@
-from dynamo.core.reports.node_health import Counts
+from dynamo.core.reports.node_health import EventCounts
 from dynamo.core.support.metrics import Gauge
 from dynamo.node.reports.machine import process_metrics
 from dynamo.node.reports.recorder import MetricsRecorder
@@ -23,5 +23,5 @@ async def test_every_metric_that_the_reports_read_by_name_exists():
         node.reports.recorder.read = lambda name: names.add(name) or 0
         await talk.get("/admin/health")
         stats = (await talk.get("/stats")).text
-    assert names > set(Counts.__struct_fields__)
+    assert names > set(EventCounts.__struct_fields__)
     assert [n for n in names if f'"{n}"' not in stats and f'"{n}_total"' not in stats] == []

@@ -9,8 +9,8 @@ from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, CodecError, NotReady, PeerLost
-from dynamo.node.peers.put_batches import PutBatches
-from dynamo.node.replica.batches import BatchAnswers
+from dynamo.node.peers.put_batches import ReplicaPutBatcher
+from dynamo.node.replica.batches import BatchRequestHandler
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import (
@@ -21,7 +21,7 @@ from dynamo.rpc.messages.replicas import (
     ReplicaPut,
     ReplicaPuts,
 )
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from tests.unit.node.asking import ask
 from tests.unit.node.contexts import replica_with
@@ -32,10 +32,10 @@ STATE = encode_siblings(EMPTY.write(b"a" * 8, bytes(100), {}, 0))
 
 
 def answering(*, takes_writes=True):
-    objects = ObjectStore(MemoryEngine(Disk()), lambda _: 0, random.Random(1))
+    objects = ObjectStore(MemoryEngine(SimulatedDisk()), lambda _: 0, random.Random(1))
     replica = replica_with(objects=objects, hints=None, partitions=1)
     replica.set_accepts_writes(takes_writes)
-    return BatchAnswers(replica, objects, Counters(), state_bytes_max=200)
+    return BatchRequestHandler(replica, objects, Counters(), state_bytes_max=200)
 
 
 async def stored(answers, request):
@@ -46,7 +46,7 @@ async def stored(answers, request):
 
 async def sent(*puts, timeout_s=60.0):
     replicas, replies = Replicas(), []
-    batches = PutBatches(N1, replicas.send, state_bytes_max=300)
+    batches = ReplicaPutBatcher(N1, replicas.send, state_bytes_max=300)
     for key, state, epoch in puts:
         batches.send(
             N2, ReplicaPut(key, state, "", epoch), timeout_s, lambda _, r: replies.append(r)

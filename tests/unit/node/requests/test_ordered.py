@@ -4,7 +4,7 @@ import pytest
 
 from dynamo.api.databases import DATABASES
 from dynamo.core.datatypes.operations import Delete, Update
-from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -14,7 +14,7 @@ from tests.unit.http.nodes import running
 
 
 async def test_a_merging_write_that_arrives_after_the_read_is_never_taken_for_replicated():
-    arrived = EMPTY.write(b"a" * 8, encode_value(to_value(Version({}), 0)), {}, 0)
+    arrived = EMPTY.write(b"a" * 8, encode_value(encode_version(DatatypeVersion({}), 0)), {}, 0)
     quorums = ReadQuorum(n=1, r=1, sloppy=False), WriteQuorum(n=1, w=1, sloppy=False)
     async with running() as node:
         coordinator, key = node.coordinator, Key(*DATABASES[0], b"k")

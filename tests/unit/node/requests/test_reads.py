@@ -11,7 +11,7 @@ from dynamo.core.quorums.quorum import ReadQuorum
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, PeerLost
-from dynamo.node.requests.reads.read import CopyRemoved, Read
+from dynamo.node.requests.reads.read import CopyRemoved, SlowPathRead
 from dynamo.node.stats import Counters
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaGet, ReplicaPut
@@ -33,7 +33,7 @@ def _read(
     counters: Counters | None = None,
     repair_for_s: float | None = 10.0,
     **quorum: int | bool,
-) -> Read:
+) -> SlowPathRead:
     needed = ReadQuorum(n=3, **{"r": 2, **quorum})  # type: ignore[arg-type]
     ctx = replicas.context(
         me,

@@ -17,7 +17,7 @@ from dynamo.rpc.messages.base import Done, Reply
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.rpc.messages.replicas import ReplicaGet, ReplicaPut
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import storage_key_of
 from dynamo.storage.tables import Table
@@ -28,7 +28,7 @@ LISTED = ListKeys(0, b"", b"", 10, False, "", Conflicts.SIBLINGS)
 
 
 def replica() -> Replica:
-    engine = MemoryEngine(Disk())
+    engine = MemoryEngine(SimulatedDisk())
     objects = ObjectStore(engine, lambda key: 0, random.Random(1))
     return replica_with(objects=objects, hints=HintStore(engine, lambda key: 0), partitions=8)
 
@@ -81,7 +81,7 @@ async def test_a_page_has_live_and_deleted_keys(stands_in_for: str, *, buckets_o
 
 
 async def with_damaged_records(names: list[bytes], damaged: list[bytes]) -> Replica:
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     objects = ObjectStore(engine, lambda key: 0, random.Random(1))
     holder = replica_with(objects=objects, hints=HintStore(engine, lambda key: 0), partitions=8)
@@ -137,7 +137,7 @@ async def test_hints_are_listed_in_pages_of_their_partition() -> None:
     def partition_of(encoded: bytes) -> int:
         return encoded[-1] % 2
 
-    engine = MemoryEngine(Disk())
+    engine = MemoryEngine(SimulatedDisk())
     objects = ObjectStore(engine, partition_of, random.Random(1))
     holder = replica_with(objects=objects, hints=HintStore(engine, partition_of), partitions=8)
     names = sorted(key(b"%02d" % number) for number in range(40))
@@ -170,7 +170,7 @@ async def test_a_disk_that_cannot_be_read_is_counted_and_logged(
     def fail(*_asked: object) -> None:
         raise StorageError("page 7 cannot be read")
 
-    engine, counters = MemoryEngine(Disk()), Counters()
+    engine, counters = MemoryEngine(SimulatedDisk()), Counters()
     objects = ObjectStore(engine, lambda key: 0, random.Random(1))
     holder = replica_with(
         objects=objects, hints=HintStore(engine, lambda key: 0), counters=counters, partitions=8

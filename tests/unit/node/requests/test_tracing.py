@@ -12,9 +12,9 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Outcome, QuorumTrace, ReplicaAnswer, version_tag
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import Overloaded, PeerLost, PeerUnreachable, QuorumError, StorageError
-from dynamo.node.requests.reads.read import Read
+from dynamo.node.requests.reads.read import SlowPathRead
 from dynamo.node.requests.tracing import Trace
-from dynamo.node.requests.writes.write import Write
+from dynamo.node.requests.writes.write import SlowPathWrite
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import MISSING, CopyReply
 from tests.unit.node.replicas import N1, N2, N3, N4, Replicas, quorum_error, route
@@ -33,7 +33,7 @@ class Traced:
         self.trace = Trace(lambda: self.now_s)
         self.replicas = Replicas()
 
-    def read(self, slots: tuple[Slot, ...] = PRIMARIES, r: int = 2) -> Read:
+    def read(self, slots: tuple[Slot, ...] = PRIMARIES, r: int = 2) -> SlowPathRead:
         read = self.replicas.read(
             self.replicas.context(N1),
             b"key",
@@ -49,7 +49,7 @@ class Traced:
         slots: tuple[Slot, ...] = PRIMARIES,
         stand_ins: tuple[NodeId, ...] = (),
         w: int = 2,
-    ) -> Write:
+    ) -> SlowPathWrite:
         write = self.replicas.write(
             N1,
             b"key",

@@ -8,7 +8,7 @@ import pytest
 from dynamo.api.databases import DATABASES
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Update
-from dynamo.core.datatypes.versions import Version, to_value
+from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -45,7 +45,7 @@ async def test_a_set_must_be_above_the_floor():
 
 
 async def test_a_merging_write_that_arrives_after_the_write_back_needs_another():
-    value = encode_value(to_value(Version({}), 0))
+    value = encode_value(encode_version(DatatypeVersion({}), 0))
     replicated = EMPTY.write(b"a" * 8, value, {}, 0)
     async with running() as node:
         await paxos_steps.await_ballot(node.terms, request := increment(node))
@@ -58,8 +58,8 @@ async def test_a_merging_write_that_arrives_after_the_write_back_needs_another()
 async def test_no_expiry_is_final_if_the_read_of_all_primaries_fails():
     async with running() as node:
         (request := increment(node)).attempt.settled_ms = 1000
-        await request.steps._updater.settle_expiry(request, request.deadline_s)
+        await request.steps._updater.confirm_expiry(request, request.deadline_s)
         assert request.attempt.settled_ms == 1000
         with patch.object(updater, "make_extra_read", side_effect=DeadlineExceeded):
-            await request.steps._updater.settle_expiry(request, request.deadline_s)
+            await request.steps._updater.confirm_expiry(request, request.deadline_s)
         assert request.attempt.settled_ms == 0

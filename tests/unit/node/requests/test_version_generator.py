@@ -20,7 +20,7 @@ from dynamo.node.requests.writes.version_generator import (
     VersionGenerator,
 )
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from tests.unit.node.contexts import node_context
 
@@ -32,7 +32,7 @@ class _Node:
 
     def __init__(self, *, siblings_max=100, siblings_bytes_max=60 * 2**20) -> None:
         self.now_s = 0.0
-        self.engine = MemoryEngine(Disk())
+        self.engine = MemoryEngine(SimulatedDisk())
         self.others = EMPTY
         self.detached: list[bytes] = []
         rng = random.Random(1)

@@ -19,7 +19,7 @@ from dynamo.errors import (
     PeerUnreachable,
     QuorumError,
 )
-from dynamo.node.requests.writes.write import CheckFreeSpace, Write
+from dynamo.node.requests.writes.write import CheckFreeSpace, SlowPathWrite
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.unit.node.replicas import N1, N2, N3, N4, N5, Replicas, quorum_error, route
@@ -40,7 +40,7 @@ def _write(
     check_free_space: CheckFreeSpace = lambda target, key, state: None,
     replaces_for_s: float = 10.0,
     **quorum: int,
-) -> Write:
+) -> SlowPathWrite:
     needed = WriteQuorum(n=3, **{"w": 2, **quorum})  # type: ignore[arg-type]
     return replicas.write(
         me,

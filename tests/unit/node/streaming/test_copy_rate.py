@@ -3,12 +3,12 @@
 from dynamo.node.calls import await_commit
 from dynamo.node.streaming.copy_rate import BYTES_MIN, MoveMeter
 from dynamo.storage.engine import PutRow
-from dynamo.storage.memory_engine import Disk, MemoryEngine
+from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
 
 
 async def test_the_pace_of_a_large_move_outlasts_a_small_move_and_a_restart():
-    now_s, engine = 0.0, MemoryEngine(Disk())
+    now_s, engine = 0.0, MemoryEngine(SimulatedDisk())
     pace = MoveMeter(engine, lambda: now_s)
     assert pace.bytes_per_s == 0
     for name, size_bytes in (b"large", BYTES_MIN), (b"small", 1000):

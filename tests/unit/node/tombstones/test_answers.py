@@ -13,9 +13,9 @@ from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, TombstoneSt
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.tombstones import (
     HeldPartitions,
+    ReadHeldPartitions,
     TombstoneCheck,
     TombstoneCollect,
-    TombstonePartitions,
     TombstonesKept,
     TombstoneStates,
 )
@@ -44,7 +44,7 @@ async def standing(member: Member, key: bytes, digest: bytes = DIGEST) -> Tombst
 
 async def held(member: Member, since_s: float) -> list[int]:
     """The partitions of which it cannot say that it has held nothing since."""
-    question = TombstonePartitions(list(range(PARTITIONS)), member.starts, int(since_s * 1000))
+    question = ReadHeldPartitions(list(range(PARTITIONS)), member.starts, int(since_s * 1000))
     reply = await member.asked(question)
     assert isinstance(reply, HeldPartitions)
     return sorted(reply.partitions)
@@ -109,8 +109,8 @@ async def test_invalid_questions_are_refused() -> None:
         TombstoneCheck([key], [], 1, 0),
         TombstoneCollect(many, [b""] * len(many)),
         TombstoneCollect([key], []),
-        TombstonePartitions([0] * (PARTITIONS_MAX + 1), 1, 0),
-        TombstonePartitions([PARTITIONS], 1, 0),
+        ReadHeldPartitions([0] * (PARTITIONS_MAX + 1), 1, 0),
+        ReadHeldPartitions([PARTITIONS], 1, 0),
     ]
     for request in refused:
         with pytest.raises(BadRequest):
@@ -186,7 +186,7 @@ async def test_a_node_with_detached_writes_or_a_new_process_lists_all_partitions
     assert await held(member, cluster.now_s) == list(range(PARTITIONS))
     member.detached.clear()
     assert await held(member, cluster.now_s) == []
-    question = TombstonePartitions(list(range(PARTITIONS)), member.starts, 1_000_000)
+    question = ReadHeldPartitions(list(range(PARTITIONS)), member.starts, 1_000_000)
     member.start()
     assert await member.asked(question) == HeldPartitions(question.partitions)
 
@@ -194,7 +194,7 @@ async def test_a_node_with_detached_writes_or_a_new_process_lists_all_partitions
 async def test_the_question_about_partitions_fails_if_the_disk_does() -> None:
     member = Cluster().owner
     member.engine.fail_next_commit(CommitFault.FLUSH)
-    assert isinstance(await member.asked(TombstonePartitions([0], 1, 0)), DynamoError)
+    assert isinstance(await member.asked(ReadHeldPartitions([0], 1, 0)), DynamoError)
 
 
 # -- collecting ----------------------------------------------------------------------------------

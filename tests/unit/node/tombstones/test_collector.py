@@ -15,9 +15,9 @@ from dynamo.node.tombstones.collector import NOT_CHECKED
 from dynamo.node.tombstones.questions import SETTLING
 from dynamo.rpc.messages.base import Done, Reply
 from dynamo.rpc.messages.tombstones import (
+    ReadHeldPartitions,
     TombstoneCheck,
     TombstoneCollect,
-    TombstonePartitions,
     TombstoneStates,
 )
 from dynamo.storage.engine import PutRow
@@ -258,7 +258,7 @@ async def test_an_invalid_answer_blocks(answer: Reply) -> None:
 async def test_a_node_that_does_not_tell_its_partitions_is_asked_key_by_key() -> None:
     cluster = await deleted_everywhere()
     other = cluster.others[0]
-    cluster.before[other, TombstonePartitions, 1] = lambda: PeerLost("gone")
+    cluster.before[other, ReadHeldPartitions, 1] = lambda: PeerLost("gone")
     cluster.before[other, TombstoneCheck, 1] = lambda: PeerLost("gone")
     assert is_blocked_by(other, await cluster.owner.look())
 

@@ -77,7 +77,7 @@ async def test_collecting_a_key_delays_no_key_in_the_same_slot(monkeypatch):
     await cluster.owner.store(other := key_named(b"other"), EXPIRING)
     await cluster.settle()
     await await_commit(
-        lambda done: cluster.owner.objects.collect_batch([other], lambda *_: True, done)
+        lambda done: cluster.owner.objects.collect_dead_objects([other], lambda *_: True, done)
     )
     assert await holders_after_a_look(cluster, 100) == 0
 
@@ -85,7 +85,7 @@ async def test_collecting_a_key_delays_no_key_in_the_same_slot(monkeypatch):
 async def test_a_key_that_is_collected_before_it_is_durable_leaves_no_entry():
     node, key = Cluster().owner, key_named(b"k")
     node.objects.merge(key, EXPIRING, lambda _: None)
-    await await_commit(lambda done: node.objects.collect_batch([key], lambda *_: True, done))
+    await await_commit(lambda done: node.objects.collect_dead_objects([key], lambda *_: True, done))
     assert (node.objects.get(key), node.expired.tombstone_count) == (None, 0)
 
 

@@ -33,7 +33,7 @@ async def test_a_round_is_settled_after_two_waits() -> None:
         await cluster.round()
     assert settled_s(cluster) == first_s
     assert cluster.now_s - first_s == 2 * (2 * ROUND_S + SETTLE_S)
-    assert cluster.now_s - first_s <= cluster.owner.rounds.settling_s_max
+    assert cluster.now_s - first_s <= cluster.owner.rounds.grace_period_s_max
     await cluster.round()
     assert settled_s(cluster) == first_s + ROUND_S
 

@@ -11,22 +11,22 @@ from dynamo.errors import StartupError, StorageError
 from dynamo.storage.disk.lineage import (
     LINEAGE_FILE,
     LineageFile,
-    LineageMemory,
+    MemoryLineageStore,
     detached_lineage,
-    store_new_start,
+    record_process_start,
 )
 
 DRAWN = bytes(range(START_BYTES))
 
 
-class FullDisk(LineageMemory):
+class FullDisk(MemoryLineageStore):
     def write(self, lineage):
         raise StorageError("no space left")
 
 
 def test_every_start_is_noted(tmp_path):
-    first = store_new_start(LineageFile(tmp_path), DRAWN)
-    second = store_new_start(LineageFile(tmp_path), DRAWN[::-1])
+    first = record_process_start(LineageFile(tmp_path), DRAWN)
+    second = record_process_start(LineageFile(tmp_path), DRAWN[::-1])
     assert LineageFile(tmp_path).read() == second
     assert second.directory == first.directory
     assert not second.lacks_start(first.last_start)
@@ -35,7 +35,7 @@ def test_every_start_is_noted(tmp_path):
 
 def test_a_detached_lineage_survives_its_file(tmp_path):
     store = LineageFile(tmp_path)
-    for original in (None, store_new_start(LineageMemory(), DRAWN)):
+    for original in (None, record_process_start(MemoryLineageStore(), DRAWN)):
         lineage = detached_lineage(original, bytes(ID_BYTES))
         store.write(lineage)
         assert store.read() == lineage
@@ -44,7 +44,7 @@ def test_a_detached_lineage_survives_its_file(tmp_path):
 async def test_lineage_points_survive_the_file_and_a_later_write_wins_over_a_save(tmp_path):
     store = LineageFile(tmp_path)
     ticked = replace(
-        store_new_start(store, DRAWN).after_tick(), seen={"n2": LineagePoint(DRAWN, 7)}
+        record_process_start(store, DRAWN).after_tick(), seen={"n2": LineagePoint(DRAWN, 7)}
     )
     await store.save(ticked)
     assert store.read() == ticked
@@ -52,22 +52,22 @@ async def test_lineage_points_survive_the_file_and_a_later_write_wins_over_a_sav
     await asyncio.sleep(0)
     store.write(refused := replace(ticked, shut_out="it is old"))
     await saving
-    assert store.read() == refused == store_new_start(store, DRAWN[::-1])
+    assert store.read() == refused == record_process_start(store, DRAWN[::-1])
 
 
 def test_the_file_of_an_earlier_release_is_read(tmp_path):
     fields = {"directory": "01" * 8, "originals": [], "starts": ["02" * 8], "knows_originals": 0}
     (tmp_path / LINEAGE_FILE).write_text(json.dumps(fields))
-    assert not store_new_start(LineageFile(tmp_path), DRAWN).is_behind(
+    assert not record_process_start(LineageFile(tmp_path), DRAWN).is_behind(
         LineagePoint(b"\1" * 8 + b"\2" * 8, 99)
     )
 
 
 def test_a_node_whose_disk_is_full_goes_by_its_last_start():
-    before = store_new_start(LineageMemory(), DRAWN)
-    assert store_new_start(FullDisk(before), DRAWN[::-1]) == before
+    before = record_process_start(MemoryLineageStore(), DRAWN)
+    assert record_process_start(FullDisk(before), DRAWN[::-1]) == before
     with pytest.raises(StartupError):
-        store_new_start(FullDisk(), DRAWN)
+        record_process_start(FullDisk(), DRAWN)
 
 
 @pytest.mark.parametrize(

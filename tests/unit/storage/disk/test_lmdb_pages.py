@@ -53,7 +53,7 @@ def cache(path, monkeypatch):
         return b"".join(data[at * PAGE_BYTES : (at + 1) * PAGE_BYTES] for at in sorted(cache.pages))
 
     cache.content = content
-    monkeypatch.setattr(lmdb_pages, "read_side_by_side", read)
+    monkeypatch.setattr(lmdb_pages, "read_extents_concurrently", read)
     monkeypatch.setattr(
         PageLoader, "_is_cached", lambda _, pages: cache.pages >= {*range(pages[0], sum(pages))}
     )

@@ -14,11 +14,11 @@ from dynamo.storage.hints.hint_format import (
     LEDGER_STORAGE_KEY,
     HintCounts,
     HintRow,
-    prefix_of,
     row_storage_key,
     seal_hint,
     seal_ledger,
     seal_row,
+    target_prefix,
 )
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.records import storage_key_of
@@ -54,7 +54,7 @@ def store_as_format_3(path):
 
 
 def old_storage_key(target, name):
-    return storage_key_of(prefix_of(target), name)
+    return storage_key_of(target_prefix(target), name)
 
 
 def flip_a_bit(path, table, storage_key):

@@ -19,7 +19,7 @@ from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import HintsFull
 from dynamo.storage.hints.hint_format import HintCounts, unseal_hint, unseal_ledger, unseal_row
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
 from tests.unit.storage import samples
 
@@ -48,7 +48,7 @@ class Keeper(RuleBasedStateMachine):
 
     def __init__(self):
         super().__init__()
-        self.disk = Disk()
+        self.disk = SimulatedDisk()
         self.owed = {}
         self.order = []
         self.numbers = iter(range(10**9))

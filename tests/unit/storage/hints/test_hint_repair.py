@@ -11,7 +11,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import HintsFull
 from dynamo.storage.hints.hint_format import unseal_hint, unseal_row
 from dynamo.storage.hints.hints import HintStore
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
 from tests.unit.storage.samples import Told, key, state
 
@@ -26,7 +26,7 @@ def partition_of(encoded):
 @pytest.mark.parametrize("seed", range(100))
 async def test_what_is_left_is_whole_and_everything_is_accounted_for(seed):
     rng = random.Random(seed)
-    disk = Disk()
+    disk = SimulatedDisk()
     engine = MemoryEngine(disk)
     store = HintStore(engine, partition_of, bytes_max=rng.choice([2**20, 1500]))
     tolds = []

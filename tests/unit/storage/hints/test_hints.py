@@ -21,7 +21,7 @@ from dynamo.storage.engine import DeleteRow
 from dynamo.storage.hints.hint_format import HintCounts, hint_storage_key, row_storage_key
 from dynamo.storage.hints.hint_quota import TARGETS_MAX
 from dynamo.storage.hints.hints import BATCH_BYTES_MAX, HintStore
-from dynamo.storage.memory_engine import CommitFault, Disk, MemoryEngine
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
 from tests.unit.storage.samples import A, B, Told, key, state, texts, value
 
@@ -43,7 +43,7 @@ class Opened:
     """A store and what is under it."""
 
     def __init__(self, disk=None, **limits):
-        self.disk = disk if disk is not None else Disk()
+        self.disk = disk if disk is not None else SimulatedDisk()
         self.engine = MemoryEngine(self.disk)
         self.store = HintStore(self.engine, partition_of, **limits)
 
@@ -254,7 +254,7 @@ async def test_whoever_asks_is_told_of_each_hint_that_comes_and_goes():
         opened.store = HintStore(opened.engine, partition_of, bytes_max=2**20, on_change=count)
         return opened
 
-    opened = open_again(Disk())
+    opened = open_again(SimulatedDisk())
     told = opened.begin_merge(N1, K, state(A, b"1"))
     assert there == {K: 1}
     await told.error()

@@ -17,7 +17,7 @@ from dynamo.core.regions.region_config import (
     RegionId,
     Share,
     ShareStage,
-    decode_as,
+    decode_region_record,
 )
 from dynamo.core.reports.regions import Regions, combine_reports
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
@@ -159,7 +159,7 @@ class RegionCommands(Part):
             DeadlineExceeded: the region has not caught up in time.
         """
         region, since_s = (
-            changes.other_region(self._local.config, asked.region),
+            changes.other_region_id(self._local.config, asked.region),
             self._ctx.clock_s(),
         )
         while obstacle := await self._why_not_delivered(region, asked.region, since_s):
@@ -179,7 +179,9 @@ class RegionCommands(Part):
             shares = (await self._link.call(region, RegionShares())).shares
         except DynamoError as error:
             return str(error)
-        is_filled = all(decode_as(one, Share).stage is ShareStage.SERVING for one in shares)
+        is_filled = all(
+            decode_region_record(one, Share).stage is ShareStage.SERVING for one in shares
+        )
         return "" if is_filled else "it is still being filled"
 
 

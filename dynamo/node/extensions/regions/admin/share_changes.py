@@ -22,7 +22,7 @@ from dynamo.core.regions.region_config import (
     RegionId,
     Share,
     ShareStage,
-    decode_as,
+    decode_region_record,
     join_configs,
     prefixes_overlap,
 )
@@ -75,7 +75,9 @@ class ShareChanger:
         """
         before, fences = self._local.config, self._view.regions.fences
         if not asked.among and asked.prefix in fences.prefixes_fenced_by_restore:
-            await self._publisher.publish(fences.release_fact(asked.prefix), peers_max=FACTS_MAX)
+            await self._publisher.publish(
+                fences.lift_restore_fence_fact(asked.prefix), peers_max=FACTS_MAX
+            )
             return ""
         for prefix, reason in fences.prefixes_fenced_by_restore.items():
             if prefixes_overlap(prefix, asked.prefix):
@@ -106,7 +108,7 @@ class ShareChanger:
         share = changes.draft_share(
             region_config, asked, self._properties(asked), self._rng.randbytes(8)
         )
-        changes.check_takeover(region_config, share, asked)
+        changes.check_claims_takeover(region_config, share, asked)
         before = region_config.shares.get(share.origin)
         is_growing = before is None or not {*share.among} <= {*before.among}
         offered = {
@@ -218,5 +220,5 @@ class ShareChanger:
                 link.contact(region).problem or error,
             )
             raise NotReady(f"the region {name} cannot be reached: {why}") from error
-        shares = (decode_as(encoded, Share) for encoded in held.shares)
+        shares = (decode_region_record(encoded, Share) for encoded in held.shares)
         return next((share for share in shares if share.prefix == prefix), None)

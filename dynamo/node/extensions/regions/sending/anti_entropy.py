@@ -17,7 +17,7 @@ from itertools import filterfalse
 from typing import Final, NamedTuple
 
 from dynamo.core.ids import NodeId
-from dynamo.core.merkle import SharedTree, TreeDescent, leaf_count_of
+from dynamo.core.merkle import CombinedHashTree, TreeDescent, leaf_count_of
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.errors import DynamoError, NotReady, ProtocolError
@@ -30,7 +30,7 @@ from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.tasks import wait_for_event
-from dynamo.rpc.messages.regions import RegionDigests, RegionOwners, RegionTrees
+from dynamo.rpc.messages.regions import RegionOwners, RegionReadDigests, RegionReadTrees
 from dynamo.rpc.messages.replicas import KEYS_MAX
 from dynamo.storage.trees import MerkleTrees
 
@@ -43,14 +43,14 @@ LISTED_MAX: Final = 1024
 _DIGEST_BYTES: Final = 9
 
 
-def owner_of(view: ClusterView, partition: int) -> NodeId | None:
+def first_reachable_replica(view: ClusterView, partition: int) -> NodeId | None:
     """The first replica of a partition that can be reached."""
     return next((n for n in view.placement.replicas[partition] if n in view.reachable), None)
 
 
-def tree_of(
+def share_hash_tree(
     trees: MerkleTrees, partitions: Sequence[int], prefix: bytes, in_all: int
-) -> SharedTree:
+) -> CombinedHashTree:
     """One combined hash tree of a share's keys in these partitions.
 
     Raises:
@@ -58,7 +58,7 @@ def tree_of(
     """
     if any(trees.trees_of(partition) is None for partition in partitions):
         raise NotReady("the hash trees are being loaded")
-    return SharedTree(trees.trees_for_share(partitions, prefix), leaf_count_of(in_all))
+    return CombinedHashTree(trees.trees_for_share(partitions, prefix), leaf_count_of(in_all))
 
 
 class ComparisonPartner(NamedTuple):
@@ -165,7 +165,9 @@ class RegionAntiEntropy:
         ctx, view, began_s = self._ctx, self._view, self._ctx.clock_s()
         self.passes_begun, losses = self.passes_begun + is_pass, self._outbox.large_keys.losses
         held = sorted(view.ring.partitions_of(view.me, N_MAX))
-        owned = [partition for partition in held if owner_of(view, partition) == view.me]
+        owned = [
+            partition for partition in held if first_reachable_replica(view, partition) == view.me
+        ]
         is_refilled = self._stores.refill.is_over
         try:
             await self._flusher.send_generations(self._origin, self._region, is_pass=is_pass)
@@ -211,7 +213,9 @@ class RegionAntiEntropy:
             differing = await self._differing_tree_nodes(partner, partitions)
             async for listed in self._list_keys(partitions, differing):
                 keys = [*filterfalse(self._stores.objects.is_flushed, listed)]
-                theirs = await self._digests(RegionDigests(self._origin, node, keys), keys, keys)
+                theirs = await self._digests(
+                    RegionReadDigests(self._origin, node, keys), keys, keys
+                )
                 lacking = [key for key, one in zip(keys, theirs, strict=True) if one != listed[key]]
                 if not await self._send(lacking):
                     is_whole, self.problem = False, self._outbox.problem
@@ -220,8 +224,10 @@ class RegionAntiEntropy:
             return False
         return is_whole
 
-    def _tree(self, partitions: Sequence[int]) -> SharedTree:
-        return tree_of(self._stores.trees, partitions, self._prefix, self._view.ring.partitions)
+    def _tree(self, partitions: Sequence[int]) -> CombinedHashTree:
+        return share_hash_tree(
+            self._stores.trees, partitions, self._prefix, self._view.ring.partitions
+        )
 
     async def _differing_tree_nodes(
         self, partner: ComparisonPartner, partitions: list[int]
@@ -240,7 +246,7 @@ class RegionAntiEntropy:
             theirs: list[int] = []
             for start in range(0, len(asked), NODES_MAX):
                 some = asked[start : start + NODES_MAX]
-                request = RegionTrees(self._origin, partner.name, bits, some, partner.epoch)
+                request = RegionReadTrees(self._origin, partner.name, bits, some, partner.epoch)
                 theirs += await self._digests(request, some)
                 ours += map(self._tree(partitions).digest, some)
             descent.compare_digests(ours, theirs)
@@ -248,7 +254,7 @@ class RegionAntiEntropy:
 
     async def _digests(
         self,
-        request: RegionTrees | RegionDigests,
+        request: RegionReadTrees | RegionReadDigests,
         asked: Sequence[object],
         keys: Sequence[bytes] = (),
     ) -> list[int]:
@@ -279,7 +285,7 @@ class RegionAntiEntropy:
                 )
                 for after, key, digest in entries:  # noqa: B007
                     if key is None or digest is None:
-                        trees.recheck([partition])
+                        trees.recheck_partitions([partition])
                         raise NotReady(f"the index of partition {partition} is damaged")
                     if key.startswith(self._prefix):
                         page[key] = digest

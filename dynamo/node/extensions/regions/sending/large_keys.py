@@ -23,7 +23,7 @@ from dynamo.node.extensions.regions.sending import pieces
 from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.tasks import Tasks
-from dynamo.rpc.messages.regions import RegionDigests, RegionPut
+from dynamo.rpc.messages.regions import RegionPut, RegionReadDigests
 from dynamo.rpc.messages.replicas import KEYS_MAX
 from dynamo.storage.tree_index import state_digest
 
@@ -245,7 +245,7 @@ class LargeKeySender:
         if not (digest and self._link.is_open(self._origin, self._region, [key])):
             return False
         try:
-            held = await self._link.call(self._region, RegionDigests(self._origin, "", [key]))
+            held = await self._link.call(self._region, RegionReadDigests(self._origin, "", [key]))
         except DynamoError:  # release 0.3.0 refuses this request, too
             return False
         return held.digests == [digest]

@@ -47,7 +47,7 @@ class _UnconfirmedBatches:
         return self.size_bytes >= UNCONFIRMED_BYTES_MAX or now_s - oldest_s > UNCONFIRMED_S_MAX
 
 
-class RegionBridge(Part):
+class RegionPubSubBridge(Part):
     """Connects the pub/sub broker with the link to other regions. Its owner closes `tasks`."""
 
     def __init__(

@@ -29,7 +29,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
 from dynamo.node.extensions.regions.quorums import quorum_of, too_few_primaries_error
-from dynamo.node.extensions.regions.receiving import receive
+from dynamo.node.extensions.regions.receiving import store_states_from_region
 from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.extensions.regions.tombstone_collection import in_flight_wait_s
@@ -37,9 +37,9 @@ from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.peers.large_states import INCOMING_BYTES_MAX, STATE_BYTES_MAX
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.regions import AssemblyProgress, RegionPiece, RegionPut
+from dynamo.rpc.messages.regions import LargeStateProgress, RegionPut, RegionPutPiece
 
-LEVEL: Final = RegionPiece.level
+LEVEL: Final = RegionPutPiece.level
 
 PIECES_MAX: Final = 32
 """The most pieces of one state in flight."""
@@ -71,7 +71,7 @@ class PieceTransfer:
         local: LocalRegion,
         link: RegionLink,
         region: RegionId,
-        first: RegionPiece,
+        first: RegionPutPiece,
         state: bytes,
     ) -> None:
         """`first` is a piece without data, which asks the receiver for the offset to resume at."""
@@ -141,9 +141,9 @@ class PieceTransfer:
             if offset + len(data) > self.arrived_bytes:
                 self.arrived_bytes, self._advanced_s = offset + len(data), ctx.clock_s()
             if is_paced:
-                await self._local.pause_after([data])
+                await self._local.pause_after_sending([data])
 
-    async def _send(self, piece: RegionPiece) -> AssemblyProgress:
+    async def _send(self, piece: RegionPutPiece) -> LargeStateProgress:
         ctx, now_s = self._ctx, self._ctx.clock_s()
         if not self.is_wanted or now_s > self._recorded_s + in_flight_wait_s(
             ctx.cluster.stragglers_s_max
@@ -157,9 +157,9 @@ class PieceTransfer:
         return await self._link.call_in_window(self._region, piece, TrafficLane.LARGE, size_bytes)
 
 
-def first_piece(origin: bytes, key: bytes, state: bytes, sender: int) -> RegionPiece:
+def first_piece(origin: bytes, key: bytes, state: bytes, sender: int) -> RegionPutPiece:
     """The piece without data that begins a transfer."""
-    return RegionPiece(origin, key, sender, checksum_of(state), len(state), 0, b"")
+    return RegionPutPiece(origin, key, sender, checksum_of(state), len(state), 0, b"")
 
 
 @dataclass(slots=True)
@@ -186,9 +186,9 @@ class PieceAssembler(Part):
         self._stored_s: dict[bytes, float] = {}
 
     def handlers(self) -> Handlers:
-        return {RegionPiece: self._receive_piece}
+        return {RegionPutPiece: self._receive_piece}
 
-    def forward(self, piece: RegionPiece, asked: IncomingCall) -> None:
+    def forward(self, piece: RegionPutPiece, asked: IncomingCall) -> None:
         """Forward a piece from another region to the key's first reachable primary."""
         ctx, began_s = self._ctx, self._ctx.clock_s()
         primaries = quorum_of(self._view, piece.key).primaries
@@ -196,7 +196,7 @@ class PieceAssembler(Part):
         if node is None:
             raise too_few_primaries_error(self._local.config.name)
 
-        def on_reply(_node: NodeId, reply: AssemblyProgress | DynamoError) -> None:
+        def on_reply(_node: NodeId, reply: LargeStateProgress | DynamoError) -> None:
             if isinstance(reply, DynamoError):
                 asked.respond(NotReady(f"{node} of {self._local.config.name}: {reply}"))
             else:
@@ -213,13 +213,13 @@ class PieceAssembler(Part):
         lately_s = self._ctx.clock_s() - self._ctx.cluster.stragglers_s_max
         self._stored_s = {name: at_s for name, at_s in self._stored_s.items() if at_s > lately_s}
 
-    def _receive_piece(self, piece: RegionPiece, asked: IncomingCall) -> None:
+    def _receive_piece(self, piece: RegionPutPiece, asked: IncomingCall) -> None:
         ctx, state = self._ctx, self._incoming_states.get(piece.key)
         lately_s, name = ctx.clock_s() - ctx.cluster.stragglers_s_max, piece.checksum + piece.key
         is_sent_by_other = state and state.heard_s > lately_s and state.sender != piece.sender
         # Also refuse a state that was just stored. Its sender then checks again, and finds it here.
         if is_sent_by_other or self._stored_s.get(name, lately_s) > lately_s:
-            asked.respond(AssemblyProgress(0, is_taken=True))
+            asked.respond(LargeStateProgress(0, is_taken=True))
             return
         if state is None or (state.checksum, state.size_bytes) != (
             piece.checksum,
@@ -232,7 +232,7 @@ class PieceAssembler(Part):
         state.sender, state.heard_s = piece.sender, ctx.clock_s()
         state.data[piece.offset : end] = piece.data
         if end < state.size_bytes:
-            asked.respond(AssemblyProgress(len(state.data)))
+            asked.respond(LargeStateProgress(len(state.data)))
             return
         whole = bytes(state.data)
         if checksum_of(whole) != piece.checksum:
@@ -246,12 +246,12 @@ class PieceAssembler(Part):
             if self._incoming_states.get(piece.key) is state:
                 del self._incoming_states[piece.key]
             self._stored_s[name] = ctx.clock_s()
-            asked.respond(AssemblyProgress(end))
+            asked.respond(LargeStateProgress(end))
 
         page = RegionPut(piece.origin, [piece.key], [whole])
-        receive(ctx, self._services, page, asked._replace(respond=stored))
+        store_states_from_region(ctx, self._services, page, asked._replace(respond=stored))
 
-    def _begin(self, piece: RegionPiece) -> _PartialState:
+    def _begin(self, piece: RegionPutPiece) -> _PartialState:
         if not 0 < piece.size_bytes <= STATE_BYTES_MAX:
             raise BadRequest(f"a state has 1 to {STATE_BYTES_MAX} bytes")
         self._incoming_states.pop(piece.key, None)

@@ -62,7 +62,7 @@ class SyncBarriers:
             self._outbox.require_resync(math.inf, since_s)
         return self.synced_s > since_s
 
-    def has_synced_for(self, ticket: int) -> bool:
+    def has_synced_since_request(self, ticket: int) -> bool:
         """Whether a sync barrier has run since the other region first sent this request id."""
         if self._ticket[0] != ticket:
             self._ticket = ticket, self._ctx.clock_s()

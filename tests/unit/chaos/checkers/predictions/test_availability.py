@@ -9,7 +9,7 @@ from chaos.checkers.predictions.availability import (
     RequestTarget,
     can_be_answered,
     count_targets,
-    predicted_percent,
+    predicted_answered_percent,
     reachability_except,
     reachability_in_trial,
     reachability_without_nodes,
@@ -58,7 +58,7 @@ def _percents(nodes: int, n: int, first: int, mode: ConsistencyMode, action: str
     places = {(p.bucket, p.key): 1.0 for p in ring}
     sides = names[:first], names[first:]
     found = [
-        predicted_percent(evenly(places, side), ring, mode, action, within(*sides))
+        predicted_answered_percent(evenly(places, side), ring, mode, action, within(*sides))
         for side in sides
     ]
     return [round(percent) for percent in found if percent is not None]
@@ -151,9 +151,9 @@ def test_objects_weigh_as_often_as_they_were_asked_for() -> None:
     reaches = within(("n1", "n2"), ("n3", "n4", "n5"))
     reads, writes = count_targets(story.operations, READ), count_targets(story.operations, WRITE)
     assert reads[RequestTarget(("b", "k"), "n1")] == 3
-    assert predicted_percent(reads, [PRIMARY, away], STRICT, READ, reaches) == 75
-    assert predicted_percent(writes, [PRIMARY, away], STRICT, WRITE, reaches) == 0
-    assert predicted_percent({}, [PRIMARY, away], STRICT, READ, reaches) is None
+    assert predicted_answered_percent(reads, [PRIMARY, away], STRICT, READ, reaches) == 75
+    assert predicted_answered_percent(writes, [PRIMARY, away], STRICT, WRITE, reaches) == 0
+    assert predicted_answered_percent({}, [PRIMARY, away], STRICT, READ, reaches) is None
 
 
 # Who reaches whom follows from what was broken

@@ -6,19 +6,19 @@ import pytest
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
+    ClusterSample,
     HeldValue,
     Operation,
     Outcome,
     Placement,
-    Probe,
     RecordedFault,
     ReplicaState,
-    Run,
-    Sample,
+    RunMetadata,
+    SelfTestResult,
     TimeBounds,
     Trial,
     TrialEvent,
-    TrialHead,
+    TrialMetadata,
     load_recording,
     read_run,
     save_run,
@@ -26,7 +26,7 @@ from chaos.checkers.recordings.recording import (
 )
 from chaos.errors import RecordingError
 
-RUN = Run(
+RUN = RunMetadata(
     experiment="half-split",
     seed=7,
     command="python -m chaos run half-split --seed 7",
@@ -58,7 +58,7 @@ def operation(index: int, *, returned_s: float) -> Operation:
 
 
 TRIAL = Trial(
-    head=TrialHead(
+    head=TrialMetadata(
         name="refuse",
         title="links refused",
         duration_s=12.5,
@@ -79,11 +79,11 @@ TRIAL = Trial(
             ),
         ),
         placements=(Placement(bucket="b", key="k1", primaries=("n1",), stand_ins=("n2",)),),
-        probes=(Probe(name="leak test", passed=True, description="silent"),),
+        probes=(SelfTestResult(name="leak test", passed=True, description="silent"),),
         hints={"stored": 3},
     ),
     operations=(operation(0, returned_s=9.0), operation(1, returned_s=2.0)),
-    samples=(Sample(at_s=0.5, nodes={"n1": {"up": 2.0}}, divergent=None),),
+    samples=(ClusterSample(at_s=0.5, nodes={"n1": {"up": 2.0}}, divergent=None),),
     final=(
         ReplicaState(
             node="n1",
@@ -126,8 +126,8 @@ def test_nothing_shown_and_shown_nothing_stay_apart(tmp_path: Path) -> None:
 
 
 def test_a_moment_that_came_twice_is_the_last() -> None:
-    assert TRIAL.head.mark_s("broken") == 3.0
-    assert TRIAL.head.mark_s("healed") is None
+    assert TRIAL.head.event_time_s("broken") == 3.0
+    assert TRIAL.head.event_time_s("healed") is None
 
 
 def test_latency_counts_from_when_a_request_was_due() -> None:

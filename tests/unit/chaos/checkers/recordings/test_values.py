@@ -2,7 +2,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.checkers.recordings.values import SEPARATOR, TaggedValue, parse_value_name, text_of
+from chaos.checkers.recordings.values import (
+    SEPARATOR,
+    TaggedValue,
+    parse_value_name,
+    verified_value_name,
+)
 
 LONG = TaggedValue(key="k1", client="a1", number=7, filler_bytes=40_000)
 OTHER = TaggedValue(key="k1", client="a1", number=8, filler_bytes=40_000)
@@ -19,14 +24,14 @@ def test_a_value_says_where_it_belongs_and_who_wrote_it(
         key=key, client=client, number=number, payload=payload, filler_bytes=filler_bytes
     )
     assert parse_value_name(str(value)) == value
-    assert text_of(value.body) == str(value)
+    assert verified_value_name(value.body) == str(value)
     assert len(value.body) >= filler_bytes
 
 
 def test_values_of_older_recordings_are_understood() -> None:
     old = "k1|a1|7|3,4|eb21054e"
     assert parse_value_name(old) == TaggedValue(key="k1", client="a1", number=7, payload="3,4")
-    assert text_of(old.encode()) == old
+    assert verified_value_name(old.encode()) == old
 
 
 @given(st.data())
@@ -67,12 +72,12 @@ DAMAGED = {
 @pytest.mark.parametrize("damage", DAMAGED)
 def test_a_long_value_that_is_not_as_it_was_written_is_no_value(damage: str) -> None:
     assert DAMAGED[damage] != LONG.body
-    text = text_of(DAMAGED[damage])
+    text = verified_value_name(DAMAGED[damage])
     assert parse_value_name(text) is None
     assert len(text) < 1000
 
 
 def test_what_is_missing_of_a_long_value_is_told_first() -> None:
-    begins = text_of(LONG.body[:16_384])[:60]
+    begins = verified_value_name(LONG.body[:16_384])[:60]
     assert "40000" in begins
     assert str(16_384 - len(str(LONG)) - 1) in begins

@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers.outcomes import RuleOutcome, Verdict
-from chaos.checkers.recordings.recording import Sample
+from chaos.checkers.recordings.recording import ClusterSample
 from chaos.checkers.rules import fault_effects
 from chaos.faults.links import Direction, Link, TrafficKind
 from tests.unit.chaos.checkers.histories import (
@@ -88,7 +88,7 @@ def test_a_cut_is_felt_in_what_nodes_think_of_each_other(figures: dict[str, floa
 def test_what_nodes_far_from_a_cut_think_is_no_sign_of_it() -> None:
     told = _hit("cut", "n4>n5")
     told.samples = [
-        Sample(at_s=s.at_s, nodes={**s.nodes, "n1": {**s.nodes["n1"], "up": 3.0}})
+        ClusterSample(at_s=s.at_s, nodes={**s.nodes, "n1": {**s.nodes["n1"], "up": 3.0}})
         for s in told.samples
     ]
     assert _check(told).verdict is Verdict.INVALID
@@ -200,11 +200,11 @@ def test_of_several_faults_the_one_that_nothing_felt_is_named() -> None:
 def test_targets_are_known_as_links_and_ways_are_printed(target: str) -> None:
     told = _hit("cut", target)
     told.samples = [
-        Sample(at_s=s.at_s, nodes={**s.nodes, "n1": {**s.nodes["n1"], "up": 4.0}})
+        ClusterSample(at_s=s.at_s, nodes={**s.nodes, "n1": {**s.nodes["n1"], "up": 4.0}})
         for s in told.samples
     ]
     assert _check(told).verdict is Verdict.PASS
-    told.samples.append(Sample(at_s=59.5, nodes={}, link_bytes={"n2>n1": 5}))
+    told.samples.append(ClusterSample(at_s=59.5, nodes={}, link_bytes={"n2>n1": 5}))
     assert is_unknown_for(_check(told), "n1>n2")
 
 
@@ -212,9 +212,9 @@ def test_a_broken_link_that_never_carried_a_byte_leads_past_the_mesh() -> None:
     told = _hit("cut", *CUT)
     _during(told, up=3.0)
     flowing = {"n1>n2": 900, "n2>n1": 800, "c1>n1": 70}
-    told.samples.append(Sample(at_s=59.0, nodes={}, link_bytes=flowing))
+    told.samples.append(ClusterSample(at_s=59.0, nodes={}, link_bytes=flowing))
     assert _check(told).verdict is Verdict.PASS
-    told.samples.append(Sample(at_s=59.5, nodes={}, link_bytes={**flowing, "n2>n1": 0}))
+    told.samples.append(ClusterSample(at_s=59.5, nodes={}, link_bytes={**flowing, "n2>n1": 0}))
     outcome = _check(told)
     assert outcome.verdict is Verdict.INVALID
     assert is_unknown_for(outcome, "n2>n1")
@@ -229,7 +229,7 @@ def test_that_a_process_ended_is_a_sign_and_that_it_was_told_to_pause_is_none(
 ) -> None:
     told = _hit(kind, "n2")
     told.samples = [
-        Sample(at_s=s.at_s, nodes=s.nodes, states={**s.states, "n2": state})
+        ClusterSample(at_s=s.at_s, nodes=s.nodes, states={**s.states, "n2": state})
         if 12 < s.at_s < 15
         else s
         for s in told.samples
@@ -257,7 +257,7 @@ def test_what_the_paused_node_thinks_itself_is_no_sign_of_its_pause() -> None:
     told = _hit("pause", "n2")
     look = told.samples[30]
     nodes = {**look.nodes, "n2": {**look.nodes["n2"], "up": 1.0}}
-    told.samples[30] = Sample(at_s=look.at_s, nodes=nodes)
+    told.samples[30] = ClusterSample(at_s=look.at_s, nodes=nodes)
     assert _check(told).verdict is Verdict.INVALID
 
 
@@ -269,7 +269,7 @@ def test_a_quick_restart_between_two_looks_is_known_by_the_process() -> None:
 
 def test_a_wiped_disk_is_known_by_keys_that_differ_or_are_mended() -> None:
     told = _hit("wipe", "n2")
-    told.samples[50] = Sample(at_s=25.0, nodes={}, watched=20, divergent=7)
+    told.samples[50] = ClusterSample(at_s=25.0, nodes={}, watched=20, divergent=7)
     assert _check(told).numbers == {"keys_missing_on_a_primary": 7}
     told = _hit("wipe", "n2")
     told.samples = [

@@ -1,7 +1,7 @@
 """Crashes, failed jobs and growth, each by the process it happened in."""
 
 from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import Sample, Trial
+from chaos.checkers.recordings.recording import ClusterSample, Trial
 from chaos.checkers.rules import health
 from chaos.checkers.support.processes import samples_by_process
 from tests.unit.chaos.checkers.histories import NODES, Told, sample
@@ -34,7 +34,7 @@ def test_a_trial_in_which_nobody_looked_proves_nothing() -> None:
 
 def test_looks_that_did_not_count_failed_jobs_prove_nothing() -> None:
     told = Told()
-    told.samples = [Sample(at_s=1.0, nodes={node: {"os_pid": 1.0} for node in NODES})]
+    told.samples = [ClusterSample(at_s=1.0, nodes={node: {"os_pid": 1.0} for node in NODES})]
     assert health.check(told.trial()).verdict is Verdict.INVALID
 
 

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Sample
+from chaos.checkers.recordings.recording import ClusterSample
 from chaos.checkers.rules import quorum_intersection
 from chaos.checkers.rules.standard import check_standard_rules
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, fault
@@ -65,7 +65,7 @@ def test_a_disk_that_is_lost_takes_copies_with_it():
 
 def test_a_machine_that_never_returns_excuses_nothing():
     trial = stale(faults=(fault("wipe", 1.0, 1.0, "n1"),))
-    last = Sample(at_s=9.0, nodes={}, states={"n1": "stopped"})
+    last = ClusterSample(at_s=9.0, nodes={}, states={"n1": "stopped"})
     assert quorum_intersection.check(replace(trial, samples=(last,))).verdict is Verdict.FAIL
 
 

@@ -7,8 +7,8 @@ from hypothesis import strategies as st
 from chaos.checkers.recordings.recording import Outcome
 from chaos.checkers.rules.staleness import (
     MedianAndMax,
-    ReadCheck,
-    check_reads,
+    ReadStaleness,
+    check_reads_for_staleness,
     median_and_max,
     reads_in_window,
     staleness_by_side,
@@ -19,10 +19,10 @@ from tests.unit.chaos.checkers.by_hand import LWW, MODES, SIBLINGS, ByHand
 INFO = Outcome.INFO
 
 
-def _read_check(story: ByHand, read: int) -> ReadCheck:
+def _read_check(story: ByHand, read: int) -> ReadStaleness:
     return next(
         read_check
-        for read_check in check_reads(story.operations, MODES)
+        for read_check in check_reads_for_staleness(story.operations, MODES)
         if read_check.operation == read
     )
 
@@ -164,7 +164,7 @@ def test_only_successful_reads_are_counted() -> None:
     story = ByHand()
     story.put("x", 0, 1)
     story.get(from_s=2, until_s=3, outcome=Outcome.FAIL)
-    assert check_reads(story.operations, MODES) == ()
+    assert check_reads_for_staleness(story.operations, MODES) == ()
 
 
 def test_stale_reads_are_summed_up_by_mode_and_side_and_window() -> None:
@@ -173,7 +173,7 @@ def test_stale_reads_are_summed_up_by_mode_and_side_and_window() -> None:
     story.get("x", from_s=2, until_s=3, side="A")
     story.get(from_s=4, until_s=5, side="B")
     story.get("x", from_s=6, until_s=7, side="B")
-    seen = check_reads(story.operations, MODES)
+    seen = check_reads_for_staleness(story.operations, MODES)
     sums = staleness_by_side(seen)
     assert list(sums) == [(SIBLINGS.name, "A"), (SIBLINGS.name, "B")]
     assert sums[SIBLINGS.name, "A"].percent == 0
@@ -227,5 +227,7 @@ def test_reads_of_a_single_copy_are_never_stale(data: st.DataObject) -> None:
         if action == "put":
             held.add(f"v{now_s}")
     assert [
-        read_check for read_check in check_reads(story.operations, MODES) if read_check.missed
+        read_check
+        for read_check in check_reads_for_staleness(story.operations, MODES)
+        if read_check.missed
     ] == []

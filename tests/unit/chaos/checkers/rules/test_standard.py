@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from chaos.checkers.outcomes import Verdict, worst_verdict
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Sample
+from chaos.checkers.recordings.recording import Action, ClusterSample
 from chaos.checkers.rules import (
     datatypes,
     definite_failures,
@@ -82,7 +82,7 @@ def test_hints_that_went_with_a_disk_are_no_breach_and_hints_that_vanished_are()
     told.ends(told.write("x"))
     assert _of(told, hints.RULE.name) is Verdict.FAIL
     told.head["faults"] = (fault("wipe", 1.0, 2.0, "n1"),)
-    told.samples = [sample(1.0), Sample(at_s=3.0, nodes={}, watched=9, divergent=1)]
+    told.samples = [sample(1.0), ClusterSample(at_s=3.0, nodes={}, watched=9, divergent=1)]
     assert _of(told, hints.RULE.name) is Verdict.PASS
 
 

@@ -4,7 +4,7 @@ from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome
 from chaos.experiments.catalogue.cart import EXPLAINED, KEPT, LAST, SLOPPY, STRICT, CartSplit
-from chaos.experiments.measurements.cart_returns import ReturnedItem, explain_returns
+from chaos.experiments.measurements.cart_returns import ReturnedItem, explain_returned_items
 from tests.unit.chaos.experiments.findings import observed, rule
 from tests.unit.chaos.experiments.recordings import recording
 from tests.unit.chaos.experiments.sets import Kept, Sets
@@ -22,7 +22,7 @@ def concluded(sets: Sets) -> Findings:
 
 def found(sets: Sets, *returned: str) -> list[ReturnedItem]:
     values = {value.text for state in sets.states for value in state.values}
-    return list(explain_returns(sets.operations, values, returned))
+    return list(explain_returned_items(sets.operations, values, returned))
 
 
 def taken_out_on_one_side() -> Sets:

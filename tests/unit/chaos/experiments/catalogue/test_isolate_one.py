@@ -1,6 +1,6 @@
 """What is concluded where one node is alone: what it can answer, and that the others go on."""
 
-from chaos.checkers.findings import Judgement
+from chaos.checkers.findings import RunJudgement
 from chaos.checkers.outcomes import Rule, Verdict
 from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules import quorum_intersection
@@ -13,7 +13,7 @@ STRICT = MODES[0]
 AT_S = [12.5 + 0.1 * i for i in range(60)]
 
 
-def judged(*, alone: bool = False, others: bool = True) -> Judgement:
+def judged(*, alone: bool = False, others: bool = True) -> RunJudgement:
     """Reads with R=2 on both sides, answered or not; two of the three primaries are there."""
     made = Cut(mode=STRICT, sides=SIDES)
     made.asks("alone", Action.GET, AT_S, answered=alone)
@@ -21,7 +21,7 @@ def judged(*, alone: bool = False, others: bool = True) -> Judgement:
     return judge_run(IsolateOne(), recording(made.trial(), experiment="isolate-one"))
 
 
-def outcome(judgement: Judgement, rule: Rule) -> tuple[Verdict, list[tuple]]:
+def outcome(judgement: RunJudgement, rule: Rule) -> tuple[Verdict, list[tuple]]:
     """Its verdict, and the shares that are not as predicted."""
     [found] = [one for one in judgement.findings.rules if one.rule == rule.name]
     missed = [row for row in judgement.findings.availability if not row.is_as_predicted]

@@ -11,12 +11,12 @@ from chaos.checkers.recordings.recording import (
     Outcome,
     StoreKind,
     Trial,
-    TrialHead,
+    TrialMetadata,
 )
 from chaos.checkers.rules import web_sessions
 from chaos.cli import main
 from chaos.experiments.catalogue.leader import LeaderComparison, measure_cost
-from chaos.experiments.catalogue.regions import LAG, check_loss_within_lag, check_none_fails
+from chaos.experiments.catalogue.regions import LAG, check_loss_within_lag, check_no_request_fails
 from chaos.experiments.runner.judging import find_anomalies
 from chaos.report.charts.costs import draw_costs
 from chaos.workloads.redis_clients import REDIS
@@ -51,7 +51,9 @@ def trial(name, *operations, there=(), gone=(), **head):
     reads = [asked(GET, key, 30, key) for key in there] + [asked(GET, key, 30) for key in gone]
     head = {"faults": (fault("cut", 3, 9),), **head}
     return Trial(
-        head=TrialHead(name=name, title=name, duration_s=30, nodes=("n1",), modes=(REDIS,), **head),
+        head=TrialMetadata(
+            name=name, title=name, duration_s=30, nodes=("n1",), modes=(REDIS,), **head
+        ),
         operations=tuple(replace(one, index=index) for index, one in enumerate(operations)),
         last_reads=tuple(reads),
     )
@@ -180,4 +182,4 @@ def test_a_lost_region_takes_only_its_own_writes_within_its_lag(gone, lag_s, ver
 )
 def test_only_requests_to_a_lost_region_may_fail(side, at_s, verdict):
     failed = asked(SET, "a", at_s, side=side, outcome=Outcome.INFO)
-    assert check_none_fails(trial("lost", failed, marks=marks(asked=5.0))).verdict is verdict
+    assert check_no_request_fails(trial("lost", failed, marks=marks(asked=5.0))).verdict is verdict

@@ -16,7 +16,7 @@ from chaos.checkers.recordings.recording import (
     Placement,
     Recording,
     Trial,
-    TrialHead,
+    TrialMetadata,
 )
 from chaos.experiments.catalogue.pbs import PREDICTED, READERS, TRACED, StalenessPrediction
 from chaos.experiments.measurements.delays import MeasuredDelays
@@ -138,7 +138,7 @@ class Network:
         return operation
 
     def recording(self) -> Recording:
-        head = TrialHead(
+        head = TrialMetadata(
             name="delayed",
             title="made up",
             duration_s=1000.0,

@@ -40,7 +40,7 @@ def faults_of(rounds: list[Round]) -> list[ScheduledFault]:
 
 def down(each: ScheduledFault) -> tuple[str, ...]:
     """The nodes whose process a fault is about."""
-    return () if each.fault.is_of_links or each.fault.kind == "fill-disk" else each.fault.nodes
+    return () if each.fault.is_link_fault or each.fault.kind == "fill-disk" else each.fault.nodes
 
 
 @given(seeds, durations_s)
@@ -86,9 +86,9 @@ def test_every_cut_and_disturbance_can_be_made(seed: int) -> None:
         for each in drawn.faults:
             faults = ActiveFaults()
             faults.begin(
-                None, each.fault, NODES if each.fault.is_of_links else [*NODES, SPARE], CLIENTS
+                None, each.fault, NODES if each.fault.is_link_fault else [*NODES, SPARE], CLIENTS
             )
-            assert bool(faults.link_effect(LINKS).links) == each.fault.is_of_links
+            assert bool(faults.link_effect(LINKS).links) == each.fault.is_link_fault
 
 
 @given(seeds)

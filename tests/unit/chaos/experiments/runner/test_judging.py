@@ -5,7 +5,13 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
-from chaos.checkers.findings import Availability, Findings, Judgement, Measurement, make_observation
+from chaos.checkers.findings import (
+    Availability,
+    Findings,
+    Measurement,
+    RunJudgement,
+    make_observation,
+)
 from chaos.checkers.outcomes import Rule, RuleOutcome, Verdict, verdict_of_run
 from chaos.checkers.recordings.recording import LATE, Outcome, Recording, Trial
 from chaos.checkers.rules import health, lost_writes
@@ -19,7 +25,7 @@ from chaos.experiments.runner.judging import (
     check_load_was_sent,
     find_anomalies,
     judge_run,
-    why_invalid,
+    reason_to_repeat_trial,
 )
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.plan import TrialPlan
@@ -76,7 +82,7 @@ def judged(
     figures: Sequence[Measurement] = (),
     rows: Sequence[Availability] = (),
     rules: Sequence[RuleOutcome] = (),
-) -> Judgement:
+) -> RunJudgement:
     findings = Findings(
         observations=(make_observation("It was seen."),),
         measurements=tuple(figures),
@@ -86,7 +92,7 @@ def judged(
     return judge_run(Concluding(findings), recording(trial))
 
 
-def of_rule(judgement: Judgement, rule: Rule) -> RuleOutcome:
+def of_rule(judgement: RunJudgement, rule: Rule) -> RuleOutcome:
     [outcome] = [outcome for outcome in judgement.findings.rules if outcome.rule == rule.name]
     return outcome
 
@@ -333,17 +339,17 @@ def test_only_a_starved_machine_excuses_a_node_that_runs_but_does_not_serve(tria
     assert "n3" in "".join([*crashed.unknown, *(one.description for one in crashed.breaches)])
     assert of_rule(judgement, TO_THE_END).verdict is verdict
     assert judgement.verdict is verdict
-    assert bool(why_invalid(Concluding(Findings()), trial)) == (verdict is INVALID)
+    assert bool(reason_to_repeat_trial(Concluding(Findings()), trial)) == (verdict is INVALID)
 
 
 def test_a_trial_that_the_machine_spoiled_is_repeated_unless_a_rule_was_broken():
     experiment = Concluding(Findings())
     late = {LATE: LATE_S_MAX + 1}
-    assert why_invalid(experiment, healthy(figures=late))
-    assert not why_invalid(experiment, healthy())
-    assert not why_invalid(experiment, losing(figures=late))
+    assert reason_to_repeat_trial(experiment, healthy(figures=late))
+    assert not reason_to_repeat_trial(experiment, healthy())
+    assert not reason_to_repeat_trial(experiment, losing(figures=late))
     experiment.safety = (lambda _: own(FAIL, is_safety=True),)
-    assert not why_invalid(experiment, healthy(figures=late))
+    assert not reason_to_repeat_trial(experiment, healthy(figures=late))
 
 
 def test_a_report_names_only_the_cuts_that_were_made():

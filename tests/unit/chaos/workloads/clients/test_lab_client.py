@@ -12,7 +12,13 @@ from aiohttp.test_utils import unused_port
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.checkers.recordings.values import parse_value_name
-from chaos.workloads.clients.lab_client import NEVER_RETURNED, LabClient, Reply, RequestLog, Target
+from chaos.workloads.clients.lab_client import (
+    NEVER_RETURNED,
+    LabClient,
+    LabRequestTarget,
+    Reply,
+    RequestLog,
+)
 from dynamo.errors import BadRequest
 from tests.unit.chaos.little_store import Answer, LittleStore, little_store
 
@@ -40,7 +46,7 @@ async def client(store: LittleStore) -> AsyncIterator[LabClient]:
 
 
 async def get(client: LabClient, key: str = "k", mode: ConsistencyMode = STRICT) -> Reply:
-    return await client.get(Target(mode, "work", "b", key, "n1"))
+    return await client.get(LabRequestTarget(mode, "work", "b", key, "n1"))
 
 
 async def put(
@@ -52,12 +58,15 @@ async def put(
     returning: bool = False,
 ) -> Reply:
     return await client.put(
-        Target(mode, "work", "b", key, "n1"), based_on=based_on, payload="7", returning=returning
+        LabRequestTarget(mode, "work", "b", key, "n1"),
+        based_on=based_on,
+        payload="7",
+        returning=returning,
     )
 
 
 async def delete(client: LabClient, based_on: Reply) -> Reply:
-    return await client.delete(Target(STRICT, "work", "b", "k", "n1"), based_on=based_on)
+    return await client.delete(LabRequestTarget(STRICT, "work", "b", "k", "n1"), based_on=based_on)
 
 
 def last(client: LabClient) -> Operation:
@@ -81,7 +90,7 @@ async def test_a_write_names_itself_and_a_read_shows_it(client: LabClient) -> No
 async def test_of_a_long_value_the_history_keeps_the_name(
     client: LabClient, store: LittleStore
 ) -> None:
-    await client.put(Target(STRICT, "work", "b", "k", "n1"), filler_bytes=100_000)
+    await client.put(LabRequestTarget(STRICT, "work", "b", "k", "n1"), filler_bytes=100_000)
     read = await get(client)
     written, shown = client.history.operations()
     assert read.shown == shown.shown == (written.written,)
@@ -94,7 +103,7 @@ async def test_a_long_value_that_was_cut_is_shown_as_what_nobody_wrote(
     client: LabClient, store: LittleStore
 ) -> None:
     store.kept_bytes_max = 16_384
-    await client.put(Target(STRICT, "work", "b", "k", "n1"), filler_bytes=100_000)
+    await client.put(LabRequestTarget(STRICT, "work", "b", "k", "n1"), filler_bytes=100_000)
     reply = await get(client)
     assert reply.shown is not None
     assert parse_value_name(reply.shown[0]) is None
@@ -105,7 +114,9 @@ async def test_a_write_that_depends_on_an_empty_key_fails_for_certain_if_there_i
     client: LabClient,
 ) -> None:
     async def claim() -> Reply:
-        return await client.put(Target(STRICT, "work", "b", "k", "n1"), if_none_match=True)
+        return await client.put(
+            LabRequestTarget(STRICT, "work", "b", "k", "n1"), if_none_match=True
+        )
 
     first, refused = await claim(), await claim()
     assert (first.outcome, refused.outcome) == (Outcome.OK, Outcome.FAIL)
@@ -315,7 +326,7 @@ async def test_operations_are_numbered_as_they_are_invoked_and_timed_by_one_cloc
 ) -> None:
     for key in ("k", "l"):
         await put(client, key=key)
-    await client.get(Target(STRICT, "work", "b", "k", "n1"), intended_s=0.25, note="late")
+    await client.get(LabRequestTarget(STRICT, "work", "b", "k", "n1"), intended_s=0.25, note="late")
     operations = client.history.operations()
     assert [operation.index for operation in operations] == [0, 1, 2]
     assert [(op.intended_s, op.invoked_s, op.returned_s) for op in operations] == [

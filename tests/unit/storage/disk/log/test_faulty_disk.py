@@ -140,7 +140,7 @@ def live(path, rng, state):
                 state = after
             disk.allowed = [state]
             if rng.random() < 0.1:
-                store.do_idle_step()
+                store.advance_idle_checkpoint()
             assert state_of(store) == state
     return disk.images
 
