@@ -77,7 +77,9 @@ def state_after_operation(
     operation: ObjectOperation,
     update_context: UpdateContext,
 ) -> UpdateOutcome:
-    """Apply an operation at the key's coordinator. Arguments as for `state_after_update`.
+    """Apply an operation to a consistent bucket's key, and return the new state and result.
+
+    This runs at the key's coordinator. The arguments are as for `state_after_update`.
 
     Raises:
         BadRequest: the key, or the dumped key, is not one plain object.
@@ -153,24 +155,30 @@ class _KeyInOrder:
         )
         if outcome != "restored" or found is None:
             return self.keep(Result(reason=outcome))
-        # The clock covers the dump's, so that a second restore knows that the key had this value.
+        # The new vector clock includes the dumped one, so that a second restore of the dump knows
+        # that the key has already had this value.
         after = self._write(found.value, covered=dumped.version_vector())
         return UpdateOutcome(after, [Result(reason=outcome)], is_changed=True, is_stamped=True)
 
     def keep(self, result: Result) -> UpdateOutcome:
-        """Keep the content, but rewrite it if a failed write could still replace it (rule 6)."""
+        """Return `result` without changing the key's content.
+
+        If an earlier, failed write could still replace the content, it is written again with a new
+        stamp (rule 6 in `node/extensions/paxos/__init__.py`).
+        """
         found = self._found
         if found is None:
             return UpdateOutcome(self._state, [result])
         value = found.value
-        if self.live is None and not is_tombstone(value):  # a slower clock must not revive it
+        if self.live is None and not is_tombstone(value):  # expired; no slow clock may revive it
             value = encode_value(Value(body=b"", modified_at_ms=self._now_ms, deleted=True))
         elif self._position.can_skip_restamping(deletes=False):
             return UpdateOutcome(self._state, [result])
         return UpdateOutcome(self._write(value, found.version), [result], is_stamped=True)
 
     def _as_resource(self) -> ResourceState:
-        # The console writes with the context from a key report, which is the key's whole clock.
+        # Also accept the key's whole vector clock as a context. The web console writes with that
+        # one, which it takes from the report on the key.
         found, clock = self._found, self._state.context()
         if found is None or self.live is None:
             is_deleted = found is not None and is_tombstone(found.value)
@@ -181,7 +189,10 @@ class _KeyInOrder:
     def _write(
         self, value: Encoded, version: Dot | None = None, covered: Context | None = None
     ) -> Siblings:
-        """The state in which `value` has replaced all others. Its version is new unless given."""
+        """The key's state after `value` has replaced all its values.
+
+        The value keeps `version` if one is given. Otherwise its new dot becomes its version.
+        """
         actor, replaced = self._actor, join_contexts(self._state.version_vector(), covered or {})
         dot = Dot(actor, max(replaced.get(actor, 0), self._minted_count) + 1)
         stamped = with_stamp_and_version(value, self._position.stamp, version or dot)

@@ -36,7 +36,10 @@ PROCESSES_MAX = 256
 DEFAULT_BUCKET_TYPE = b"default"
 
 TAG_START = bytes.fromhex("f7c1d09a5e83b46c")
-"""The prefix of a generation tag, which no key name may have. Random bytes, invalid as UTF-8."""
+"""The first bytes of a generation tag, which marks the keys written after a bucket's flush.
+
+No key name may begin with them. They are random, and invalid as UTF-8.
+"""
 
 TAG_BYTE = TAG_START[0]
 """An encoded key without this byte has no generation tag.
@@ -136,12 +139,15 @@ def decode_bucket(encoded: bytes) -> Bucket:
 
 
 def generation_tag(number: int) -> bytes:
-    """The bytes between bucket and name in a generation's encoded keys; b"" for generation 0."""
+    """The bytes between bucket and key name that mark a key's generation; b"" for generation 0.
+
+    Each flush of a bucket begins a new generation.
+    """
     return TAG_START + number.to_bytes(_NUMBER_BYTES) if number else b""
 
 
 def generation_of(encoded_key: bytes) -> tuple[bytes, int]:
-    """The encoded bucket of a key, and the number of its generation."""
+    """A key's encoded bucket, and its generation number, which each flush of the bucket raises."""
     bucket = encoded_key and bucket_and_type_prefixes(encoded_key)[0]
     if not encoded_key.startswith(TAG_START, at := len(bucket)):
         return bucket, 0
@@ -149,7 +155,7 @@ def generation_of(encoded_key: bytes) -> tuple[bytes, int]:
 
 
 def generation_prefix(encoded_key: bytes) -> bytes:
-    """The part of a valid encoded key before its name: bucket type, bucket and tag."""
+    """The part of a valid encoded key before its name: type, bucket and generation tag."""
     at = len(bucket_and_type_prefixes(encoded_key)[0])
     return encoded_key[: at + _TAG_BYTES * encoded_key.startswith(TAG_START, at)]
 
@@ -205,7 +211,10 @@ def decode_key(data: bytes) -> Key:
 
 
 def check_encoded_key(data: bytes) -> tuple[int, int]:
-    """The end offsets of bucket type and bucket. Validates like `decode_key`, in half the time."""
+    """Validate an encoded key, and return the offsets at which its bucket type and bucket end.
+
+    It checks the same as `decode_key`, in half the time.
+    """
     if TAG_BYTE in data:
         data = without_generation_tag(data)
     type_end = 1 + data[0] if data else 0

@@ -49,7 +49,10 @@ _DIGEST_BITS = 64
 
 
 def position_of(key: bytes) -> int:
-    """The position of an encoded key in its tree. The ring uses other bits of the hash."""
+    """The 32 bits of an encoded key's hash that select its leaf in its partition's hash tree.
+
+    The ring chooses the partition by other bits of the hash.
+    """
     return hash_halves(key)[1] & 0xFFFFFFFF
 
 
@@ -114,7 +117,7 @@ def _little_endian(digests: "array[int]") -> "array[int]":
 
 
 class PositionSpan(NamedTuple):
-    """The positions of one partition from `first` to `last`, both included.
+    """A range of key hashes (`position_of`) in one partition, with `first` and `last` included.
 
     Attributes:
         tree: index of the partition among the shared ones.
@@ -142,11 +145,11 @@ class CombinedHashTree:
         self.nodes = 2 * self._width * leaves
 
     def partition_node(self, index: int) -> int:
-        """The node that is the root of the partition with this index."""
+        """The number of the tree node that is the root of the partition with this index."""
         return self._width + index
 
     def digest(self, node: int) -> int:
-        """The digest of a node."""
+        """The digest of a tree node: the XOR of the digests of all keys below it."""
         first, leaves = self._leaves_below(node)
         if leaves < self._leaves:
             index, first = divmod(first, self._leaves)
@@ -159,7 +162,7 @@ class CombinedHashTree:
         return digest
 
     def spans(self, node: int) -> list[PositionSpan]:
-        """The positions that a node covers, in the order of partitions."""
+        """The ranges of key hashes that a tree node covers, in the order of the partitions."""
         first, leaves = self._leaves_below(node)
         positions = 2**POSITION_BITS // self._leaves
         if leaves < self._leaves:
@@ -181,7 +184,8 @@ class CombinedHashTree:
 class TreeDescent:
     """The search for differences between two trees, one level at a time.
 
-    Stops at a node below which one side has no keys: all keys of the other side differ.
+    It does not descend below a tree node where one side has no keys, since all of the other side's
+    keys there differ.
 
     Attributes:
         asked: nodes whose digests both sides must supply next; empty at the end.
@@ -194,7 +198,7 @@ class TreeDescent:
         Args:
             nodes: `CombinedHashTree.nodes`.
             breadth_max: most nodes to descend into on one level; the others are skipped.
-            turn: any number; different numbers skip different nodes.
+            turn: any number; it selects which nodes are skipped when `breadth_max` is exceeded.
         """
         self.asked: list[int] = [ROOT]
         self.differing: list[int] = []

@@ -66,7 +66,7 @@ class ReplicaAnswer:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuorumTrace:
-    """The course of one read or write. Times count from its start at the coordinator.
+    """The trace of one read or write. Times count from its start at the coordinator.
 
     Attributes:
         version: tag of the version that a read returned or a write stored; "" if none.

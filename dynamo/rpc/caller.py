@@ -202,7 +202,7 @@ class OutgoingConnection(PeerConnection):
         return self._last_id - len(self._outbox)
 
     def _is_full(self) -> bool:
-        """Whether too many bytes wait for the peer, by the current state of the transport."""
+        """Recount the bytes not yet sent to the peer, and return whether they reach the limit."""
         if self._transport is not None:
             waiting_bytes = self._transport.get_write_buffer_size()
             self._unsent_bytes = waiting_bytes + sum(map(len, self._outbox))
@@ -215,7 +215,7 @@ class OutgoingConnection(PeerConnection):
             return PeerUnreachable(f"{self.node} is shutting down")
         if timeout_s <= 0:
             return PeerUnreachable(f"no time was left to ask {self.node}")
-        if request.level > self._level_max:  # an unknown message would make it disconnect
+        if request.level > self._level_max:  # the old peer would disconnect on this message
             return PeerUnreachable(f"{self.node} runs an older program")
         return Overloaded(
             f"{len(self._calls)} calls to {self.node} are unanswered,"
@@ -232,8 +232,9 @@ class OutgoingConnection(PeerConnection):
             if call is not None:
                 on_reply, until_s, expected = call
                 if now_s >= until_s:
-                    # This process was paused. The reply may contain a value that has been deleted
-                    # and collected since.
+                    # The deadline has passed, as after a pause of this process. Report a timeout:
+                    # the reply may hold a value that has since been deleted, and its tombstone
+                    # collected.
                     self._deliver(on_reply, self._timeout_error())
                 elif reply is not None and type(reply) in expected:
                     self._deliver(on_reply, reply)

@@ -81,7 +81,7 @@ class PeerConnections:
         self._open.pop(connection, None)
 
     async def close_connections(self) -> None:
-        """Close all, and wait until they are gone."""
+        """Close all connections, and wait until they are gone."""
         connections = list(self._open)
         for connection in connections:
             connection.close()
@@ -200,7 +200,7 @@ class PeerConnection(asyncio.Protocol):
         self._unsent_bytes = transport.get_write_buffer_size()
 
     def close(self) -> None:
-        """End after sending what was written; process nothing more."""
+        """Close the connection once the queued frames are sent. Further input is ignored."""
         self.flush()
         self._ended = True
         # Closed twice, a TLS transport of Python 3.11.2 cannot be aborted any more.
@@ -208,7 +208,7 @@ class PeerConnection(asyncio.Protocol):
             self._transport.close()
 
     def abort(self) -> None:
-        """End at once."""
+        """End the connection at once, without sending the queued frames."""
         self._ended = True
         if self._transport is not None:
             self._transport.abort()

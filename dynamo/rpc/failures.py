@@ -113,8 +113,8 @@ def to_failed(error: DynamoError) -> Failed:
 def to_error(failed: Failed) -> DynamoError:
     """The error in a reply. An unknown code, from a later version, gives a plain `RequestError`.
 
-    Limits all texts and numbers that a client may see, except the receipt, which is always decoded
-    and checked first.
+    The peer's texts are truncated and its `acks` clamped, since a client may see them. The receipt
+    is not, because it is always decoded and checked before it is shown.
     """
     error: DynamoError
     if failed.code in (FailureCode.QUORUM, FailureCode.OUT_OF_SPACE):

@@ -18,12 +18,16 @@ from dynamo.errors import BadRequest, ProtocolError
 from dynamo.rpc.messages.base import LIST_LEN_MAX, REPLIES, REQUESTS, Message, Reply, Request
 
 FRAME_BYTES_MAX = 64 * 2**20 + 64 * 2**10
-"""The largest state of a key, and 64 KiB for the rest of the message."""
+"""The size limit of a frame: a key's largest state, plus 64 KiB for the rest of the message."""
 
 SENT_MS_MAX = 2**42
-"""139 years, longer than any connection; up to here a float of seconds is exact to 1 us."""
+"""The highest "sent at" time of a request, counted from its connection's hello.
 
-# A smaller body cannot have too long a list, so it is sent unchecked.
+That is 139 years, longer than any connection. Up to it, a float of seconds is exact to 1 us.
+"""
+
+# A message body of up to this size cannot hold a list longer than `LIST_LEN_MAX`, so it is sent
+# without checking its lists.
 _SMALL_BYTES = LIST_LEN_MAX
 
 _SIZE = struct.Struct(">I")
@@ -68,7 +72,7 @@ def encode_frame(body: bytes) -> bytes:
 
 
 class FrameDecoder:
-    """Cuts a stream into bodies, in linear time however the bytes arrive.
+    """Splits a byte stream into frame bodies, in linear time however the bytes arrive.
 
     Attributes:
         frame_bytes_max: the largest body; may be changed between frames.
@@ -178,7 +182,9 @@ class FrameEncoder:
 
 
 def parse_request(body: Body) -> tuple[int, int, int, Request[Any] | None]:
-    """The call id, the timeout in ms, the sending time in ms, and the request; None if unknown.
+    """Decode a frame into (call id, timeout in ms, sending time in ms, request).
+
+    The request is None if this release does not know its message number.
 
     Raises:
         ProtocolError: `body` is not a valid request.
@@ -192,7 +198,7 @@ def parse_request(body: Body) -> tuple[int, int, int, Request[Any] | None]:
 
 
 def parse_reply(body: Body) -> tuple[int, Reply | None]:
-    """The call id and the reply; None if unknown.
+    """Decode a frame into (call id, reply). The reply is None if its message number is unknown.
 
     Raises:
         ProtocolError: `body` is not a valid reply.

@@ -44,10 +44,12 @@ HELLO_BYTES_MAX = 4096
 """The largest first frame of a connection, whose sender is not identified yet."""
 
 HANDSHAKE_S_MAX = 1.0
-"""The dialler ends the connection if the welcome comes later than this after its hello.
+"""The longest that a dialling node waits for the answer to its hello before it disconnects.
 
-So the hello took less than this, and a request appears younger than it is by less than this. No
-request has an effect later than its timeout plus this time after it was sent."""
+The receiver measures a request's age from the hello's arrival (`transit.py`), so this also bounds
+how much it can underestimate that age. Counted from its sending, no request has an effect later
+than its timeout plus this time.
+"""
 
 _SHOWN_CHARS = 120
 _SET_TLS = 'set [node] certs_dir, and peer_tls to "offer" or "require",'
@@ -62,7 +64,10 @@ class HandshakeGate(Protocol):
     def why_refused(
         self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool
     ) -> str:
-        """Why this node does not talk to a peer, by its hello or its answer; "" if it does."""
+        """Why this node refuses a peer, given the peer's statement; "" if it accepts the peer.
+
+        `is_answer` says that the statement came in the answer to this node's hello, not in a hello.
+        """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -113,7 +118,10 @@ class ClusterHandshakeParty:
 
 
 class PeerProcess(NamedTuple):
-    """Identifies the process at the other end; see `ClusterHandshakeParty` for the address."""
+    """The process at the other end of a connection, as it described itself in the handshake.
+
+    `start` is the id of its process start, and `address` is where its peers reach it.
+    """
 
     start: bytes
     address: str
@@ -127,7 +135,8 @@ class HelloVerdict(NamedTuple):
     Attributes:
         node: the dialler; None if unknown.
         refusal: why it is refused; "" if it is accepted.
-        incompatible: refused for settings, a version or data that two nodes must have in common.
+        incompatible: the refusal is for mismatched settings, versions or data, so trying again is
+            pointless.
         process: the dialler's process; None if it is refused.
         name_taken_at: address of another process with the dialler's id, if it is refused for that.
         statement: the membership statement for the answer, if the gate was asked.
@@ -285,7 +294,11 @@ def _program_in(more: list[object]) -> ReleaseInfo:
 def _program_refusal(
     me: ClusterHandshakeParty, node: NodeId, process: PeerProcess, proven: str | None
 ) -> str:
-    """Why one node's release is too old for the other, or the peer poses as 0.1.0; "" if not."""
+    """The reason to refuse a peer because of its release or this node's; "" if there is none.
+
+    One release may be too old for the other node's feature level. Or the peer omits the membership
+    statement, which only release 0.1.0 may do.
+    """
     if process.statement is None and (proven is not None or process.program != ReleaseInfo()):
         return f"{node} is newer than version 0.1.0, but has not told {me.node_id} its standing"
     (old, old_node), (new, new_node) = sorted(
@@ -337,7 +350,10 @@ def _without_bucket_types(fingerprint: str) -> list[str]:
 def encode_welcome(
     me: ClusterHandshakeParty, last_start: bytes = b"", statement: MembershipStatement | None = None
 ) -> bytes:
-    """The listener's frame that accepts a dialler, with the last known start of the dialler."""
+    """Encode the listener's frame that accepts a dialler.
+
+    `last_start` is the id of the dialler's last process start that the listener knows.
+    """
     who = (me.node_id, me.lineage.last_start, me.address)
     extras = me.program()._asdict() | _statement_field(statement)
     return encode_frame(msgpack.packb((PROTOCOL_VERSION, True, *who, last_start, extras)))

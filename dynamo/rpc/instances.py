@@ -15,7 +15,10 @@ from dynamo.core.ids import NodeId
 from dynamo.rpc.handshake import PeerProcess
 
 SEEN_S: Final = 10.0
-"""How long a duplicate is reported after its last attempt to connect; it makes one every second."""
+"""How long a second process with one node id is reported after its last attempt to connect.
+
+Such a process tries again every second.
+"""
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -39,7 +42,7 @@ class PeerProcessRegistry:
     """The processes at the other ends of all connections.
 
     Attributes:
-        silence_s: a process that was silent for this long loses its claim.
+        silence_s: after a process was silent for this long, another may take over its node id.
         on_enter: called with the peer's release for each accepted connection, before it is used.
     """
 

@@ -24,8 +24,9 @@ this node (`on_hello`).
 REDIALS_AT_ONCE = 8
 """The most concurrent dials to peers whose last dial got no answer. Further such dials queue.
 
-A busy node that dials a hundred peers at once completes no handshake in time, and the next attempts
-keep it as busy. A peer that restarts refuses dials at once, so dials to it do not queue.
+Without this limit, a busy node that dials a hundred peers at once would complete no handshake in
+time, and its retries would keep it just as busy. The closed port of a restarting peer refuses a
+dial at once, so dials to that peer do not queue.
 """
 
 _SILENT_S = 0.5
@@ -33,7 +34,7 @@ _SILENT_S = 0.5
 
 
 class Dialler(Protocol):
-    """What a link needs of its owner."""
+    """The interface through which a `PeerLink` dials its peer. `Peers` implements it."""
 
     redials: asyncio.Semaphore
     urgent: Set[NodeId]

@@ -32,7 +32,7 @@ class Peers(OutgoingState):
     """Calls to other nodes.
 
     Counters: `requests_out`, `replies_late`, `bytes_in`, `bytes_out`, `protocol_errors`,
-    `connections`, `dials`, `dials_failed`.
+    `connection_count`, `dials`, `dials_failed`.
     """
 
     def __init__(
@@ -67,7 +67,7 @@ class Peers(OutgoingState):
         self.dials = 0
         self.dials_failed = 0
         self.redials = asyncio.Semaphore(REDIALS_AT_ONCE)
-        self.urgent: Set[NodeId] = frozenset()  # peers that never wait for `redials`
+        self.urgent: Set[NodeId] = frozenset()  # peers whose dials never queue for `redials`
         self._wire = wire
         self._resolve = resolve
         self._rng = rng
@@ -154,11 +154,14 @@ class Peers(OutgoingState):
         return {node: str(why) for node, why in self._refusals().items() if why.incompatible}
 
     def name_taken_refusals(self) -> dict[NodeId, HandshakeRefused]:
-        """The refusals of peers that hear another process with this node's id."""
+        """The refusals of peers that are connected to another process with this node's id."""
         return {node: why for node, why in self._refusals().items() if why.name_taken_at}
 
     def outdated_refusals(self) -> dict[NodeId, HandshakeRefused]:
-        """The refusals of peers that remember a start of this node that its own disk lacks."""
+        """The handshake refusals that show this node's disk to be an old snapshot or a clone.
+
+        These peers remember a process start of this node that its disk has no record of.
+        """
         return {node: why for node, why in self._refusals().items() if why.outdated}
 
     def _refusals(self) -> dict[NodeId, HandshakeRefused]:

@@ -113,8 +113,9 @@ class RpcServer(PeerConnections):
     async def drain(self) -> None:
         """Tell all peers which of their calls will be answered, and wait until they hang up.
 
-        Otherwise a peer could not tell whether a call that was on its way had an effect. The peer
-        hangs up because closing a socket with unread bytes can discard what was written to it.
+        Otherwise a peer could not tell whether a call that was on its way had an effect. Hanging up
+        is left to the peer: if this node closed a socket with unread bytes, the replies written to
+        it could be discarded.
         """
         self.closed = True
         connections = [one for one in self._open if isinstance(one, _PeerConnection)]
@@ -351,12 +352,14 @@ class _PeerConnection(PeerConnection):
                 self._is_paused = True
                 self._transport.pause_reading()
         elif not self._is_resuming and not self._is_reply_buffer_full() and self._is_half_free():
-            # Later, because this may run inside a handler that `_handle_backlog` has called.
+            # Resume in the next event loop iteration. This may run inside a handler that
+            # `_handle_backlog` has called, and that method must not be re-entered.
             self._is_resuming = True
             self._loop.call_soon(self._resume)
 
     def _is_half_free(self) -> bool:
-        # Half, so that reading does not pause and resume with every request.
+        # Resume only at half the limit, so that reading does not pause and resume with every
+        # request.
         return len(self._in_flight) <= self._in_flight_max // 2
 
     def _resume(self) -> None:

@@ -16,7 +16,11 @@ DRIFT_MAX = 0.001
 ppm, here in opposite directions."""
 
 WINDOW_S = 10.0
-"""The interval of drift corrections. With two heartbeats a second, it has an undelayed request."""
+"""The interval between corrections for clock drift.
+
+A correction needs one request that was not delayed. With two heartbeats a second, a window this
+long has one.
+"""
 
 
 class SendTimeEstimator:

@@ -85,7 +85,10 @@ class TcpWire:
 
 
 class _PeerPort:
-    """A port whose waiting connections are dropped when it closes: their nodes dial again."""
+    """A listening port that drops the connections still waiting to be accepted when it closes.
+
+    That is harmless, because their nodes dial again.
+    """
 
     def __init__(self, listener: PortListener) -> None:
         self._listener = listener

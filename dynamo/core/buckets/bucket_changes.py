@@ -42,8 +42,8 @@ It is fixed, so that the length of a node's name cannot decide whether a change 
 class PropertyValue(NamedTuple):
     """A property's value as JSON text, and the revision that set it.
 
-    The greater of two settings is the later one. Two values of one revision exist only after a lost
-    disk; the greater value wins then.
+    These tuples compare by revision, so the later one is greater. Two values with the same revision
+    exist only after a node has lost its disk, and the greater value wins then.
     """
 
     revision: Revision
@@ -104,7 +104,7 @@ class BucketChanges:
         return BucketChanges(reset=self.reset, settings={**self.settings, **changed})
 
     def after_reset(self, by: NodeId) -> "BucketChanges":
-        """The changes after a reset of the bucket."""
+        """The state after the node `by` resets the bucket: no properties, and a newer revision."""
         return BucketChanges(reset=Revision(self.latest_revision.number + 1, by), settings={})
 
     def join(self, other: "BucketChanges") -> "BucketChanges":
@@ -120,14 +120,14 @@ class BucketChanges:
         )
 
     def without_changes_before(self, reset: Revision) -> "BucketChanges":
-        """These changes without those older than a reset at revision `reset`."""
+        """A copy without the properties that were set before the revision `reset`."""
         latest = max(self.reset, reset)
         kept = {name: made for name, made in self.settings.items() if made.revision >= latest}
         return BucketChanges(reset=latest, settings=kept)
 
 
 def no_changes(by: NodeId) -> BucketChanges:
-    """The changes of a bucket that was never changed."""
+    """An empty `BucketChanges`, for a bucket whose properties were never changed."""
     return BucketChanges(reset=Revision(0, by), settings={})
 
 
@@ -216,7 +216,7 @@ def _name_of(bucket: Bucket) -> bytes:
 
 
 def bucket_of_fact_name(name: bytes) -> Bucket:
-    """The bucket whose changes have this fact name.
+    """The bucket whose property changes are gossiped under this name.
 
     Raises:
         CodecError: not such a name.

@@ -27,7 +27,10 @@ def eviction_errors(given: Mapping[str, object]) -> dict[str, str]:
 
 
 def eviction_of(properties: Mapping[str, object]) -> EvictionPolicy:
-    """The policy in stored properties. An invalid value from an earlier release evicts nothing."""
+    """The eviction policy in a bucket's stored properties.
+
+    An invalid value, which an earlier release may have stored, means no eviction.
+    """
     return next(
         (one for one in EvictionPolicy if one == properties.get("eviction")), EvictionPolicy.NONE
     )

@@ -87,7 +87,10 @@ class Properties:
 
     @classmethod
     def from_checked(cls, everything: Mapping[str, object], *, rw_is_set: bool) -> "Properties":
-        """Properties from a complete, checked set; `rw_is_set` if `rw` is not the default."""
+        """Build `Properties` from a complete, validated mapping.
+
+        `rw_is_set` says that `rw` was set explicitly, and is not just the default.
+        """
 
         def count(name: str) -> Count:
             return cast("Count", everything[name])
@@ -113,7 +116,10 @@ class Properties:
 
     @cached_property
     def conflicts(self) -> Conflicts:
-        """How concurrent values are treated. Keys of `write_once` buckets should have none."""
+        """The policy for concurrent values of a key.
+
+        A `write_once` bucket should have no such values, and uses last write wins.
+        """
         if self.last_write_wins or self.write_once:
             return Conflicts.LAST_WRITE_WINS
         return Conflicts.SIBLINGS if self.allow_mult else Conflicts.LATEST
@@ -166,8 +172,8 @@ class Properties:
     def delete_quorums(self, asked: RequestOptions = NO_OPTIONS) -> tuple[ReadQuorum, WriteQuorum]:
         """The quorums of a delete, for reading the state and for writing the tombstone.
 
-        Unless `rw` is set, they are those of other reads and writes. With smaller ones, a read with
-        R + W > N could still return the deleted value.
+        Unless `rw` is set, a delete uses the ordinary R and W. With smaller quorums, a read with R
+        + W > N could still return the deleted value.
 
         Raises:
             QuorumTooLarge: an option asks for more than N replicas.

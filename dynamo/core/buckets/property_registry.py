@@ -42,8 +42,10 @@ CHANGED_BUCKETS_MAX = 4096
 type for many buckets with the same properties."""
 
 REMEMBERED_BUCKETS_MAX = 6144
-"""The most buckets that are or were changed. A reset must be remembered, or an older change would
-come back."""
+"""The most buckets that have, or ever had, changed properties.
+
+A bucket that was reset still counts: if the reset were forgotten, gossip would restore old changes.
+"""
 
 TYPES_MAX = 256
 """The most types created while the cluster runs. Types are for kinds of data, not one per customer
@@ -59,7 +61,7 @@ where lists of small values take 20 times as much.
 
 
 class _PropertyChange(NamedTuple):
-    """The changes to a bucket, or to a whole type."""
+    """The property changes of a bucket, or of a whole bucket type."""
 
     fact: Fact
     bucket: Bucket
@@ -79,7 +81,10 @@ class _CreatedType(NamedTuple):
 
 
 DecodedFact = _PropertyChange | _CreatedType
-"""A decoded and validated fact. Only these can be applied, so invalid facts never are."""
+"""A gossiped property change or bucket type, decoded and validated.
+
+`PropertyRegistry.apply` takes only this type, so it cannot apply an invalid fact.
+"""
 
 
 class PropertyRegistry:
@@ -101,8 +106,8 @@ class PropertyRegistry:
     ) -> None:
         """Start with the settings; arguments as for `initial_properties`.
 
-        `shows_built_in`: whether the built-in type is among `activity_by_type` and
-        `properties_in_use`.
+        `shows_built_in`: whether `activity_by_type` and `properties_in_use` include the built-in
+        bucket type `redis`.
 
         Raises:
             ConfigError: a property has an invalid value.
@@ -342,7 +347,7 @@ class PropertyRegistry:
         return _PropertyChange(fact, bucket, good, len(fact.name) + changes.size_bytes)
 
     def apply(self, news: DecodedFact) -> None:
-        """Apply a fact. One older than the known one changes nothing."""
+        """Apply a gossiped bucket type or property change, unless a newer version is known."""
         if isinstance(news, _CreatedType):
             self._apply_type(news)
         else:

@@ -66,7 +66,7 @@ DEPTH_MAX = 32
 """The deepest nesting of lists and objects in a property's value; Riak's own have 3 levels."""
 
 HLL_PRECISION = 14
-"""The default of types with datatype `hll`."""
+"""The default `hll_precision` of bucket types with the datatype `hll` (HyperLogLog)."""
 
 CONSISTENT_DEFAULTS: Mapping[str, object] = {"allow_mult": False, "sloppy_quorum": False}
 """Where the defaults of a consistent type differ from those of other types."""
@@ -136,7 +136,7 @@ def find_contradictions(properties: Mapping[str, object], *, typed: bool) -> dic
 
 
 def _inconsistencies(properties: Mapping[str, object]) -> dict[str, str]:
-    """An error for each property with which a consistent bucket could not keep its promise."""
+    """An error for each property that would break a consistent bucket's guarantees."""
     reasons = {
         name: "must be false in a consistent bucket, where a majority orders all writes of a key"
         for name in _NOT_IN_CONSISTENT_BUCKETS
@@ -262,7 +262,10 @@ def allowed_values(name: str) -> str:
 
 
 def _coerce_opaque(value: object, deep: int = 0) -> object:
-    """A value that only clients interpret. The depth is limited because JSON parsers recurse."""
+    """Check a value that only clients interpret, and return it unchanged.
+
+    Only its nesting depth is limited, because JSON parsers recurse.
+    """
     if deep > DEPTH_MAX:
         raise ValueError(f"nested more than {DEPTH_MAX} deep")
     inside: Iterable[object] = ()

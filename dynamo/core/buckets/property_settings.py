@@ -71,7 +71,7 @@ def redis_properties(default: InitialProperties, claimant: NodeId | None) -> Ini
     """The properties of `REDIS_TYPE`, given those of buckets without a type.
 
     Its quorums are strict, since Redis clients cannot cope with a stale value or a false nil. It
-    has the default's `n_val`, so it never makes a cluster need more nodes.
+    has the default bucket type's `n_val`, so it never makes a cluster need more nodes.
     """
     given = {"n_val": default.everything["n_val"], "sloppy_quorum": False}
     claimed = {} if claimant is None else {"claimant": claimant}

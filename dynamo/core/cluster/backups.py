@@ -25,7 +25,8 @@ _INSTANT_BYTES: Final = 8
 def backup_window_s(stragglers_s_max: float) -> float:
     """The longest allowed time between the backups of a cluster's nodes.
 
-    It equals one waiting period of the tombstone collector (`node/tombstones/collector.py`).
+    `stragglers_s_max` is the time after which no message has an effect. The result is about one
+    waiting period of the tombstone collector (`node/tombstones/collector.py`).
     """
     return 3 * stragglers_s_max
 

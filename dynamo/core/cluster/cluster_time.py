@@ -24,7 +24,10 @@ class ClockOffset(NamedTuple):
         return max(self.low_ms - other.high_ms, other.low_ms - self.high_ms, 0)
 
     def intersect_with(self, earlier: "ClockOffset", drift_ms: float) -> "ClockOffset":
-        """Intersect with an earlier offset if they overlap. A slow reply gives wide bounds."""
+        """Narrow these bounds with an earlier measurement, since a slow reply gives wide ones.
+
+        The earlier bounds are first widened by `drift_ms`, and ignored if they do not overlap.
+        """
         low_ms = max(self.low_ms, earlier.low_ms - drift_ms)
         high_ms = min(self.high_ms, earlier.high_ms + drift_ms)
         return ClockOffset(low_ms, high_ms) if low_ms <= high_ms else self
@@ -36,7 +39,8 @@ class ClockAgreement(NamedTuple):
     The defaults are for a node that knows no other clock.
 
     Attributes:
-        offset: the range of offsets that no majority of the votes contradicts.
+        offset: the range of wall-clock offsets (`ClockOffset`) that no majority of the votes
+            contradicts.
         tie_ms: if the votes split in two halves, the least gap between their clocks; else 0.
         passed_ms: an offset that the clocks of a majority have surely reached. The majority is of
             all machines, including those that did not vote.

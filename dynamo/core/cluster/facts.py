@@ -57,7 +57,7 @@ class Fact(NamedTuple):
 
 
 Join = Callable[[Fact, Fact], Fact]
-"""Joins two facts of one name.
+"""A function that merges (*joins*) two versions of one gossiped fact.
 
 A join is commutative, associative and idempotent, and equal results have equal bytes. It may raise
 `CodecError`.
@@ -74,7 +74,7 @@ TYPE = b"t"
 USER = b"u"
 
 _COUNTER_BYTES = 6
-_COUNTER_MAX = 2**47  # in facts from peers: half of the range stays free for later revisions
+_COUNTER_MAX = 2**47  # the most accepted from peers, so that a revision can still be raised
 
 
 class Revision(NamedTuple):
@@ -154,12 +154,12 @@ def fits_one_batch(encoded: list[bytes]) -> bool:
 
 
 def newer_fact(one: Fact, other: Fact) -> Fact:
-    """The default join: the newer fact wins."""
+    """The fact with the higher version. This is the default way to merge two of one name."""
     return max(one, other)
 
 
 class FactRegistry:
-    """All facts that a node knows, one for each name.
+    """All gossiped cluster metadata (facts) that a node knows, one fact for each name.
 
     Attributes:
         size_bytes: the size of all facts.
@@ -168,7 +168,10 @@ class FactRegistry:
     def __init__(
         self, facts: Iterable[Fact] = (), *, joins: Mapping[bytes, Join] | None = None
     ) -> None:
-        """Start with these facts. `joins` has the joins by kind; other kinds use `newer_fact`."""
+        """Start with these facts.
+
+        `joins` maps a kind of fact to its merge function. Other kinds use `newer_fact`.
+        """
         self._joins = joins or {}
         self._facts: dict[bytes, Fact] = {}
         self._digests: dict[bytes, bytes] = {}
@@ -188,7 +191,7 @@ class FactRegistry:
         return self._facts.get(name)
 
     def join_with_known(self, fact: Fact) -> Fact:
-        """The join of `fact` and the known fact of its name.
+        """The result of merging `fact` with the known fact of its name. Does not store it.
 
         Raises:
             CodecError: they cannot be joined.
@@ -199,7 +202,7 @@ class FactRegistry:
         return self._joins.get(fact.name[:1], newer_fact)(known, fact)
 
     def merge(self, fact: Fact) -> bool:
-        """Join `fact` into the registry. Returns whether the registry changed.
+        """Merge `fact` into the registry. Returns whether the registry changed.
 
         Raises:
             CodecError: the fact cannot be joined with the known one.
@@ -294,7 +297,7 @@ class FactExchange:
         return (name for name, theirs in self._wanted_facts.items() if fingerprint(name) != theirs)
 
     def record_received(self, names: Iterable[bytes]) -> None:
-        """The other side sent the facts of these names.
+        """Record that the peer has sent the facts with these names, so they are not asked again.
 
         Raises:
             ProtocolError: it sent none of the facts that it had announced and was asked for.

@@ -77,7 +77,7 @@ def _phi(deviations: float) -> float:
 
 
 class FailureDetector:
-    """One node's opinions of its peers. Callers pass the current time.
+    """Decides which peers this node considers reachable. Callers pass the current time.
 
     Attributes:
         expected_s: the interval at which heartbeats are sent.
@@ -102,7 +102,7 @@ class FailureDetector:
         self._histories = defaultdict[NodeId, _PeerHistory](lambda: _PeerHistory(self.expected_s))
 
     def on_heartbeat(self, node: NodeId, now_s: float) -> None:
-        """A heartbeat was answered."""
+        """Record that `node` has answered a heartbeat."""
         heard = self._histories[node]
         if heard.last_heartbeat_s is not None and heard.suspected_since_s is None:
             interval_s = now_s - heard.last_heartbeat_s
@@ -112,7 +112,7 @@ class FailureDetector:
         heard.suspected_since_s = None
 
     def on_sign_of_life(self, node: NodeId, now_s: float) -> None:
-        """There was another sign of life: a reply to a call, or a finished handshake."""
+        """Record a sign of life other than a heartbeat: a reply, or a finished handshake."""
         heard = self._histories[node]
         if heard.suspected_since_s is not None:
             heard.last_heartbeat_s = None
@@ -128,21 +128,24 @@ class FailureDetector:
             heard.suspected_since_s = now_s
 
     def on_local_pause(self, pause_s: float) -> None:
-        """This node itself stood still for `pause_s`, so silence in that time does not count."""
+        """Record that this process was paused for `pause_s`, and discount that much silence."""
         for heard in self._histories.values():
             if heard.last_s is not None:
                 heard.last_s += pause_s
             heard.last_heartbeat_s = None
 
     def phi(self, node: NodeId, now_s: float) -> float:
-        """The improbability of the current silence; 200 for a peer that was lost or never heard."""
+        """The suspicion level of a peer: -log10 of the chance that a live one is silent this long.
+
+        It is 200 if the peer's connection was lost, or the peer was never heard.
+        """
         heard = self._histories.get(node)
         if heard is None or heard.last_s is None:
             return 200.0
         return heard.phi(now_s - heard.last_s, self.pause_s)
 
     def peer_status(self, node: NodeId, now_s: float) -> PeerStatus:
-        """The current opinion of `node`. Remembers when a suspicion began."""
+        """Whether `node` is up, suspected or down now. Also records when a suspicion began."""
         if self.phi(node, now_s) < self.suspect_phi:
             return PeerStatus.UP
         heard = self._histories[node]

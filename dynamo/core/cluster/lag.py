@@ -36,7 +36,10 @@ while most nodes lag: nodes that stall in turn would otherwise all be on probati
 """
 
 RELAPSE_S_MAX: Final = 600.0
-"""After a node has kept up for this long, lagging again is no relapse: the probation is reset."""
+"""How long a node must keep up before its probation is reset.
+
+If it lags again sooner, the time that it needs to recover (the probation) doubles.
+"""
 
 
 class LagDetector:
@@ -54,7 +57,8 @@ class LagDetector:
         """Update `is_lagging` by comparing this node's delay with the delays of its peers.
 
         A peer's unknown delay (None) counts as a long one. `is_needed` says that the cluster cannot
-        avoid this node, as when most nodes lag; the shortest probation then applies.
+        avoid this node, as when most nodes lag. The node then recovers after keeping up for only
+        `PROBATION_S_MIN`.
         """
         self._slow_checks = self._slow_checks + 1 if delay_s > DELAY_S_MAX else 0
         usual_s = median_low([delay_s, *(math.inf if one is None else one for one in peers_s)])

@@ -16,7 +16,7 @@ from dynamo.version import VERSION
 NAME: Final = LEVEL + b"cluster"
 
 LEVEL_MAX: Final = 6
-"""The highest level that this program knows."""
+"""The highest cluster feature level that this release supports."""
 
 _NAMED_MAX: Final = 10
 _Name = TypeVar("_Name", bound=str)
@@ -30,7 +30,8 @@ class ReleaseInfo(NamedTuple):
     Attributes:
         version: the release's version.
         can: the highest feature level that the release supports.
-        at: the level that the node is prepared for. It refuses peers that do not support it.
+        at: the feature level that the node is prepared to use. The node refuses peers whose `can`
+            is lower.
     """
 
     version: str = "0.1.0"

@@ -44,8 +44,10 @@ _FORGOTTEN: Final = bytes(ID_BYTES)
 """The placeholder for another node's start number, after `dynamo detach` has erased it."""
 
 STARTS_MAX: Final = 4096
-"""After this many starts a directory takes a new id and starts a new list. What other nodes
-remember of the old id is then ignored."""
+"""The most process starts that a data directory records.
+
+Then it takes a new id and begins a new list. What other nodes remember of the old id is ignored.
+"""
 
 ORIGINALS_MAX: Final = 16
 """The most source directories that a detached clone remembers.
@@ -74,10 +76,12 @@ class Lineage:
         directory: its id.
         originals: ids of the directories that it was copied and detached from.
         starts: the random number of each process start under this id.
-        ticks: the last tick count of each start, if known.
+        ticks: for each start, the last value of its counter (`LineagePoint.ticks`), if known.
         seen: the last `LineagePoint` that each other node has reported.
-        knows_originals: its store still records other nodes' starts from the original cluster.
-        shut_out: why no node may start on it until it is detached; "" if one may.
+        knows_originals: it was detached, but its store still has the other nodes' start numbers
+            from the original cluster.
+        shut_out: why no node may start on this directory before `dynamo detach` is run; "" if one
+            may.
     """
 
     directory: bytes
@@ -90,12 +94,12 @@ class Lineage:
 
     @property
     def last_start(self) -> bytes:
-        """The last start as other nodes remember it: the directory's id and the start's number."""
+        """The id of the latest process start: the directory's id, then that start's number."""
         return self.directory + self.starts[-1]
 
     @property
     def last_point(self) -> LineagePoint:
-        """The latest point: the last start and its count of ticks."""
+        """The latest point in the directory's history: the last process start and its counter."""
         return LineagePoint(self.last_start, self.ticks.get(self.starts[-1], 0))
 
     @property
@@ -104,35 +108,41 @@ class Lineage:
         return bool(self.originals) and len(self.starts) == 1
 
     def after_start(self, drawn: bytes) -> "Lineage":
-        """The lineage after another start, given `START_BYTES` random bytes."""
+        """This history with a new process start added. `drawn` is `START_BYTES` random bytes."""
         before, number = self, drawn[:ID_BYTES]
         if len(self.starts) >= STARTS_MAX:
             before = replace(self, directory=drawn[ID_BYTES:], starts=(), ticks={})
         return replace(before, starts=(*before.starts, number), ticks={**before.ticks, number: 0})
 
     def after_tick(self) -> "Lineage":
-        """The lineage with the current start's tick count raised by one."""
+        """This history with the running process's counter raised by one.
+
+        That happens about once a second while the node stores data.
+        """
         return replace(self, ticks={**self.ticks, self.starts[-1]: self.last_point.ticks + 1})
 
     def after_detach(self, drawn: bytes) -> "Lineage":
-        """The lineage of a detached copy, given `ID_BYTES` random bytes."""
+        """The new, empty history that `dynamo detach` gives a copy of this directory.
+
+        `drawn` is its new id, `ID_BYTES` random bytes.
+        """
         originals = (*self.originals, self.directory)[-ORIGINALS_MAX:]
         return Lineage(directory=drawn, originals=originals, knows_originals=True)
 
     def lacks_start(self, start: bytes) -> bool:
-        """Whether a peer remembers a start with this directory's id that did not happen here.
+        """Whether a process start that a peer remembers has this directory's id, but is unknown.
 
         That start must have been on a copy of the directory.
         """
         return start[:ID_BYTES] == self.directory and start[ID_BYTES:] not in self.starts
 
     def is_other_directory(self, point: LineagePoint) -> bool:
-        """Whether the point that a peer remembers for this node is from another data directory."""
+        """Whether a peer remembers this node as running on a different data directory."""
         directory, number = point.start[:ID_BYTES], point.start[ID_BYTES:]
         return directory != self.directory and number not in (b"", _FORGOTTEN)
 
     def is_behind(self, point: LineagePoint) -> bool:
-        """Whether a peer remembers a point that this directory never reached.
+        """Whether a peer remembers a process start or a counter that this directory never reached.
 
         If so, the directory is an old snapshot or a clone.
         """
@@ -143,14 +153,17 @@ class Lineage:
 
 
 OF_FORMAT_2: Final = Lineage(directory=bytes(ID_BYTES))
-"""The lineage assumed for data format 2, which stored none. A directory and its copies share it."""
+"""The start history assumed for a directory in data format 2, which stored none.
+
+It is the same for a directory and its copies.
+"""
 
 
 def without_start_number(start: bytes) -> bytes:
-    """Erase the number from a peer's start and keep the directory id, for `dynamo detach`."""
+    """A peer's start id with only its directory id kept, as `dynamo detach` stores it."""
     return (start or OF_FORMAT_2.directory)[:ID_BYTES] + _FORGOTTEN
 
 
 def is_start_of_original(start: bytes, originals: Collection[object]) -> bool:
-    """Whether a start happened on one of the directories that a detached clone was copied from."""
+    """Whether a process started on one of the directories from which a clone was copied."""
     return start[:ID_BYTES] in originals and start[ID_BYTES:] != _FORGOTTEN

@@ -27,7 +27,10 @@ TOKENS_MAX = 65536
 INCARNATION_MAX = 2**48 - 1
 
 INCARNATION_HEARD_MAX = 2**47
-"""Peers' incarnations are accepted only below this, so that each node can still raise its own."""
+"""The limit on the incarnation (version number) of a member record that another node passes on.
+
+It leaves the record's own node room to publish a higher one.
+"""
 
 
 class MemberState(enum.IntEnum):
@@ -73,7 +76,7 @@ class MemberRecord:
     start: bytes = b""
 
     def to_fact(self) -> Fact:
-        """The record as a fact for gossip. A removal has a higher version than all others."""
+        """Encode the record for gossip. A removal's version is above those of all other states."""
         body: bytes = msgpack.packb(
             [
                 self.incarnation,
@@ -156,7 +159,7 @@ class Membership:
         self.removed: set[NodeId] = set()
 
     def apply(self, record: MemberRecord) -> None:
-        """Store a record that has just changed in the registry of facts."""
+        """Store a member record that has just changed in the gossiped metadata."""
         self._records[record.node_id] = record
         if record.state is MemberState.REMOVED:
             self.removed.add(record.node_id)

@@ -58,9 +58,9 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
         epoch: the epoch of its newest placement.
         disk: the id of its disk, once a placement has listed it.
         removed: the nodes that it knows to be removed.
-        reached: the nodes that it reaches, itself first; empty if none is removed.
+        reached: the nodes that it reaches, itself first. Left empty if it knows of no removed node.
         side_size: the number of nodes that it reaches, which are its side of a network split.
-        side_lowest: the lowest of their ids.
+        side_lowest: the lowest node id on that side.
         your_disk: the id of the peer's disk in the sender's placement.
         your_marks: the points that the sender remembers in the history of the peer's data directory
             (`lineage.py`): the one in the peer's member record, and the last that the peer
@@ -82,7 +82,11 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
 
 
 class PeerRelation(enum.Enum):
-    """How two nodes are related. `REMOVED` and `REMOVER` describe the first node."""
+    """How this node and a peer are related, by their statements in the handshake.
+
+    `STRANGERS` cannot be in one cluster. `RIVALS` are on two sides of a split that have removed
+    each other's nodes. `REMOVED`: the peer's side has removed this node. `REMOVER`: the reverse.
+    """
 
     PEERS = enum.auto()
     STRANGERS = enum.auto()

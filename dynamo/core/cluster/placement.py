@@ -138,7 +138,7 @@ class Placement:
         changed: for each partition, the epoch in which its replica sets last changed.
         counts: the numbers of replicas of the buckets.
         resizing: the moving partitions whose old replica sets still use the former `n_val`s.
-        copies_done: how many copies of the current move are already serving.
+        copies_done: how many new partition replicas of the current move are already serving.
         born_ms: when the cluster was founded; 0 if it began as a legacy token ring
             (`token_ring.py`).
         has_grown: whether the cluster has ever had a second member.
@@ -236,11 +236,14 @@ class Placement:
         return [node for node in self.targets[partition] if node not in self.replicas[partition]]
 
     def remembers_votes(self, node: NodeId, voter: bytes) -> bool:
-        """Whether the disk id `voter` is the one listed for the member, so it kept its votes."""
+        """Whether a member still has the disk with its Paxos votes.
+
+        `voter` is the id of its present disk. Any id matches if the placement lists none.
+        """
         return self.members[node].voter in (voter, b"")
 
     def is_of_other_cluster(self, other: "Placement") -> bool:
-        """Whether `other` is of a different cluster, which this cluster must not merge into."""
+        """Whether the placement `other` belongs to a different cluster, and must not be adopted."""
         is_apart = self.members.keys().isdisjoint(other.members)
         return self.has_grown and other.born_ms != self.born_ms and is_apart
 

@@ -76,7 +76,7 @@ class ReplicaCountOverrides:
     """
 
     def __init__(self, counts: Counts, n_vals: NVals, *, is_moving: bool) -> None:
-        """`is_moving`: whether some partitions still use the former counts too."""
+        """`is_moving` says that some partitions still use the previous `n_val` as well."""
         known = {**settled_counts(n_vals.initial), **counts}
         table: dict[bytes, tuple[ReplicaCount, bool]] = {}
         for prefix in {*known, *n_vals.now}:
@@ -88,7 +88,10 @@ class ReplicaCountOverrides:
         self._table = table if self.is_changing or has_changed else {}
 
     def override_for(self, key: bytes, n: int) -> ReplicaCount | None:
-        """The replica count to use instead of `n` for an encoded key; None if `n` applies."""
+        """The replica count to use for an encoded key instead of the request's `n`.
+
+        Returns None if `n` needs no override.
+        """
         if not self._table or (entry := bucket_entry_of(self._table, key)) is None:
             return None
         count, is_changing = entry

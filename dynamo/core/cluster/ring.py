@@ -48,7 +48,7 @@ class PreferenceList:
         newcomers: the primaries that are still copying it. They coordinate no writes.
         sets: while the partition moves, its old and new replicas (`core/quorums/requirements.py`).
         stand_ins: the other nodes, best first.
-        slots: the result of `sloppy_slots_among` if all primaries are reachable.
+        slots: one `Slot` for each primary: the nodes to ask if all primaries are reachable.
         machines: the machine of each node; empty if no two nodes share one.
     """
 
@@ -65,7 +65,7 @@ class PreferenceList:
         return self.sets or (frozenset(self.primaries),)
 
     def sloppy_slots_among(self, reachable: Container[NodeId]) -> tuple[Slot, ...]:
-        """The slots for a sloppy quorum, in the order of the primaries (Dynamo 4.6).
+        """The nodes to ask for a sloppy quorum, in the order of the primaries (Dynamo 4.6).
 
         The best reachable stand-in replaces each unreachable primary. If none is left, the primary
         has no slot.
@@ -83,7 +83,10 @@ class PreferenceList:
         return tuple(slots)
 
     def best_stand_in(self, free: Iterable[NodeId], busy: Iterable[NodeId]) -> NodeId | None:
-        """The `free` node whose machine has the fewest `busy` nodes; the first of them in a tie."""
+        """Choose a stand-in from `free`, on the machine with the fewest nodes already in use.
+
+        `busy` are the nodes in use. In a tie, the first in `free` wins.
+        """
         machines = self.machines
         if not machines:
             return next(iter(free), None)
@@ -111,7 +114,7 @@ class Route(Struct, frozen=True, gc=False):  # a Struct is cheap to create for e
     epoch: int
 
     def can_coordinate(self, node: NodeId) -> bool:
-        """Whether a node can coordinate a write from its own copy."""
+        """Whether a node can coordinate a write: it is an asked primary, and not still copying."""
         return (node, None) in self.slots and node not in self.preference.newcomers
 
 
@@ -155,7 +158,7 @@ class Ring:
         return hash_halves(encoded_key)[0] >> self._hash_shift
 
     def last_change_epoch(self, partition: int) -> int:
-        """The epoch in which the replica sets of a partition changed last; 0 without any."""
+        """The epoch in which a partition's replica sets last changed; 0 without a placement."""
         return 0 if self.placement is None else self.placement.changed[partition]
 
     def is_moving(self, partition: int) -> bool:
@@ -181,7 +184,7 @@ class Ring:
     def sloppy_slots(
         self, partition: int, n: int, reachable: Container[NodeId]
     ) -> tuple[Slot, ...]:
-        """The slots of a partition for a sloppy quorum (`PreferenceList.sloppy_slots_among`)."""
+        """The nodes to ask for a sloppy quorum (see `PreferenceList.sloppy_slots_among`)."""
         return self.preference_list(partition, n).sloppy_slots_among(reachable)
 
     def owners(self) -> tuple[NodeId, ...]:

@@ -68,7 +68,7 @@ class DomainCopies(NamedTuple):
 
     Attributes:
         most: the most copies in one domain.
-        last: how many domains may hold that many; the others hold at most one less.
+        last: how many domains may hold `most` copies. The others hold at most `most - 1`.
     """
 
     most: int
@@ -89,7 +89,10 @@ class DomainCopies(NamedTuple):
         return min(size, self.most - 1), min(size, self.most)
 
     def has_capacity(self, domain: Hashable, taken: Sequence[Hashable]) -> bool:
-        """Whether `domain` may get another replica. `taken` has the domain of each existing one."""
+        """Whether `domain` may get another replica of a partition.
+
+        `taken` lists the domain of each replica that the partition already has.
+        """
         if self.most == 1:
             return len(taken) < self.last and domain not in taken
         capacity = self.most if len(self.full_domains(taken)) < self.last else self.most - 1
@@ -104,8 +107,8 @@ class SpreadRule:
     """Checks that a replica set is spread over as many machines and zones as possible.
 
     Attributes:
-        machines: how the replicas are divided among machines, one per machine in each round.
-        zones: how the last of these rounds is spread over zones.
+        machines: how the replicas are divided among machines, as evenly as possible.
+        zones: how the machines that hold the most replicas are divided among zones.
     """
 
     def __init__(self, sites: Iterable[FailureDomains], copies: int) -> None:
@@ -118,7 +121,10 @@ class SpreadRule:
         self.zones = DomainCopies.distribute([*self._in_last_round.values()], self.machines.last)
 
     def fullest_machine_bounds(self, zone: str) -> tuple[int, int]:
-        """The fewest and the most machines in a zone that may hold `machines.most` replicas."""
+        """The bounds on how many machines of a zone hold the maximum number of replicas.
+
+        That maximum, for one partition on one machine, is `machines.most`.
+        """
         return self.zones.copy_bounds(self._in_last_round[zone])
 
     def has_capacity(self, site: FailureDomains, taken: Sequence[FailureDomains]) -> bool:

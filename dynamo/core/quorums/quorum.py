@@ -19,8 +19,8 @@ class WriteQuorum:
         pw: primaries that must have stored it.
         dw: nodes that must have it on disk. Replicas acknowledge only durable writes, so the same
             replies count for `w` and `dw`.
-        node_confirms: distinct machines that must have stored it. Where each has one node, the same
-            replies count again; otherwise see `requirements.py`.
+        node_confirms: distinct machines that must have stored it. If each machine runs one node,
+            every reply counts; otherwise see `requirements.py`.
         sloppy: stand-ins may replace unreachable primaries.
     """
 
@@ -74,7 +74,10 @@ def majority(count: int) -> int:
 
 
 def resolve_replica_count(count: int | str, n: int) -> int:
-    """A count as a number of replicas. Like Riak, accepts negative numbers, which mean 0."""
+    """Convert a quorum (a number, "one", "quorum" or "all") to a number of the `n` replicas.
+
+    As in Riak, a negative number is accepted and means 0.
+    """
     if isinstance(count, int):
         return max(count, 0)
     return {"one": 1, "quorum": majority(n), "all": n}[count]

@@ -77,7 +77,10 @@ class Shortfall(NamedTuple):
 
 
 class MinAcks(Struct, frozen=True):
-    """A quorum that any `count` primaries among `required_nodes` meet; None stands for all."""
+    """A quorum reduced to one rule: any `count` primaries among `required_nodes` must answer.
+
+    If `required_nodes` is None, every primary counts.
+    """
 
     count: int
     required_nodes: Set[NodeId] | None
@@ -176,20 +179,23 @@ def min_acks(requirements: Iterable[QuorumRequirement]) -> MinAcks | None:
 def min_acks_outside_move(
     quorum: ReadQuorum | WriteQuorum, nodes_share_machines: bool
 ) -> int | None:
-    """How many primaries meet a quorum outside a move; None if distinct machines are required."""
+    """How many primaries must answer to meet a quorum, for a partition that is not moving.
+
+    Returns None if the answers must come from distinct machines.
+    """
     if nodes_share_machines and quorum.node_confirms > 1:
         return None
     return max(requirement.count for requirement in _requirements(quorum))
 
 
 def scaled_quorum(needed: int, nodes: int, n: int) -> int:
-    """Scale a quorum of `needed` out of `n` to a set of `nodes`, rounding up."""
+    """Scale a quorum of `needed` out of `n` to a replica set of size `nodes`, rounding up."""
     return min(-(-needed * nodes // n), nodes)
 
 
 @lru_cache
 def _requirements(quorum: ReadQuorum | WriteQuorum) -> tuple[QuorumRequirement, ...]:
-    """The needs of a quorum, in the order in which Riak's errors name them."""
+    """The requirements of a quorum, in the order in which Riak's errors name them."""
     confirms = QuorumRequirement("node_confirms", quorum.node_confirms)
     if isinstance(quorum, WriteQuorum):
         durable = QuorumRequirement("DW", max(quorum.dw, 1))

@@ -49,7 +49,7 @@ class Tally:
         self.good: set[NodeId] = set()
 
     def record_stand_in_asked(self, stand_in: NodeId, primary: NodeId) -> None:
-        """A stand-in was asked too, so a quorum that was lost may be pending again."""
+        """Record that a stand-in was asked for `primary`. A lost quorum may be pending again."""
         self._stands_in_for[stand_in] = primary
         self._waiting.add(stand_in)
 
@@ -59,7 +59,7 @@ class Tally:
         self.good.add(node)
 
     def record_failure(self, node: NodeId) -> None:
-        """A node refused, disconnected or timed out. This overrides its earlier success."""
+        """Record that a node refused, disconnected or timed out. It cancels an earlier success."""
         self._waiting.discard(node)
         self.good.discard(node)
 
@@ -74,7 +74,7 @@ class Tally:
         return self._verdict(self._requirements)
 
     def shortfall(self, *, before_sending: bool = False) -> Shortfall:
-        """The first unmet requirement in the replica set that has lost its quorum.
+        """The requirement to name in the error: the first unmet one of the failed replica set.
 
         Args:
             before_sending: nothing was sent yet, so count the nodes that could be asked.
@@ -133,8 +133,8 @@ class Tally:
 class ReadTally(Tally):
     """The tally of a read, which also decides when "not found" counts as an answer.
 
-    From a stand-in it counts only once all primaries have answered or failed. Otherwise two fast
-    stand-ins could outvote the one slow primary that has the value.
+    A stand-in's "not found" counts only once all primaries have answered or failed. Otherwise two
+    fast stand-ins could outvote the one slow primary that has the value.
 
     Without `notfound_ok`, "not found" does not count from the *judges*: all replicas, or during a
     move the old set. New replicas are still copying, so a key missing there means nothing. But the
@@ -170,7 +170,10 @@ class ReadTally(Tally):
         self._failed.add(node)
 
     def count_as_stand_in(self, node: NodeId, *, has_key: bool) -> None:
-        """Count a refilling primary's answer, first recorded as a failure, like a stand-in's."""
+        """Count the answer of a primary that has lost its disk as if it came from a stand-in.
+
+        The answer was first recorded as a failure, which this takes back.
+        """
         self._failed.discard(node)
         self._stands_in_for[node] = node
         (self.record_success if has_key else self.record_not_found)(node)
@@ -207,7 +210,10 @@ class ReadTally(Tally):
         return frozenset() if self._quorum.notfound_ok else self._in(self._judges, self._missing)
 
     def _has_uncounted_not_found(self) -> bool:
-        """Whether a replica's "not found" went uncounted, and none in its set failed."""
+        """Whether a "not found" was not counted (`notfound_ok` is off), and no replica failed.
+
+        During a move, only the old replica set is considered.
+        """
         return bool(self._not_found()) and not self._in(self._judges, self._failed)
 
     def _answered(self, requirement: QuorumRequirement) -> Set[NodeId]:

@@ -32,13 +32,17 @@ from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.balance import SlotTable
 
 _CANDIDATE_SLOTS_MAX = 12
-"""How many slots a node chooses among. More choices spread the load of a lost node better."""
+"""How many replica slots an underloaded node compares before it takes one.
+
+With more choices, the load of a node that fails is spread over the others more evenly.
+"""
 
 _PERIOD_MIN = 1024
 _OWNED_MIN = 32
-"""The fewest partitions in a repeated pattern, and the fewest that the lightest node owns in it.
+"""The minimum size of an assignment that is repeated to cover a ring with many partitions.
 
-That node's load is then within 1 % of its share with three replicas.
+It has at least `_PERIOD_MIN` partitions, and the node with the lowest weight owns at least
+`_OWNED_MIN` of them. That node's load is then within 1 % of its share with three replicas.
 """
 
 _ReplicaSlot = tuple[int, int]
@@ -158,7 +162,10 @@ def _assign_slots(table: SlotTable) -> None:
 
 
 def _underloaded_nodes(table: SlotTable, bounds: Sequence[int]) -> list[int]:
-    """The nodes below their bounds, repeated once per missing slot, most underloaded first."""
+    """The nodes with fewer replica slots than `bounds` gives them, most underloaded first.
+
+    A node is listed once for each slot that it lacks.
+    """
     turns = sorted(
         (load / table.fair_loads[node], node)
         for node in range(table.nobody)
@@ -168,7 +175,7 @@ def _underloaded_nodes(table: SlotTable, bounds: Sequence[int]) -> list[int]:
 
 
 def _surplus_slots(table: SlotTable, bounds: Sequence[int]) -> deque[_ReplicaSlot]:
-    """The slots of the nodes above their bounds, shuffled in the same way on every node."""
+    """The replica slots of nodes that hold more than `bounds`, in a fixed pseudo-random order."""
     slots = [
         (partition, slot)
         for partition, row in enumerate(table.rows)
@@ -228,7 +235,7 @@ class _PairCounts:
         return cost
 
     def give_slot(self, taker: int, where: _ReplicaSlot) -> None:
-        """Give the taker a slot, and update the counts."""
+        """Give the replica slot `where` to the node `taker`, and update the counts."""
         partition, slot = where
         row = self._table.rows[partition]
         holder = row[slot]

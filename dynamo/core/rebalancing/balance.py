@@ -143,7 +143,7 @@ class SlotTable:
         )
 
     def replace_holder(self, taker: int, partition: int, holder: int) -> None:
-        """Replace `holder` by `taker`. If `taker` is in the row already, the two swap."""
+        """Replace `holder` by `taker` in a partition's replica list; swap them if it has both."""
         row = self.rows[partition]
         slot = row.index(holder)
         if taker in row:
@@ -211,7 +211,7 @@ class _PartitionsByNode:
             self.add(partition)
 
     def samples(self, node: int) -> Iterator[int]:
-        """One of the node's partitions from each group with equal replicas."""
+        """One of the node's partitions for each distinct combination of replicas (`_row_kind`)."""
         return (next(iter(partitions)) for partitions in self._partitions[node].values())
 
     def add(self, partition: int) -> None:

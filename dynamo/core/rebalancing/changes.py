@@ -48,7 +48,7 @@ class MembershipChanges(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
 
 
 class CommitPlanRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The request to begin a plan."""
+    """The request to carry out a previewed membership change. `plan` is the plan's id."""
 
     plan: str
 
@@ -168,7 +168,10 @@ def _members_after(
 def _only_replaces(
     changes: MembershipChanges, placement: Placement, members: Mapping[NodeId, PlacementMember]
 ) -> bool:
-    """Whether nodes are only replaced by new ones of equal weight and zone. Nothing else moves."""
+    """Whether the changes only replace nodes by new ones of the same weight and zone.
+
+    Then only the partitions of the replaced nodes have to move.
+    """
     if changes.join or changes.leave or changes.dead or changes.weight or changes.zone:
         return False
     return bool(changes.replace) and all(

@@ -157,8 +157,8 @@ class ClusterMoveProgress:
             ):
                 members[node] = seat._replace(state=PlacementRole.GONE)
             elif progress and progress.seat.voter and progress.epoch == placement.epoch:
-                # Record a new disk id only from a node at the current epoch, which has therefore
-                # seen that the placement lists its old disk.
+                # Record a node's new disk id only if the node is at the current epoch. Only then
+                # has it seen that the placement lists its old disk.
                 machine = seat.machine if progress.awaits_level else progress.seat.machine
                 members[node] = seat._replace(voter=progress.seat.voter, machine=machine)
             else:
@@ -223,7 +223,7 @@ class ClusterMoveProgress:
 
     @property
     def remembers_votes(self) -> dict[NodeId, bool]:
-        """For each voter that has answered, whether it still has the disk with its votes."""
+        """For each Paxos voter that has answered, whether it still has the disk with its votes."""
         return {
             node: self.placement.remembers_votes(node, self.progress_by_node[node].seat.voter)
             for node in self.placement.voters & self.progress_by_node.keys()

@@ -20,7 +20,7 @@ def due_placement(
     overdue: Collection[NodeId] = (),
     wave_bytes_max: int = WAVE_BYTES_MAX,
 ) -> Placement | None:
-    """The next placement; None if the current one is right.
+    """The placement that the cluster should propose next; None if no change is needed.
 
     Args:
         survey: the current placement, and the nodes' progress reports.
@@ -28,7 +28,8 @@ def due_placement(
         may_admit: whether to admit new nodes now, rather than wait for more to arrive.
         may_switch_some: whether to switch the copied partitions to their new replicas, in a new
             epoch, while others are still being copied.
-        overdue: joiners that have been away for too long.
+        overdue: joining nodes that have been unreachable for too long. They are set to wait, and
+            get no partitions.
         wave_bytes_max: the most data that one node has to copy in one wave.
     """
     placement = survey.placement
@@ -89,7 +90,8 @@ def _next_placement(
             placement, members, counts_during_resize(placement.counts, n_vals)
         )
 
-    # Finish an abandoned proposal now, so that it cannot take effect at the next change.
+    # If a Paxos proposal was abandoned half way, decide that epoch now. Otherwise the proposal
+    # could take effect at the next change.
     if members != placement.members or survey.is_undecided:
         return transitions.with_members(placement, members)
     return None

@@ -101,13 +101,13 @@ class AcceptorState(NamedTuple):
     value: bytes = b""
 
     def vote(self, request: VoteRequest) -> tuple["AcceptorState", Vote]:
-        """The promises to store, and the vote to send once they are on disk.
+        """Returns the new state to store, and the vote to send once that state is on disk.
 
         Asked again, a voter gives the same answer, unless it has promised a higher ballot since.
 
         Raises:
-            ValueError: the ballot is invalid, or the epoch is an earlier one. Its proposer needs
-                the decided value instead of a vote.
+            ValueError: the ballot is invalid, or the request is for an earlier epoch. Such a
+                proposer needs the decided value instead of a vote.
         """
         epoch, ballot, value = request
         if not self.epoch <= epoch <= NUMBER_MAX or not ballot.is_valid:
@@ -130,7 +130,7 @@ class AcceptorState(NamedTuple):
 
 
 def encode_acceptor_state(promises: AcceptorState) -> bytes:
-    """Promises as bytes: [epoch, [number, by], [number, by], value] in msgpack."""
+    """An acceptor's state as bytes: [epoch, [number, by], [number, by], value] in msgpack."""
     encoded: bytes = msgpack.packb(promises)
     return encoded
 
@@ -185,8 +185,8 @@ class Proposal:
         request: what to ask now. It changes once, when a majority has promised.
         decided: the value that a majority has accepted, which may be another than the proposed one;
             None while there is none.
-        outbid: the highest ballot for which a voter refused this one. The proposal may still
-            succeed, but need not. The next one needs a higher ballot.
+        outbid: the highest competing ballot that made a voter refuse; None if none has refused.
+            This proposal may still succeed. A further proposal needs a ballot above that one.
     """
 
     def __init__(

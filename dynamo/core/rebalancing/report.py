@@ -71,7 +71,11 @@ class Move(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MoveBlocker(msgspec.Struct, frozen=True, kw_only=True):
-    """A node that blocks a move, and why. `partitions` is 0 if it blocks a step but no copy."""
+    """A node that blocks a move, and why.
+
+    `partitions` counts those whose copying waits for it. It is 0 if the node blocks something else,
+    such as its own admission.
+    """
 
     node: NodeId
     partitions: int
@@ -86,11 +90,12 @@ class Majority(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """How far the current move is. `copies_moving` are left to make, `copies_done` are made.
+    """The progress of the current move, counted in *copies*: replicas of single partitions.
 
-    `waiting` are nodes that are not taken in yet. `zones_shared` are partitions with two replicas
-    in one zone although another zone has none. `resize_due` says that the placement has yet to
-    follow a changed `n_val` or a new bucket type. `notes` are as in the preview of a plan.
+    `copies_moving` are still to be made, and `copies_done` are finished. `waiting` are nodes that
+    are not admitted yet. `zones_shared` are partitions with two replicas in one zone although
+    another zone has none. `resize_due` says that the placement has yet to follow a changed `n_val`
+    or a new bucket type. `notes` are as in the preview of a plan.
     """
 
     epoch: int
@@ -118,9 +123,9 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
 class PlanPreview(msgspec.Struct, frozen=True, kw_only=True):
     """The expected effect of a planned membership change: the data to move, and the duration.
 
-    `risks` says in sentences what is less safe, or what the plan waits for. `notes` says where it
-    relieves fewer nodes than one may expect. If `is_pace_measured`, `assumed_bytes_per_s` is the
-    pace of earlier moves of this cluster.
+    `risks` says in sentences what is less safe, or what the plan waits for. `notes` warns if the
+    new nodes take load from only some zones or machines. If `is_pace_measured`,
+    `assumed_bytes_per_s` is the copy rate in earlier moves of this cluster.
     """
 
     plan: str
@@ -230,7 +235,10 @@ def partitions_without_live_copy(placement: Placement, told: Mapping[NodeId, Mov
 
 
 def _holders(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[set[NodeId]]:
-    """Per partition, the nodes that hold its least replicated keys. Refilling nodes are omitted."""
+    """For each partition, the nodes that hold its keys with the lowest `n_val`.
+
+    Nodes that are refilling a lost disk are omitted. If none is left, the next `n_val` is used.
+    """
     refilling = {node for node, progress in told.items() if progress.refills}
     return [
         next((left for n in placement.n_vals_in_use if (left := {*nodes[:n]} - refilling)), set())

@@ -145,7 +145,7 @@ def finish_moves(placement: Placement, members: Members, partitions: Collection[
 
 
 def abort_moves(placement: Placement) -> Placement:
-    """Abort the move: partitions that are still moving stay on their old replicas.
+    """The next placement, in which the partitions that still move stay on their old replicas.
 
     Leaving members that still serve a partition stay, and joining ones that serve none yet wait. A
     gateway that still serves a partition gets the lowest weight.

@@ -1,9 +1,10 @@
-"""Splits a rebalancing into waves, so that few partitions are *joint*: on two replica sets.
+"""Splits a rebalancing into waves, so that only a few partitions are copied at a time.
 
-Each request to a joint partition needs a further replica and a second quorum, for as long as the
-copying takes. Its deleted keys are not collected, and a new replica that is down causes hints. So a
-partition is joint only while it is being copied, or will be soon. The others are *queued*: their
-new replicas are decided, but the old ones serve alone.
+While a partition is copied it is *joint*: it has an old and a new replica set. Each request to a
+joint partition needs a further replica and a second quorum, for as long as the copying takes. Its
+deleted keys are not collected, and a new replica that is down causes hints. So a partition is joint
+only while it is being copied, or will be soon. The others are *queued*: their new replicas are
+decided, but the old ones serve alone.
 
 A partition with large collections also stays queued until its new replicas have their chunks, since
 until then they could not acknowledge writes of these keys.

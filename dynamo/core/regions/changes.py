@@ -169,7 +169,7 @@ def other_region_id(region_config: RegionConfig, name: str) -> RegionId:
 
 
 def with_region_state(region_config: RegionConfig, name: str, state: State) -> RegionConfig:
-    """Pause, resume or remove a region."""
+    """The config with the region `name` paused, resumed or removed."""
     region = region_config.regions[other_region_id(region_config, name)]
     if state == "removed":
         # Keep its certificate authority, so that it can connect and learn that it was removed.
@@ -181,7 +181,7 @@ def with_region_state(region_config: RegionConfig, name: str, state: State) -> R
 
 
 def without_share(region_config: RegionConfig, asked: ShareRequest) -> RegionConfig:
-    """Stop sharing a bucket. Data that was already replicated stays."""
+    """The config in which a bucket's sharing has ended. Data that was already replicated stays."""
     share = region_config.entries.get(asked.prefix.hex())
     if share is None or share.stage is ShareStage.ENDED:
         for other in region_config.shares.values():
@@ -257,8 +257,8 @@ def with_share(
         is_empty: whether no node of this region holds any key of the bucket.
         is_undone: whether regions that were left out can safely be added back, since no tombstone
             can have been collected without them.
-        era: used if this region joins the share. In a new era, the bucket's flushes are counted
-            from 0 again (`core/objects/generations.py`).
+        era: the new `Share.era`, if this region joins a bucket that others already share. With a
+            new era, the bucket's flushes are counted from 0 again (`core/objects/generations.py`).
     """
     before = region_config.shares.get(share.origin)
     if before is None and theirs:

@@ -45,7 +45,7 @@ class SharedChannels:
         self._others: dict[bytes, tuple[RegionId, ...]] = {}
 
     def apply(self, fact: Fact) -> None:
-        """Apply the newest fact about a prefix. Raises `CodecError` if it is malformed."""
+        """Apply the gossiped list of regions for one prefix. Raises `CodecError` if malformed."""
         prefix = fact.name.removeprefix(CHANNELS)
         self._others[prefix] = decode_region_record(fact.body, tuple[RegionId, ...])
         self._versions[prefix] = int.from_bytes(fact.version)
@@ -61,7 +61,7 @@ class SharedChannels:
         return tuple(prefix for prefix, others in self._others.items() if region in others)
 
     def change_fact(self, region_config: RegionConfig, asked: ChannelSharing) -> Fact:
-        """The fact that shares or unshares a channel prefix. Raises `BadRequest` if invalid."""
+        """The fact to gossip that shares or unshares a prefix. Raises `BadRequest` if invalid."""
         prefix, shares = asked.prefix.encode(), self.regions_by_prefix(region_config)
         if not asked.among and prefix not in shares:
             raise BadRequest("that prefix is not shared: `dynamo region status` lists the shares")

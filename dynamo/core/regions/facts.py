@@ -40,9 +40,10 @@ Tombstones of keys written by older actors are collected only after the pause.
 """
 
 _TOUCH_ACTORS: Final = 2**36
-"""How far the actor of a touch (a TTL change) may lie above its process's actor, as a number.
+"""The size of the range of actor ids that one process uses for touches (TTL changes).
 
-The difference is a write counter (`core/objects/touches.py`).
+A touch's actor is the process's own actor, read as a number, plus a write counter
+(`core/objects/touches.py`).
 """
 
 
@@ -63,7 +64,9 @@ class RollbackCounters(msgspec.Struct, frozen=True):
 
 
 class NodePauseActors(msgspec.Struct, frozen=True):
-    """The actors that a node drew while a region was paused. That region has none of their writes.
+    """The actors (writer ids) that a node created while replication to a region was paused.
+
+    The paused region has none of their writes.
 
     Attributes:
         version: rises with every change.
@@ -77,7 +80,8 @@ class NodePauseActors(msgspec.Struct, frozen=True):
     def with_actor(self, actor: Actor, seals: tuple[bytes, ...]) -> "NodePauseActors":
         """A copy with `actor` added.
 
-        Actors of earlier pauses, which have none of these `seals`, are dropped.
+        `seals` identify the current pauses of regions. Actors that have none of them belong to
+        earlier pauses, and are dropped.
         """
         kept = [one for one in self.actors if set(one[1]) & set(seals)]
         return NodePauseActors(self.version + 1, (*kept, (actor, seals))[-INNER_MAX:])
@@ -88,7 +92,11 @@ class NodePauseActors(msgspec.Struct, frozen=True):
 
 
 def are_drawn_during_pause(actors: Iterable[Actor], inner: Iterable[bytes]) -> bool:
-    """Whether each actor is in `inner`, or is the touch (TTL change) actor of one that is."""
+    """Whether all `actors` (writer ids) were created while a region was paused.
+
+    `inner` lists the actors created then. The actors derived from them for touches (TTL changes)
+    count too.
+    """
     numbers = [int.from_bytes(one) for one in inner]
     return all(
         any((number - one) % 2**64 < _TOUCH_ACTORS for one in numbers)
@@ -119,7 +127,9 @@ def join_region_facts(one: Fact, other: Fact) -> Fact:
 
 
 class RegionFacts:
-    """A node's gossiped state about regions, and the checks on requests. Keys are encoded.
+    """A node's gossiped state about regions, and the checks of client requests against it.
+
+    Its methods take keys in their encoded form.
 
     Attributes:
         received_ms: per region, the time before which all its acknowledged writes have arrived
@@ -141,11 +151,11 @@ class RegionFacts:
 
     @property
     def pause_actors_by_node(self) -> Mapping[str, NodePauseActors]:
-        """For each node, the actors that it drew while a region was paused."""
+        """For each node, the actors (writer ids) that it created while a region was paused."""
         return self._inner
 
     def apply(self, fact: Fact) -> None:
-        """Apply a fact that has already been joined with the known one.
+        """Apply a gossiped fact about regions, already merged with its known version.
 
         Raises:
             CodecError: it is malformed.
@@ -198,7 +208,7 @@ class RegionFacts:
             )
 
     def is_remote(self, actor: Actor) -> bool:
-        """Whether an actor is surely of another region."""
+        """Whether an actor (writer id) certainly belongs to another region, by its checksum."""
         region_config = self.region_config
         found = [
             region for region in region_config.regions if actor_of_region(actor, region) == actor
@@ -208,7 +218,7 @@ class RegionFacts:
     def expiry_settled_ms(self, key: bytes, at_ms: int) -> int:
         """The time, at most `at_ms`, up to which a key's expiries are final.
 
-        For those, the TTL extensions of all other regions have arrived.
+        An expiry is final once any TTL extension made before it in another region has arrived here.
         """
         region_config = self.region_config
         if not region_config.prefixes or (share := region_config.share_of(key)) is None:
@@ -220,5 +230,8 @@ class RegionFacts:
         return max(min([at_ms, *received]), 0)
 
     def actors_sealed_during_pause(self, seal: bytes) -> list[bytes]:
-        """The actors that this region's nodes drew during the pause that `seal` identifies."""
+        """The actors (writer ids) that this region's nodes created while another was paused.
+
+        `seal` is the hash that identifies that pause (`NodePauseActors`).
+        """
         return [a for one in self._inner.values() for a, seals in one.actors if seal in seals]

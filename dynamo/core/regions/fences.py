@@ -61,7 +61,7 @@ class FenceRegistry:
         }
 
     def refusal_by(self, region: RegionId) -> str:
-        """Why a region refuses this one for good; "" if it does not."""
+        """Why the other `region` permanently refuses to link with this one; "" if it does not."""
         return self._fences.get(_REFUSED + region.encode(), Fence()).reason
 
     def reasons_by_prefix(
@@ -82,7 +82,10 @@ class FenceRegistry:
         return found
 
     def fence_facts_after_restore(self, original: RegionConfig) -> list[Fact]:
-        """The facts to gossip so that a backup or clone fences the buckets its original shared."""
+        """The facts to gossip so that a backup or clone refuses clients of formerly shared buckets.
+
+        `original` is the region config of the cluster that it was copied from.
+        """
         facts = []
         for share in original.shares.values():
             if others := ", ".join(map(original.name_of, original.other_regions_of(share))):
@@ -95,11 +98,14 @@ class FenceRegistry:
         return facts
 
     def lift_restore_fence_fact(self, prefix: bytes) -> Fact:
-        """The fact that lifts the fence that a restore has put on `prefix`."""
+        """The fact to gossip so that a backup or clone serves the keys with `prefix` again."""
         return self._change_fact(_RESTORED + prefix, "")
 
     def refusal_fact(self, region: RegionId, reason: str) -> Fact:
-        """The fact that a region permanently refuses this one. An empty reason lifts the fence."""
+        """The fact to gossip when the other `region` permanently refuses this one.
+
+        An empty `reason` takes that back, so the buckets shared with it are served again.
+        """
         return self._change_fact(_REFUSED + region.encode(), reason)
 
     def _change_fact(self, name: bytes, reason: str) -> Fact:

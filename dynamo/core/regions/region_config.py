@@ -72,7 +72,7 @@ class Region(msgspec.Struct, frozen=True):
     Attributes:
         card: its latest connection details.
         version: rises each time the card is replaced.
-        turns: counts pauses and resumptions, so it is odd in a pause.
+        turns: how often the region was paused or resumed; odd while it is paused.
         is_removed: whether the region was permanently removed.
         gone: the nodes that it has removed. They may still run, with old data.
     """
@@ -103,7 +103,10 @@ class ShareStage(enum.IntEnum):
 
 
 def _always_encoded(default: _V) -> _V:
-    """A field default that is encoded despite `omit_defaults`, as feature level 3 encodes it."""
+    """A field default that is encoded despite `omit_defaults`.
+
+    Nodes at feature level 3 always encode these fields, and nodes compare the bytes.
+    """
     return msgspec.field(default_factory=lambda: default)
 
 
@@ -176,7 +179,7 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def prefixes(self) -> tuple[bytes, ...]:
-        """The key prefixes of all shares."""
+        """The key prefixes of all shared buckets and bucket types."""
         return tuple(share.prefix for share in self.shares.values())
 
     @cached_property
@@ -192,7 +195,7 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
         return {key: one for key, one in sorted(self.regions.items()) if one.state == "linked"}
 
     def share_of(self, key: bytes) -> Share | None:
-        """The share of an encoded key or bucket; None if it is not shared."""
+        """The `Share` that covers an encoded key or bucket; None if it is not shared."""
         if key.startswith(self.prefixes):
             for share in self.shares.values():
                 if key.startswith(share.prefix):

@@ -13,7 +13,7 @@ class ComparedPartition(Struct, frozen=True, kw_only=True):
 
     Attributes:
         silent: primaries that did not answer, or cannot compare now.
-        equal: whether the other primaries are equal.
+        equal: whether the primaries that are not `silent` have equal data.
     """
 
     partition: Whole
@@ -41,7 +41,7 @@ class Divergence(Struct, frozen=True, kw_only=True):
     Attributes:
         node: the asked node.
         equal: all replicas were compared and are equal.
-        keys_left_out: more keys than these may differ.
+        keys_left_out: `keys` is incomplete, so further keys may differ.
     """
 
     node: NodeId

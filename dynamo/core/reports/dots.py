@@ -46,7 +46,10 @@ class ActorOwners:
     regions: RegionConfig
 
     def node_of(self, actor: Actor) -> NodeId | None:
-        """The member whose checksum matches the actor; None unless exactly one member matches."""
+        """The member that created an actor id, by the checksum in the id.
+
+        Returns None unless exactly one member matches.
+        """
         found = [
             node
             for region in {"", self.regions.me}  # "" for actors from before it was a region
@@ -56,7 +59,7 @@ class ActorOwners:
         return found[0] if len(found) == 1 else None
 
     def region_of(self, actor: Actor) -> str:
-        """The name of the other region whose checksum matches the actor, or ""."""
+        """The name of the other region that created an actor id, by its checksum; "" if none."""
         for identity, region in self.regions.regions.items():
             if actor_of_region(actor, identity) == actor:
                 return region.card.name

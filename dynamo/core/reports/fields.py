@@ -23,7 +23,7 @@ Name = tuple[str, str, str]
 
 
 class KeyName(Struct, frozen=True):
-    """A key. Bytes that are not UTF-8 are lone surrogates."""
+    """A key's full name as text. Bytes that are not UTF-8 appear as lone surrogates."""
 
     bucket_type: str
     bucket: str
@@ -37,5 +37,8 @@ def key_as_text(key: Key) -> Name:
 
 
 def encode_report(report: object) -> bytes:
-    """A report as JSON in ASCII; bytes become base64. msgspec's encoder refuses surrogates."""
+    """Encode a report as ASCII JSON, with bytes in base64.
+
+    This uses `json` because key names may contain surrogates, which msgspec's encoder refuses.
+    """
     return json.dumps(to_builtins(report), separators=(",", ":")).encode()

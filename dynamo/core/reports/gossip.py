@@ -34,7 +34,8 @@ class PeerStatusReport(Struct, frozen=True, kw_only=True):
     """Whether the asked node sees a member as up. This comes from heartbeats, and is not gossiped.
 
     Attributes:
-        since_ms: since when it has had this opinion; null for itself, and before its first check.
+        since_ms: since when the asked node has had this opinion; null in its own entry, and before
+            its first check of the member.
     """
 
     node: NodeId

@@ -50,9 +50,9 @@ class HealthSummary:
         away: members that no answering node can reach.
         refilling: members that lost their disk; their replicas do not count.
         full: members without free space.
-        failing_fraction: the share of requests that fail at present.
-        hints: how many wait for each node.
-        live: for each `n_val`, the number of partitions by their number of live replicas.
+        failing_fraction: the fraction of requests that fail at present.
+        hints: the number of hints that wait for each node.
+        live: `live[n][k]` is the number of partitions that have k live replicas for `n_val` n.
         fewest_replicas: the lowest number of live replicas that a key may have.
         machines: the machine of each member.
         fewest_machines: the lowest number of machines that the live replicas of a key are on.

@@ -30,7 +30,10 @@ _REMEDIES: Final = (
 
 
 class NodeHiddenWrites(Struct, frozen=True, kw_only=True):
-    """What one node has counted in one bucket; `name` and `age_ms` are of the last hidden write."""
+    """One node's count of the concurrent writes that lost unseen in one bucket.
+
+    `name` and `age_ms` describe the last of these writes.
+    """
 
     name: Name
     writes: Whole
@@ -38,7 +41,9 @@ class NodeHiddenWrites(Struct, frozen=True, kw_only=True):
 
 
 class BucketHiddenWrites(Struct, frozen=True, kw_only=True):
-    """The hidden writes of one bucket. In names, bytes that are not UTF-8 are lone surrogates.
+    """The concurrent writes of one bucket that were stored, but lost to a newer one unseen.
+
+    In names, bytes that are not UTF-8 are lone surrogates.
 
     Attributes:
         key: the key of the last one; null unless the caller may list the bucket's keys.
@@ -85,7 +90,7 @@ class HiddenWrites(Struct, frozen=True, kw_only=True):
 def add_up_hidden_writes(
     reports: Mapping[NodeId, Sequence[NodeHiddenWrites] | None], now_ms: int
 ) -> HiddenWrites:
-    """The report of a cluster, from those of its nodes."""
+    """Add up the nodes' counts of hidden writes. A report of None means that it is missing."""
     counts = [count for report in reports.values() for count in report or ()]
     buckets: dict[tuple[str, str], BucketHiddenWrites] = {}
     for count in sorted(counts, key=lambda count: -count.age_ms):
@@ -105,7 +110,7 @@ def add_up_hidden_writes(
 def describe_hidden_writes(
     buckets: Sequence[BucketHiddenWrites], silent: Sequence[NodeId]
 ) -> HiddenWrites:
-    """A report with the words for its buckets: each with an example key, and the remedies."""
+    """Build the report for these buckets, with a summary sentence and the remedies."""
     if not buckets:
         return HiddenWrites(silent=silent)
     clauses = [*map(_describe_bucket, buckets[:_NAMED_MAX])]

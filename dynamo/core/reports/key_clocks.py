@@ -19,7 +19,7 @@ class KeyClocks(Struct, frozen=True, kw_only=True):
     Attributes:
         siblings: the values and tombstones that the result is made of, the oldest first. Those of a
             data type are merged into one value.
-        hidden: those that are stored too, but have lost against a newer one.
+        hidden: the values that are stored too, but that reads do not show because a newer one wins.
         clock: the writes seen, replaced ones included. A sibling has no clock of its own.
         context: the clock as `X-Riak-Vclock`; null if the key was not found.
         values: how many siblings a plain read returns; 0 if none of them is alive.

@@ -121,8 +121,8 @@ class Copy(Struct, frozen=True, kw_only=True):
 
     Attributes:
         role: a `newcomer` still copies the partition; a `former` replica has yet to hand it over.
-        asked: whether requests go to it now, as a primary or stand-in. Other nodes only keep what
-            they got earlier.
+        asked: whether requests for the key go to this node now, as a primary or stand-in. If not,
+            the node only keeps what it got earlier.
         standing: `newest` if no other copy adds anything to it; `unknown` without an answer.
         version: a hash of the copy's clock, as in receipts; equal versions mean equal copies.
         values: the number of siblings, without tombstones.

@@ -14,7 +14,7 @@ class KeySample(Struct, frozen=True, kw_only=True):
     Attributes:
         partitions: how many partitions the sample covers; it may be fractional.
         expiring: the keys that have a TTL.
-        ttl_ms: the sum of their TTLs.
+        ttl_ms: the sum of the remaining TTLs of those keys.
     """
 
     partitions: Amount = 0
@@ -27,7 +27,7 @@ class KeyCount(NamedTuple):
     """The live keys of a bucket in the whole cluster.
 
     Attributes:
-        is_estimate: they are extrapolated from a part of the bucket.
+        is_estimate: the counts are extrapolated from a part of the bucket.
     """
 
     keys: int

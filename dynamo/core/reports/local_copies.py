@@ -42,7 +42,7 @@ class HandoffWaitResult(Struct, frozen=True, kw_only=True, rename={"targets": "f
     """The result of waiting for hinted handoff; `for` counts the remaining hints by target.
 
     Attributes:
-        waited_for: hints that were held when it began.
+        waited_for: the number of hints that the node held when the wait began.
         held: those of them that are still held.
     """
 

@@ -135,7 +135,7 @@ class CallerRights(Struct, frozen=True, kw_only=True):
 
 
 def ring_table_of(ring: Ring, n: int) -> RingTable:
-    """The owners of a ring, and the loads of its nodes with n replicas."""
+    """Report each partition's first primary, and each node's partition counts for `n_val` n."""
     owners = ring.owners()
     owned = Counter(owners)
     loads = {

@@ -65,7 +65,7 @@ class EventCounts(Struct, frozen=True, kw_only=True):
 
 
 class Latencies(Struct, frozen=True, kw_only=True):
-    """How long requests took in the last half to whole minute; 0 without requests."""
+    """Request latency percentiles over the last 30 to 60 seconds; 0 without requests."""
 
     get_p50_ms: Amount = 0
     get_p99_ms: Amount = 0
@@ -101,11 +101,13 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
         pacing_rate: units of background work that it allows a second.
         serves: it takes requests of clients; not while it starts or stops.
         is_level_due: it has founded the cluster, and is about to raise the feature level.
-        duplicates: the names that it saw used by a second process, with that one's address.
+        duplicates: the node ids that it saw used by a second process, each with that process's
+            address.
         strangers: members at whose address it met a node of another cluster.
         rivals: nodes that it met in the last hour from the other side of a network split, in which
             each side had removed nodes of the other.
-        awaited: the nodes that it has to reach before it votes and is refilled.
+        awaited: the nodes that it still has to reach, as a check against a rolled-back disk, before
+            it votes on placements and is refilled.
         clock_error_s: how far its wall clock is from that of the majority.
         is_unprotected: other machines reach a port of it that needs no login or certificate.
         certificate_left_s: the time until the node's first certificate expires; negative
@@ -151,7 +153,10 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
 
     @property
     def current_counts(self) -> EventCounts:
-        """The counts of the last ten seconds; of five minutes if the node's release lacks those."""
+        """The event counts of the last ten seconds.
+
+        Releases before 0.6.0 do not report them, so those of the last five minutes are returned.
+        """
         return self.recent if self.current is None else self.current
 
     @property

@@ -45,7 +45,7 @@ def worst_problem(one: NodeHealth) -> str | None:
 
 
 def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Disks that are full, refuse writes, stand still, or return damaged records."""
+    """Report disks that are full, refuse writes, stall, or return damaged records."""
     more_space = (
         "Add a node, delete keys, or set eviction for a cache. Or raise map_bytes_max if that is"
         " the limit, and otherwise enlarge the disk."
@@ -90,7 +90,7 @@ def disk_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 
 def expired_key_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Expired keys that cannot be collected, before they fill a disk."""
+    """Report expired keys that cannot be collected and threaten to fill a disk."""
     if stuck := seen.nodes_where(
         lambda vitals: vitals.expired.obstacle and 4 * vitals.expired.size_bytes > vitals.room_bytes
     ):
@@ -118,7 +118,11 @@ def duplicate_node_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 
 def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Report mutual removals in a split, nodes of other clusters, and blocked refills."""
+    """Report conflicts over which nodes belong to the cluster.
+
+    These are two sides of a network split that removed each other's nodes, a node of another
+    cluster at a member's address, and a node with a new disk that cannot reach enough peers.
+    """
     if rivals := seen.nodes_named_in_reports(lambda vitals: vitals.rivals):
         yield Finding(
             Severity.BAD,
@@ -220,7 +224,10 @@ def not_serving_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 
 def pending_level_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """A new cluster with all its seed nodes that still refuses features such as Redis and users."""
+    """Report a new cluster that has all its seed nodes, but has yet to raise its feature level.
+
+    Until it does, it refuses features such as Redis and users.
+    """
     if founders := seen.nodes_where(lambda vitals: vitals.is_level_due):
         yield Finding(
             Severity.WARN,
@@ -250,7 +257,7 @@ def nodes_with_expired_certificate(seen: HealthSummary) -> set[NodeId]:
 
 
 def expired_certificate_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Expired certificates. They can make running nodes look as if they were down."""
+    """Report expired certificates. They can make running nodes look as if they were down."""
     if expired := nodes_with_expired_certificate(seen):
         yield Finding(
             Severity.BAD,
@@ -327,7 +334,7 @@ def past_disk_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 
 def refused_command_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Report Redis commands refused as unsupported or forbidden; applications may hide that."""
+    """Report Redis commands refused as unsupported or forbidden, as clients may hide the errors."""
     if nodes := seen.nodes_where(lambda vitals: vitals.recent.refused_commands):
         count = seen.sum_over_nodes(lambda vitals: vitals.recent.refused_commands)
         yield Finding(

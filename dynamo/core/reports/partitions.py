@@ -66,7 +66,10 @@ def _receivers(placement: Placement) -> set[NodeId]:
 def fewest_replicas_by_n_val(
     ring: Ring, n_vals: NVals, overrides: ReplicaCountOverrides
 ) -> dict[int, ReplicaCount]:
-    """For each `n_val`, the fewest replicas with which any of its buckets is placed."""
+    """For each `n_val`, the fewest replicas that a bucket with that `n_val` really has.
+
+    That can be lower until the placement has caught up with a changed `n_val`.
+    """
     fewest: dict[int, ReplicaCount] = {}
     for prefix in (*n_vals.now, *(ring.placement.counts if ring.placement else ())):
         if n := bucket_entry_of(n_vals.now, prefix):
@@ -115,7 +118,7 @@ def replica_sets(ring: Ring, n: int, count: ReplicaCount | None) -> ReplicaSets:
 def partitions_report_of(
     ring: Ring, n: int, count: ReplicaCount | None, reachable: set[NodeId]
 ) -> Partitions:
-    """The nodes of each partition; `count` as in `Ring.preference_list`."""
+    """Report each partition's replicas and stand-ins; `count` is as in `Ring.preference_list`."""
     preferences = [ring.preference_list(p, n, count) for p in range(ring.partitions)]
     return Partitions(
         epoch=ring.epoch,

@@ -21,18 +21,22 @@ from dynamo.core.reports.wording import list_nodes
 _Quorum = ReadQuorum | WriteQuorum
 
 _FailingRequests = dict[tuple[str, Quorums], bool]
-"""For each failing kind of request ("reads" or "writes", and quorums): whether all keys fail."""
+"""The kinds of request that fail, as ("reads" or "writes", their quorums).
+
+The value is True if they fail for all keys, and False if only for some.
+"""
 
 _STAND_IN_STATES: Final = ("joining", "receiving", "member")
 """The states of nodes that can stand in."""
 
 
 class _Machine(NamedTuple):
-    """The nodes on one machine that a request for some partition can use.
+    """Counts of the nodes on one machine that a request for some partition can use.
 
     Attributes:
         primaries: the primaries whose answers count.
-        refilling: primaries that are asked, so nobody stands in, but whose answers do not count.
+        refilling: primaries that lost their disks. Their answers do not count, yet they are asked,
+            so no stand-in replaces them.
         spare: nodes that can stand in.
     """
 
@@ -81,7 +85,10 @@ def _supplies(
     staying: Set[NodeId],
     refilling: Set[NodeId],
 ) -> dict[_UsableMachines, int]:
-    """Count the partitions by their supply: the primaries and stand-ins usable on each machine."""
+    """Group the partitions by how many primaries and stand-ins they can use on each machine.
+
+    Returns the number of partitions in each group.
+    """
     sizes = Counter(machine_of[node] for node in staying & up)
 
     def kind_of(live: Set[NodeId]) -> _MachineLayout:
@@ -155,7 +162,10 @@ class QuorumOutlook:
     def _supplies_without(
         self, lost: set[NodeId], refilling: set[NodeId]
     ) -> dict[int, list[_UsableMachines]]:
-        """For each `n_val`, the usable nodes per machine of its partitions, without `lost`."""
+        """For each `n_val`, the distinct ways in which partitions' usable nodes lie on machines.
+
+        The nodes in `lost` are not usable.
+        """
         situation, machines = self._evidence.situation, self._evidence.machines
         up = {one.node for one in situation.nodes} - lost
         staying = {one.node for one in situation.nodes if one.state in _STAND_IN_STATES}

@@ -34,16 +34,16 @@ class RegionStatus(msgspec.Struct, frozen=True, kw_only=True):
         name: the name of the region.
         state: whether operators have linked, paused or removed the region.
         problem: why a node cannot reach it; "" if all can.
-        lag_ms: the replication lag. Older acknowledged writes have arrived; newer ones may be lost
-            with this region. None if that is not known, as after a restart until anti-entropy has
-            run.
+        lag_ms: the replication lag. Acknowledged writes older than this have arrived there; newer
+            ones may be lost if the reporting region is lost. None if unknown, as after a restart
+            until anti-entropy has run.
         queued_keys: the number of keys that wait to be sent to the region.
         compared_ms_ago: the time since all nodes last ran anti-entropy with the region; None if one
             has not yet.
         waits_for: why the lag is long or unknown although the region can be reached; else "".
         slow_key: the large key that has waited longest for replication, if the wait is long.
-        clock_ahead_ms: its time is ahead of this region's by at least so much; behind if negative.
-            None if that is not known.
+        clock_ahead_ms: the least by which its clock is ahead of this region's; negative if it is
+            behind, and None if unknown.
         authority_left_s: the time until its certificate authority, as known here, expires; None
             without TLS.
     """
@@ -69,7 +69,7 @@ class ShareStatus(msgspec.Struct, frozen=True, kw_only=True):
         among: the names of its regions.
         claims: the region that decides conditional writes, or "each"; "" if none may.
         stage: clients get 503 until it is "serving".
-        problem: how another region's configuration differs; "" if none is known to.
+        problem: how another region's configuration differs; "" if no difference is known.
         keys_received: copies that have come from other regions, since the nodes started.
         dead_keys: deleted and expired keys that are not collected yet.
         deletes: whether a delete in this region wins against concurrent updates of what it deletes.

@@ -42,8 +42,8 @@ class Tombstones(Struct, frozen=True, kw_only=True):
 
     Attributes:
         held: the number of tombstones on the node.
-        owned: those of them that this node has to collect. If there are very many, the number found
-            at its last pass.
+        owned: how many of them this node has to collect. If it holds very many, this is the count
+            from the collector's last pass.
         oldest_ms: when the oldest of the owned tombstones began to wait.
         settling_s_max: the longest that collecting one takes if nothing delays it.
         waits: why the owned ones wait, the most frequent reason first.

@@ -23,7 +23,8 @@ class FrequentKeys:
     """Counts keys in bounded memory (Misra and Gries, "Finding repeated elements", 1982).
 
     Attributes:
-        counts: each is too low by at most the number of additions / `COUNTED_KEYS_MAX`.
+        counts: the approximate count of each frequent key. After n calls of `add`, a count is too
+            low by at most n / `COUNTED_KEYS_MAX`.
     """
 
     def __init__(self) -> None:
@@ -50,7 +51,7 @@ class NodeNotableRequest(Struct, frozen=True, array_like=True):
 
 
 class NodeTraffic(Struct, frozen=True, kw_only=True):
-    """The traffic of one node; `hot` has reads and writes a second of each key."""
+    """One node's traffic. Each entry of `hot` is (key, reads per second, writes per second)."""
 
     requests_s: Amount
     hot: Sequence[tuple[Name, Amount, Amount]]

@@ -92,8 +92,8 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
     ]
     findings.sort(key=lambda finding: list(Severity).index(finding.tone))
     first, *also = findings or [replica_rules.healthy_finding(seen)]
-    # Refused commands are a client's mistake, and never worsen the verdict, since a rolling restart
-    # waits for a good verdict.
+    # Refused commands are a client's mistake, so they are listed but never worsen the verdict.
+    # Otherwise they would block a rolling restart, which waits for a good verdict.
     also += node_rules.refused_command_findings(seen)
     also += node_rules.past_disk_failure_findings(seen)
     pressing = next((one for one in findings if one.presses), first)

@@ -7,7 +7,10 @@ pattern.
 from typing import Final
 
 DECODED_BYTES_PER_STEP: Final = 32
-"""Bytes of a stored value decoded per step. It may be a data type of many small members."""
+"""How many bytes of a stored value count as one work step (about 1 us) when it is decoded.
+
+The number is low because the value may be a data type with many small members.
+"""
 
 
 class WorkCounter:

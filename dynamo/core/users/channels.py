@@ -14,8 +14,8 @@ class ChannelGrants(NamedTuple):
     """The channels that a user may use.
 
     Attributes:
-        entries: such as "dynamo.publish chat:*". A Lua script's operation carries them in its field
-            `granted`.
+        entries: each a permission and a channel or prefix, such as "dynamo.publish chat:*". The
+            operation that runs a Lua script carries them in its field `granted`.
     """
 
     entries: tuple[str, ...]

@@ -38,7 +38,8 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
     Attributes:
         generation: how many users have had the name.
         is_removed: the last of them was removed.
-        nonce: tells apart users that were made at the same time; the greater one stays.
+        nonce: distinguishes users that were created concurrently under this name. The one with the
+            greater nonce wins the merge.
         entries: by name, sorted.
     """
 
@@ -53,7 +54,7 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
         return {name: entry.value for name, entry in self.entries if not entry.is_revoked}
 
     def as_created(self, nonce: bytes) -> "UserRecord":
-        """A new user with this name."""
+        """The record of a new user with this name, who inherits nothing from an earlier one."""
         return UserRecord(self.generation + 1, False, nonce)
 
     def as_removed(self) -> "UserRecord":

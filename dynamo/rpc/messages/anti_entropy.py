@@ -84,7 +84,7 @@ class ListTreeKeys(Request[TreeKeys]):
 
 @reply(87)
 class StatesReply(Reply):
-    """A node's copies of the first of the keys asked for, as many as fit into one message.
+    """A node's copies of the requested keys, in order, as many as fit into one message.
 
     Attributes:
         states: encoded; `MISSING` for a key that the node does not hold. Empty if the first one is
@@ -102,7 +102,7 @@ class ReadStates(Request[StatesReply]):
 
     Attributes:
         keys: encoded keys.
-        is_refill: they restore a lost replica, so `refill_bytes_per_s_min` applies.
+        is_refill: the sender is restoring a lost replica, so `refill_bytes_per_s_min` applies.
     """
 
     keys: Items[bytes]
@@ -114,7 +114,8 @@ class DigestsReply(Reply):
     """The digests of a node's copies, which are on its disk.
 
     Attributes:
-        digests: for the first of the keys asked for; 0 if the node has no readable copy.
+        digests: one for each requested key, in order, though perhaps not for all; 0 if the node has
+            no readable copy.
     """
 
     digests: Items[int]
@@ -154,7 +155,8 @@ class ListPartition(Request[PartitionPage]):
 
     Attributes:
         partition: the partition.
-        root: the digest of all that the sender holds of it. If the peer's is equal, it lists none.
+        root: one digest of all the sender's keys in the partition. If the peer's digest is equal,
+            the peer lists no keys.
         after: `last` of the previous page; b"" for the first page.
         epoch: the epoch of the sender's placement.
     """
@@ -167,7 +169,7 @@ class ListPartition(Request[PartitionPage]):
 
 @reply(98)
 class RangePage(Reply):
-    """The first copies of a range, in the order of the disk. Unreadable ones are left out.
+    """One page of a node's copies in a key range, in storage order, without unreadable ones.
 
     Attributes:
         keys: encoded keys.
@@ -201,6 +203,9 @@ class ReadRange(Request[RangePage]):
 
 @request(225, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class ReadPartitionDigest(Request[DigestsReply]):
-    """Reads one digest of all that the peer durably holds of a partition; none if it is unknown."""
+    """Reads one digest of all the keys that the peer durably holds in a partition.
+
+    The reply has no digest if the peer does not know it.
+    """
 
     partition: int

@@ -24,8 +24,8 @@ PROTOCOL_VERSION = 7
 ANY_EPOCH = 0
 """An epoch that skips the placement check.
 
-The answer counts towards no quorum, so the replica need not know the sender's placement
-(`node/peers/epochs.py`).
+It is for requests whose answers count towards no quorum, so that the replica need not know the
+sender's placement (`node/peers/epochs.py`).
 """
 
 LIST_LEN_MAX = 65_536
@@ -61,14 +61,14 @@ class Precondition(enum.Enum):
     """What the receiver waits for before it handles a request.
 
     Attributes:
-        NOTHING: it reads no object, or its handler fetches them.
+        NOTHING: the request reads no stored object, or its handler fetches the objects itself.
         CLOCKS: the clocks of the receiver's own copies of `key` or `keys`, which may have to be
             fetched from the disk (`node/peers/cold_reads.py`).
         STATES: the whole states of those copies; only their clocks if the request says
             `version_only`.
-        WITNESSES: it compares or copies data for repair, so a node that is being refilled neither
-            sends nor answers it until enough peers (*witnesses*) have checked for a rollback
-            (`node/membership/rollback_check.py`).
+        WITNESSES: the request compares or copies data for repair. A node that is refilling a lost
+            disk neither sends nor answers such a request until enough peers (*witnesses*) have
+            checked for a rollback (`node/membership/rollback_check.py`).
     """
 
     NOTHING = enum.auto()
@@ -180,7 +180,9 @@ class Done(Reply):
 
 @reply(102)
 class GoAway(Reply):
-    """The node stops. Answers no call, and has call id 0; like GOAWAY of HTTP/2.
+    """Announces that the node is shutting down, like GOAWAY in HTTP/2.
+
+    It is not the reply to any call, and has the call id 0.
 
     Attributes:
         last_call_id: calls up to this one are still answered. Later ones have no effect.

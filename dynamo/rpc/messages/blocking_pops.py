@@ -23,7 +23,9 @@ class Ticket(Struct, frozen=True, array_like=True, gc=False):
 
 @request(140, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class ChangeTickets(Request[Done]):
-    """Registers and withdraws client waits (`Ticket`) at their keys' primary, and renews the lease.
+    """Registers and withdraws the waits of blocked clients (`Ticket`) at their keys' primary.
+
+    It also renews the lease for which the primary keeps the sender's waits.
 
     Attributes:
         is_first: this message replaces all earlier tickets. A message without it fails if the
@@ -37,6 +39,9 @@ class ChangeTickets(Request[Done]):
 
 @request(141, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class WakeTickets(Request[Done]):
-    """Wakes blocked clients by ticket number: the sender has an element for each one to pop."""
+    """Wakes clients that wait in blocking pops, because the sender has an element for each.
+
+    `numbers` identifies their waits (`Ticket.number`).
+    """
 
     numbers: Items[int]

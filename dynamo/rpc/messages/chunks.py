@@ -32,7 +32,7 @@ class TransferKind(enum.IntEnum):
 
 @request(210, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class OfferChunks(Request[Done]):
-    """Puts encoded chunks into the peer's cache, for the large collections in the next message."""
+    """Puts encoded chunks into the peer's cache, ahead of the write that needs them."""
 
     chunks: Items[bytes]
 
@@ -118,7 +118,7 @@ class StoreCollectionHint(Request[Done]):
 
 @request(215, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=4)
 class RegionStoreChunks(Request[MissingChunksReply]):
-    """`StoreChunks` for a key of the shared bucket `origin`, at one primary in another region."""
+    """Like `StoreChunks`, at one primary in another region. `origin` is the shared bucket's id."""
 
     origin: bytes
     key: bytes
@@ -128,7 +128,7 @@ class RegionStoreChunks(Request[MissingChunksReply]):
 
 @request(216, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class RegionReadChunks(Request[ChunksReply]):
-    """`ReadChunks` for a key of the shared bucket `origin`, at any primary in another region."""
+    """Like `ReadChunks`, at any primary in another region. `origin` is the shared bucket's id."""
 
     origin: bytes
     key: bytes

@@ -18,7 +18,10 @@ PARTITIONS_MAX: Final = 2048
 """The limits of one `FindRows`, which is answered in one iteration of the event loop."""
 
 UNSURE: Final = 0
-"""In place of a digest: the row is of a sibling that reads hide, or its record is damaged."""
+"""Sent in place of a query row's digest if the replica cannot vouch for the row.
+
+The row then comes from a sibling that reads do not show, or its record is damaged.
+"""
 
 
 @reply(69)
@@ -27,7 +30,7 @@ class KeysPage(Reply):
 
     Attributes:
         keys: keys with a value that a client can read.
-        dead: keys of which the node holds something, but no such value.
+        dead: keys that the node stores without a readable value, such as deleted or expired ones.
         last: the last key examined, to continue after; b"" on the last page.
     """
 
@@ -103,12 +106,12 @@ class FindRows(Request[RowsPage]):
 
 @reply(240)
 class KeysCounted(Reply):
-    """The live keys of one page.
+    """The reply to `CountKeys`: the number of live keys in one page.
 
     Attributes:
         keys: how many.
         checksum: the XOR of their hashes.
-        is_sure: no record is damaged, and no key depends on what other replicas hold.
+        is_sure: no record is damaged, and this replica alone can tell which of the keys are live.
         rest: where the next page starts; b"" after the last.
     """
 
@@ -120,7 +123,10 @@ class KeysCounted(Reply):
 
 @request(239, fence=EpochCheck.PARTITION, is_write=False, awaits=Precondition.NOTHING, level=4)
 class CountKeys(Request[KeysCounted]):
-    """Counts a page of the peer's keys that `ListKeys` would list. The first `start` is b""."""
+    """Counts one page of the peer's keys that `ListKeys` would list.
+
+    `start` is b"" for the first page, and then the `rest` of the previous reply.
+    """
 
     partition: int
     bucket: bytes

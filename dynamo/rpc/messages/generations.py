@@ -16,7 +16,10 @@ class GenerationsStored(Reply):
 
 @request(235, fence=EpochCheck.ALL, is_write=True, awaits=Precondition.NOTHING, level=4)
 class StoreGenerations(Request[GenerationsStored]):
-    """Asks a node to store buckets' generations (each flush begins one), encoded as for gossip."""
+    """Asks a node to store the generation numbers of buckets, which each flush raises.
+
+    `facts` holds them, encoded as for gossip.
+    """
 
     facts: Items[bytes]
     epoch: int
@@ -24,7 +27,10 @@ class StoreGenerations(Request[GenerationsStored]):
 
 @reply(238)
 class GenerationReply(Reply):
-    """A bucket's highest generation that a quorum of a region's nodes (`FlushQuorum`) knows."""
+    """The highest generation number of a bucket that a quorum of a region's nodes knows.
+
+    Each flush of the bucket raises that number. `FlushQuorum` defines the quorum.
+    """
 
     number: int
 

@@ -45,7 +45,10 @@ class ReportLineage(Request[Done]):
 
 @reply(67)
 class GossipDigest(Reply):
-    """The names and hashes of all the peer's gossiped facts; empty if its `view_hash` is equal."""
+    """The names and hashes of all the peer's gossiped facts.
+
+    Both lists are empty if the offer's `view_hash` shows that the two nodes know the same.
+    """
 
     names: Items[bytes]
     versions: Items[bytes]
@@ -60,7 +63,7 @@ class GossipOffer(Request[GossipDigest]):
 
 @reply(68)
 class GossipFacts(Reply):
-    """The first of the wanted facts, as many as fit into one message."""
+    """The gossiped facts that were asked for, in order, as many as fit into one message."""
 
     facts: Items[bytes]
 
@@ -86,7 +89,8 @@ class BucketTypeReply(Reply):
     """The bucket type as a node knows it, and the members it knows at that moment.
 
     Attributes:
-        fact: the newest known fact of this name, encoded; durable if it equals the one sent.
+        fact: the node's newest version of the bucket type, encoded as for gossip. If it equals the
+            one in the request, it is on the node's disk.
         members: all nodes that are not removed, each as the name of its gossiped member record.
     """
 

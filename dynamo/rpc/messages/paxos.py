@@ -12,7 +12,7 @@ from dynamo.rpc.messages.base import EpochCheck, Items, Precondition, Reply, Req
 class PromisesReply(Reply):
     """A node's Paxos promises: the term that it has promised for each requested partition.
 
-    It refuses plain SETs that are stamped at or before `floor_us`.
+    The node also refuses plain SETs whose timestamp is at or before `floor_us`.
     """
 
     terms: Items[Annotated[bytes, Meta(max_length=TERM_BYTES)]]

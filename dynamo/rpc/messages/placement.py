@@ -5,7 +5,7 @@ from dynamo.rpc.messages.base import Done, EpochCheck, Precondition, Reply, Requ
 
 @request(22, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class LearnPlacement(Request[Done]):
-    """Tells the peer a placement. Answered once it uses it or a newer one.
+    """Sends the peer a placement. Answered once the peer uses that placement or a newer one.
 
     Attributes:
         fact: the placement, encoded as for gossip.
@@ -71,25 +71,25 @@ class AskVote(Request[VoteReply]):
 
 @reply(97)
 class PlanReply(Reply):
-    """A plan's changes in JSON (`core/rebalancing/changes.py`); b"" if the node did not make it."""
+    """The `MembershipChanges` of a plan, in JSON; b"" if another node made the plan."""
 
     changes: bytes
 
 
 @request(33, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class ReadPlan(Request[PlanReply]):
-    """Asks for the changes of a plan, if the peer made it."""
+    """Asks for the membership changes of the plan with this id, if the peer made that plan."""
 
     plan: str
 
 
 @reply(86)
 class ProgressReply(Reply):
-    """A node's part in the current move, encoded (`core/rebalancing/move_progress.py`)."""
+    """A node's progress in the current move of partitions: an encoded `MoveProgress`."""
 
     progress: bytes
 
 
 @request(25, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, is_step=True)
 class ReadProgress(Request[ProgressReply]):
-    """Asks how far the peer's part in the current move is."""
+    """Asks for the peer's progress in the current move of partitions."""

@@ -19,7 +19,7 @@ class SubscriptionChanges(Reply):
     Attributes:
         counts: for each channel or pattern: its name, whether it is a pattern, and its current
             number of subscribers at that node.
-        is_first: all earlier answers are void.
+        is_first: this answer starts afresh, so the asker drops what earlier ones told it.
         has_more: further changes did not fit.
     """
 
@@ -30,7 +30,9 @@ class SubscriptionChanges(Reply):
 
 @request(130, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
 class PollSubscriptions(Request[SubscriptionChanges]):
-    """Confirms the last answer, and is answered when the receiver's subscriptions change.
+    """A long poll that is answered when the receiver's pub/sub subscriptions change.
+
+    It also acknowledges the previous answer.
 
     Attributes:
         is_first: confirms nothing, and asks for all subscriptions.

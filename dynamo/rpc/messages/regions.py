@@ -27,7 +27,7 @@ from dynamo.rpc.messages.tombstones import TombstonesKept
 
 @reply(180)
 class RegionPingReply(Reply):
-    """The status of the contact's region, and of the shares that both regions have.
+    """The status of the answering region, and of the buckets that it shares with the asker.
 
     Attributes:
         origins: the ids of the shared buckets.
@@ -35,9 +35,9 @@ class RegionPingReply(Reply):
         delivered_ms: the asking region has received all writes that the answering region
             acknowledged before this time; 0 if there is no such time.
         mark: the highest rollback counter that all nodes there have stored.
-        is_apart: the contact reaches fewer than half of its region's nodes.
+        is_apart: the answering node reaches fewer than half of its region's nodes.
         now_ms: the answering region's cluster time, by which its values expire.
-        offer: a hash of the `SharesReply` that the contact would send.
+        offer: a hash of the `SharesReply` that the answering node would send.
     """
 
     origins: Items[bytes]
@@ -51,7 +51,7 @@ class RegionPingReply(Reply):
 
 @request(160, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
 class RegionPing(Request[RegionPingReply]):
-    """Shows whether the link works."""
+    """Checks that another region answers, and asks for its status."""
 
 
 @reply(181)
@@ -76,9 +76,10 @@ class RegionShares(Request[SharesReply]):
 
 @reply(200)
 class RegionStored(Reply):
-    """A write quorum has each key, except large collections at the positions in `lack_chunks`.
+    """The reply to `RegionPut`: a write quorum has stored each key.
 
-    `took_ms` is the processing time in that region, without the time on the link.
+    The exceptions are the large collections at the indexes in `lack_chunks`, whose chunks are
+    missing there. `took_ms` is the processing time in that region, without the time on the link.
     """
 
     took_ms: int
@@ -87,9 +88,10 @@ class RegionStored(Reply):
 
 @request(162, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=3)
 class RegionPut(Request[Done | RegionStored]):
-    """Merges states into their primaries. The answer may be `RegionStored` only if `is_timed`.
+    """Replicates keys to another region, which merges their `states` into its primaries.
 
-    `chunks` are the new chunks of the large collections among the states.
+    `chunks` are the new chunks of the large collections among the states. The answer is `Done`, or
+    with `is_timed` it may be `RegionStored`.
     """
 
     origin: bytes
@@ -153,7 +155,8 @@ class OwnersReply(Reply):
 
     Attributes:
         nodes: their names; those of a quorum are joined by "+".
-        places: for each partition, its index in `nodes`; -1 if too few can be reached.
+        places: for each partition, the index of its entry in `nodes`; -1 if too few of its
+            primaries can be reached.
         are_quorums: whether the entries of `nodes` are quorums.
         epoch: the epoch of the placement that was used.
     """
@@ -206,7 +209,10 @@ class RegionReadDigests(Request[DigestsReply]):
 
 @reply(183)
 class BarrierReached(Reply):
-    """Whether the asker has all writes acknowledged before it first sent this `RegionBarrier`."""
+    """The reply to `RegionBarrier`: whether the asking region has caught up.
+
+    It has once it holds all writes that were acknowledged before it first sent that request.
+    """
 
     is_done: bool
 
@@ -261,7 +267,10 @@ class CollectionBlockers(Reply):
 
 @request(169, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
 class RegionTombstoneCheck(Request[CollectionBlockers]):
-    """Asks whether a region has held these dead keys unchanged since the given `RegionClocks`."""
+    """Asks whether a region has held these deleted or expired keys unchanged since a clock poll.
+
+    `members`, `nodes`, `processes` and `clocks_ms` repeat that poll's `RegionClocks`.
+    """
 
     origin: bytes
     keys: Items[bytes]
@@ -274,7 +283,7 @@ class RegionTombstoneCheck(Request[CollectionBlockers]):
 
 @request(170, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=3)
 class RegionCollectTombstones(Request[TombstonesKept]):
-    """`TombstoneCollect` for all primaries in a region."""
+    """Asks another region to collect these tombstones at all primaries, as `TombstoneCollect`."""
 
     origin: bytes
     keys: Items[bytes]
@@ -283,7 +292,7 @@ class RegionCollectTombstones(Request[TombstonesKept]):
 
 @reply(186)
 class PausedActors(Reply):
-    """The actors (writer ids) that a region's nodes drew during the pause named in the request."""
+    """The actors (writer ids) that a region's nodes created while another region was paused."""
 
     actors: Items[bytes]
 
@@ -300,7 +309,7 @@ class ReadPausedActors(Request[PausedActors]):
 
 @reply(187)
 class ComparisonProgress(Reply):
-    """The progress of a node's passes: its full comparisons of a share with another region.
+    """A node's progress in its full anti-entropy comparisons of a bucket with another region.
 
     Attributes:
         process: identifies the node's replication stream to that region, and changes at a restart.
@@ -345,7 +354,7 @@ class ReadDeliveryProgress(Request[DeliveryProgress]):
 
 @reply(189)
 class RegionChangeReadiness(Reply):
-    """What a node contributes to a change of the region config.
+    """What the node that changes the region config must first know from each of its peers.
 
     Attributes:
         address: where the node listens for other regions; "" if it does not.

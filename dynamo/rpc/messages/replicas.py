@@ -18,7 +18,7 @@ MISSING = b""
 """The encoded state (or clock) of a key that a replica does not hold."""
 
 KEYS_MAX = 64
-"""The most keys in a batch. More would save little, and the first would wait longer."""
+"""The most keys in a batch. A larger one would save little, and delay its first key longer."""
 
 
 def empty_if_all_blank(entries: list[bytes]) -> list[bytes]:
@@ -244,7 +244,8 @@ class ForwardPut(Request[PutDone], omit_defaults=True):
         return_state: return the state after the write.
         trace: return a receipt.
         epoch: the epoch of the sender's placement.
-        is_blind: the client sent no context, and `context` is that of its session or of a read.
+        is_blind: the client sent no context, so `context` comes from its session token or from a
+            read made for it.
     """
 
     key: bytes
@@ -288,8 +289,9 @@ class ForwardUpdate(Request[UpdateDone]):
         quorum: see `ForwardPut`.
         trace: return a receipt.
         epoch: the epoch of the sender's placement.
-        is_relay: only forward the update to a primary that precedes the sender, which cannot reach
-            any of those itself.
+        is_relay: the receiver must not coordinate the update, but only pass it on to a primary that
+            comes before the sender in the preference list. The sender cannot reach any of those
+            itself.
     """
 
     key: bytes

@@ -25,14 +25,14 @@ class TombstoneClockPoll(Request[TombstoneClock]):
 
 @reply(81)
 class HeldPartitions(Reply):
-    """The requested partitions in which the node holds keys."""
+    """The requested partitions in which the node may have held keys since the given time."""
 
     partitions: Items[int]
 
 
 @request(19, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class ReadHeldPartitions(Request[HeldPartitions]):
-    """Asks in which of these partitions the peer holds any key.
+    """Asks in which of these partitions the peer may have held any key since `since_ms`.
 
     Attributes:
         partitions: the partitions.
