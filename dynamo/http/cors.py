@@ -38,7 +38,10 @@ class CorsPolicy:
         self._has_route = has_route
 
     def allows(self, origin: str | None, raw_path: str) -> bool:
-        """Whether the origin is allowed, and the path is for data or does not exist."""
+        """Whether a web page of this origin may request this path.
+
+        The origin must be listed, and the path must be for buckets and keys, or have no route.
+        """
         return origin in self.origins and (is_data_path(raw_path) or not self._has_route(raw_path))
 
     def preflight_reply(self, method: str, origin: str | None, raw_path: str) -> HttpReply | None:
@@ -49,7 +52,8 @@ class CorsPolicy:
         """The CORS header lines of any answer.
 
         `origin` is None if the request was refused before its `Origin` could be read. Such an
-        answer names only a limit or says that the node stops, so any page may read it.
+        answer only names an exceeded limit or says that the node is stopping, so any web page may
+        read it.
         """
         if not self.origins:
             return ""

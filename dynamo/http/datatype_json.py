@@ -31,7 +31,7 @@ CHANGES_MAX: Final = 2 * MEMBERS_MAX
 """The most members and fields in one request: enough to remove all and add as many."""
 
 PATHS_BYTES_MAX: Final = 32 * 2**20
-"""The limit on all field paths of an update, since each operation is sent with its full path."""
+"""The most bytes of all map field paths in one update. Each operation carries its full path."""
 
 _SIGNS: Final = {"increment": 1, "decrement": -1}
 _QUOTED_CHARS_MAX: Final = 200

@@ -176,7 +176,7 @@ class Dispatcher:
     async def _large_answer(
         self, request: HttpRequest, reply: HttpReply | StreamedReply, size: int
     ) -> tuple[HttpReply | StreamedReply, OnSent | None]:
-        """Compress a large answer if the client accepts gzip.
+        """Return a large answer, gzipped if accepted, and a callback that releases its memory.
 
         Of the `size` bytes reserved for it, those that compression saves are released at once.
         """
@@ -262,7 +262,9 @@ class Dispatcher:
     # -- admission -------------------------------------------------------------------------------
 
     def admit(self, request: HttpRequest) -> HttpReply | None:
-        """Return the reply to a preflight or for overload, or None if the request is admitted.
+        """Admit a request and return None, or return the reply that ends it at once.
+
+        That reply answers a CORS preflight, or refuses the request for overload.
 
         An admitted request must be finished with `admission.count_ended`.
         """

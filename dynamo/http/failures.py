@@ -94,7 +94,7 @@ def reply_for_error(error: DynamoError, method: str) -> HttpReply:
         return with_retry_headers(method, _access_refused(error), error)
     if isinstance(error, ConditionFailed):
         refusal = CONFLICT if error.is_modified else PRECONDITION_FAILED
-        if error.is_consistent:  # Riak's page would not tell a client that sent no condition why
+        if error.is_consistent:  # the client may have sent no condition, so give it the reason
             refusal = text_reply(refusal.status, message)
         if error.receipt:
             refusal = refusal._replace(head=refusal.head + receipt_line(error.receipt))

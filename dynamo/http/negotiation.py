@@ -27,8 +27,10 @@ _QUALITY = re.compile(r"q=(0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?)", re.IGNORECASE)
 ANYTHING = "*/*"
 
 GZIP_TAG = "-gzip"
-"""Ends the ETag of a compressed answer, whose bytes differ from the plain ones (RFC 9110, 8.8.3.3).
-Conditions accept both tags."""
+"""The suffix of a gzipped answer's ETag, since its bytes differ from the plain answer's.
+
+See RFC 9110, 8.8.3.3. Conditional headers accept the ETag with or without the suffix.
+"""
 
 
 # -- media types ---------------------------------------------------------------------------------
@@ -41,7 +43,7 @@ def negotiate_media_type(
 
     Args:
         headers: of the request.
-        offers: the media types that there are.
+        offers: the media types in which the answer can be sent.
         has_encoding: the value was stored with an encoding, which is sent whatever the client
             accepts.
     """
@@ -153,7 +155,10 @@ def _coding_of(accept_encoding: str) -> str | None:
 
 
 def _preferred_coding(accept_encoding: str) -> str | None:
-    """The preferred one of gzip and identity, None if neither; for `*` alone it is identity."""
+    """The coding that the client prefers, "gzip" or "identity"; None if it accepts neither.
+
+    A header of only `*` gives "identity".
+    """
     ranked = dict(reversed(_parse_accept(accept_encoding)))  # the first duplicate wins
     others = ranked.get("*")
     identity = ranked.get("identity", 1.0 if others is None else others)
@@ -198,7 +203,7 @@ def precondition_status(headers: Headers, current: ResourceState, *, now_ms: int
     if (mismatch := find_mismatch(parse_condition(headers), current)) is not None:
         return NOT_MODIFIED if mismatch is Mismatch.IF_NONE_MATCH else FAILED
     if "If-None-Match" in headers or not current.exists:
-        return None  # a tag is exact, so If-Modified-Since is ignored (RFC 9110, 13.1.3)
+        return None  # ETags are exact, so If-None-Match overrides the date (RFC 9110, 13.1.3)
     since_s = parse_http_date_s(headers.get("If-Modified-Since"))
     if since_s is not None and current.modified_at_ms // 1000 <= since_s <= now_ms // 1000:
         return NOT_MODIFIED
@@ -230,7 +235,7 @@ def parse_http_date_s(date: str | None) -> int | None:
     try:
         if (parsed := parsedate_tz(date)) is None:
             return None
-        # `mktime_tz` takes any day and hour. Second 60 is a leap second.
+        # Check the ranges, since `mktime_tz` accepts any day and hour. Second 60 is a leap second.
         year, month, day, hour, minute, second = parsed[:6]
         is_time = 0 <= hour < 24 and 0 <= minute < 60 and 0 <= second <= 60
         return (
@@ -246,7 +251,8 @@ def parse_http_date_s(date: str | None) -> int | None:
 def wanted_range(headers: Headers, tag: str) -> str | None:
     """The `Range` header, unless `If-Range` names another version of the value.
 
-    Only the tag of the plain value matches. A date never does: two writes can share a second.
+    `If-Range` must be the ETag of the uncompressed value. A date in it never matches, because two
+    writes can happen in the same second.
     """
     return headers.get("Range") if headers.get("If-Range", f'"{tag}"') == f'"{tag}"' else None
 

@@ -97,7 +97,10 @@ NO_PARAMETERS = ObjectParameters()
 
 
 def parse_query(query: str) -> dict[str, str]:
-    """Names and values of a query. The first value of a name counts; `;` separates like `&`."""
+    """The names and values in a query string. `;` separates them like `&`.
+
+    If a name is repeated, its first value counts.
+    """
     found: dict[str, str] = {}
     for entry in query.replace(";", "&").split("&"):
         name, _, value = entry.partition("=")
@@ -160,7 +163,7 @@ def sloppy_quorum_of(given: Mapping[str, str]) -> bool | None:
 def timeout_of(given: Mapping[str, str]) -> int | None:
     """The `timeout` parameter in milliseconds, None if it is not given.
 
-    It is cut to the range from 0 to `COUNT_MAX`; Riak, too, takes a negative one as 0.
+    It is clamped to the range from 0 to `COUNT_MAX`. Riak also treats a negative timeout as 0.
 
     Raises:
         BadRequest: it is not a whole number.

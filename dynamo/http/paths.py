@@ -65,7 +65,7 @@ _T = TypeVar("_T")
 
 
 class PathTable(Generic[_T]):
-    """Maps a path to the entry of the template that it matches, e.g. `/buckets/{bucket}/props`."""
+    """Finds the entry for a request's path, among templates such as `/buckets/{bucket}/props`."""
 
     def __init__(self, templates: Mapping[str, _T]) -> None:
         self._templates = [(path.split("/")[1:], found) for path, found in templates.items()]
@@ -147,7 +147,7 @@ def decode_path_part(part: str) -> bytes:
 
 
 def _without_authority(path: str) -> str:
-    """The path without scheme and host, which requests through a proxy have."""
+    """The path of a full URL, without its scheme and host. Proxies send such URLs."""
     scheme, separator, rest = path.partition("://")
     if separator and scheme.lower() in ("http", "https"):
         return "/" + rest.partition("/")[2]

@@ -57,7 +57,7 @@ def _date_and_hour(hours: int) -> str | None:
 
 
 def quote(name: bytes) -> str:
-    """A name as part of a path in `Link` or `Location`."""
+    """A bucket, key or other name, percent-encoded for a path in `Link` or `Location`."""
     return quote_plus(name)
 
 

@@ -14,7 +14,7 @@ class HttpReply(NamedTuple):
 
     Attributes:
         head: header lines, each with its CRLF, except `Content-Length`, `Date` and `Connection`.
-            Bytes that are not UTF-8 are surrogates.
+            Bytes that are not UTF-8 appear as lone surrogates (`surrogateescape`).
         body: for HEAD only its length is sent.
         close: whether the connection is closed after it.
     """

@@ -32,7 +32,7 @@ _LINK = re.compile(
 _LINK_UP = re.compile(r"\s*<(?:/buckets|/riak)/([^/>]+)>\s*;\s*rel=\"up\"\s*")
 
 FIELDS_CHARS_MAX = 2**20
-"""The limit on index field names in total: a value repeats the field name for each term."""
+"""The most characters of a value's index field names, each counted once for each of its terms."""
 
 # The most invalid index terms that an error lists, since each line repeats the field name.
 _WRONG_TERMS_MAX = 16
@@ -78,7 +78,7 @@ class ValueHeaders(msgspec.Struct, frozen=True):
     indexes: tuple[tuple[str, str], ...]
 
     def value(self, body: bytes, links: tuple[Link, ...], modified_at_ms: int) -> Value:
-        """The value with this body, and the links that `links_of` found in `link_line`."""
+        """Build the value to store from these headers, its body, and its links (`links_of`)."""
         kind, encoding = self.content_type, self.content_encoding
         return make_value(body, kind, encoding, self.meta, links, self.indexes, modified_at_ms)
 

@@ -44,7 +44,10 @@ class BucketReplicaCounts:
         return n
 
     def refresh(self, known: dict[bytes, int]) -> bool:
-        """Replace the cache by a fresh lookup of the `known` buckets. True if no n has changed."""
+        """Look up the `known` buckets again, and cache only those.
+
+        Returns whether each of them still has the replica count that `known` gives.
+        """
         self.by_bucket, self._last = {}, (b"", 0)
         return all(self.n_of(bucket) == n for bucket, n in known.items())
 

@@ -31,7 +31,8 @@ class Candidate(NamedTuple):
     """An object or secondary index entry that may match a query.
 
     Attributes:
-        stem: the leading part of the row, by which candidates are sorted.
+        stem: the query result in sortable bytes, as far as its storage key holds it. Candidates
+            are sorted by it.
         storage_key: the storage key of the object or index entry.
         key: the encoded key; b"" if the storage key is truncated.
         object_storage_key: its object's storage key if `storage_key` is truncated, else b"".
@@ -46,7 +47,9 @@ class Candidate(NamedTuple):
 def find_candidates(
     engine: Engine, query: RangeQuery, partitions: Sequence[int], expected: int
 ) -> Iterator[Candidate]:
-    """Lazily yield the durable candidates, sorted by stem. Terms are not filtered by partition.
+    """Lazily yield the durable objects or index entries that may match a query, sorted by `stem`.
+
+    Only a query of keys is limited to `partitions`. An index query yields entries of all of them.
 
     Args:
         engine: the storage engine.

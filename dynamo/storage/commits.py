@@ -50,7 +50,10 @@ def added_bytes(batch: Batch, get: Callable[[Table, bytes], bytes | None]) -> in
 def may_use_reserve(
     batch: Batch, get: Callable[[Table, bytes], bytes | None], spare_bytes: int
 ) -> bool:
-    """Whether a batch may use the disk reserve: it adds nothing, or is a small enough removal."""
+    """Whether a batch may use the space that is reserved for a full disk.
+
+    It may if it adds no bytes, or is a `RemovalBatch` that adds at most `spare_bytes`.
+    """
     return added_bytes(batch, get) <= (spare_bytes if isinstance(batch, RemovalBatch) else 0)
 
 
@@ -70,7 +73,7 @@ class CommitQueue:
     """
 
     def __init__(self, bytes_max: int) -> None:
-        """Take commits as `fits_in_queue` allows for `bytes_max`."""
+        """Start empty. `bytes_max` limits the size of the queued commits (see `fits_in_queue`)."""
         self.queued_bytes = 0
         self._groups = 0
         self._batches = 0
@@ -120,7 +123,10 @@ class CommitQueue:
         self._next_group.append(QueuedCommit(batch, on_commit, size))
 
     def take_commit_group(self, bytes_max: int = sys.maxsize) -> list[QueuedCommit]:
-        """Take the queued commits to flush together, ending with one that crosses `bytes_max`."""
+        """Take the next commits to flush together.
+
+        The group ends with the first commit that brings its size above `bytes_max`.
+        """
         group, self._next_group = self._next_group, []
         if self.queued_bytes > bytes_max:
             for taken, commit in enumerate(group, 1):

@@ -22,9 +22,9 @@ class ObjectChange(msgspec.Struct, gc=False):
         before_digest: the digest of the old state, or 0. Required if `before` is `UNREAD`.
         is_collected: this is garbage collection: the old state is a durable tombstone or expired
             value, and all its replicas remove it.
-        is_plain: the new state and any old one are a single live value without expiry, index
-            entries or chunks (`codec.is_single_plain_value`), so only the hash trees and the table
-            of large objects need to look into them.
+        is_plain: the new state, and the old one if any, are each a single live value without
+            expiry, index entries or chunks (`codec.is_single_plain_value`). Among the derived
+            tables, only the hash trees and the table of large objects then need to decode them.
     """
 
     storage_key: bytes

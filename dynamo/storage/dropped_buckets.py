@@ -32,7 +32,8 @@ class DroppedBuckets:
 
     def add(self, storage_key: bytes, key: bytes) -> None:
         """Remember the partition and bucket of an object that is being dropped."""
-        # Generation 0's prefix also matches keys from after a bucket flush, so check for their tag.
+        # Skip an object of the same bucket as the last one. A tag after that prefix marks a key
+        # written after a flush of the bucket, which counts as another bucket.
         if storage_key.startswith(self._last) and not storage_key.startswith(
             TAG_START, len(self._last[0])
         ):
@@ -46,7 +47,10 @@ class DroppedBuckets:
                 self._renew_actor()
 
     def before_write(self, storage_key: bytes, key: bytes) -> None:
-        """Renew the actor before a write, if objects of this bucket and partition were dropped."""
+        """Renew the actor (vector clock id) if this key's bucket has had objects dropped here.
+
+        Only drops in the key's partition count. To be called before the key is written.
+        """
         buckets = self._by_partition.get(storage_key[:PARTITION_BYTES])
         if buckets and generation_prefix(key) in buckets:
             self._renew_actor()

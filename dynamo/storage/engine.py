@@ -40,9 +40,10 @@ Batch = Sequence[Operation]
 
 
 class RemovalBatch(list[Operation]):
-    """A batch in which no key's content grows, and which may therefore use `Engine.spare_bytes`.
+    """A batch in which no key's content grows, so it may use a part of a full disk's reserve.
 
-    It can still add bytes: clocks grow, and replaced chunks may have to stay for a while.
+    It can still add bytes, up to `Engine.spare_bytes`: clocks grow, and replaced chunks may have to
+    stay for a while.
     """
 
 
@@ -171,7 +172,7 @@ class Engine(PageCache, Protocol):
         convert: Callable[[bytes | memoryview], _T],
         on_done: Callable[[_T | None], None],
     ) -> None:
-        """Read and `convert` a large value in a thread. `convert` must not keep the view.
+        """In a thread, read a large value and pass it to `convert`, which must not keep it.
 
         `on_done` gets the result, perhaps at once; None if there is no value, or it cannot be read
         now. Later batches may have replaced the value by then.

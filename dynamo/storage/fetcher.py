@@ -35,7 +35,7 @@ class _Fetch:
     """One call of `ObjectPrefetcher.fetch`.
 
     Attributes:
-        large: the key whose state is wanted in memory.
+        large: the key of the large object to read into memory, if any.
     """
 
     def __init__(
@@ -66,7 +66,8 @@ class ObjectPrefetcher:
         states: keys and states of the large objects that were just fetched, by their storage keys.
         size_bytes, is_large: see `LargeObjectTable`.
         steps: see `Engine`.
-        hint_rows: maps each storage key at which the given keys may have a hint to its key.
+        hint_rows: a function that returns the storage keys at which some keys may have hints, each
+            mapped to its key.
     """
 
     def __init__(
@@ -77,7 +78,7 @@ class ObjectPrefetcher:
         storage_key: Callable[[bytes], bytes],
     ) -> None:
         self.states: dict[bytes, tuple[bytes, bytes]] = {}
-        self._ready: dict[bytes, _Fetch] = {}  # by key, the last fetch that brought it
+        self._ready: dict[bytes, _Fetch] = {}  # the keys just fetched, each with its last fetch
         self._engine = engine
         self.steps = engine.steps
         self.hint_rows: Callable[[Sequence[bytes]], dict[bytes, bytes]] = lambda _keys: {}
@@ -119,7 +120,10 @@ class ObjectPrefetcher:
         return missing
 
     def uncached_keys(self, keys: Sequence[bytes], written: Sequence[bytes]) -> set[bytes]:
-        """The keys that `fetch_for_batch` would read from disk, except those just fetched."""
+        """The keys for which `fetch_for_batch` would have to read the disk.
+
+        Keys that were just fetched count as cached. `written` are the keys that will be written.
+        """
         missing = self._uncached_among([*filterfalse(self._ready.__contains__, keys)], ())
         if written := [key for key in written if key not in missing and key not in self._ready]:
             missing |= self._uncached_among((), written)
@@ -184,7 +188,8 @@ class ObjectPrefetcher:
         Args:
             keys: the encoded keys.
             until_s: the deadline, by the loop's clock.
-            on_done: may read the objects without waiting, and so may a task that it wakes.
+            on_done: gets whether the fetch ended in time. It can then read the objects without
+                waiting for the disk, and so can a task that it wakes.
             written: the keys that will be written, as for `keys_to_fetch`.
         """
         large = [*filter(self._large.__contains__, keys)] if self._large.exist else []
@@ -216,7 +221,10 @@ class ObjectPrefetcher:
         until_s: float,
         then: Callable[[], None],
     ) -> None:
-        """Like `fetch`, but reads only the clocks of large objects, which are never batched."""
+        """Like `fetch`, for a batch of requests. Of a large object it fetches only the clock.
+
+        Requests for large objects are never batched.
+        """
         small = [*filterfalse(self._large.__contains__, keys)] if self._large.exist else keys
         fetch = _Fetch(small, None, until_s, lambda _is_in_time: then())
         self._prefetch(fetch, self._small_rows(keys, written))
@@ -246,7 +254,10 @@ class ObjectPrefetcher:
             self.steps.start(partial(self._arrived_with_clock, fetch, found))
 
     def _arrived_with_clock(self, fetch: _Fetch, found: _StateBefore) -> None:
-        """Finish a fetch, but first recheck its small rows: a long read may have evicted them."""
+        """Finish a fetch once its large object has been read.
+
+        That read may have evicted the fetch's other rows, so they are loaded again if necessary.
+        """
         self._require_rows(fetch.keys)
         self.steps.may_restart = False
         self._arrived(fetch, found)

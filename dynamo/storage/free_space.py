@@ -27,10 +27,13 @@ WAIT_S_MAX: Final = 1.0
 WAITING_MAX: Final = 10_000
 
 _QUEUED_S: Final = 0.001
-"""How long a write that stops waiting may take to reach the engine: a few event loop iterations."""
+"""How long a write that has waited for space may take to reach the engine's commit queue.
+
+That is a few event loop iterations.
+"""
 
 _KEY_BYTES_MAX: Final = 2**16
-"""What the entries of a new key may need besides its state: a page in each table, and copies."""
+"""The disk space that a new key may need besides its state: a page in each table, and copies."""
 
 _RESERVE_ACCESS_S: Final = 2.0
 """How long the writes of a key may use the disk reserve after `allow_reserve`."""
@@ -59,9 +62,9 @@ class FreeSpaceTracker:
     """The free space of one store.
 
     Attributes:
-        is_near: free space may run short before the next `refresh`. While false, writes measure
-            nothing.
-        demand: set when a write waits.
+        is_near: free space may run short before the next `refresh`. While this is false, writes
+            skip the checks of free space.
+        demand: wakes the task that frees space. Set when a write waits, or finds space short.
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -75,7 +78,7 @@ class FreeSpaceTracker:
         self._reserve_access_until_s: dict[bytes, float] = {}
 
     def _measured(self) -> tuple[int, int]:
-        """The usable free bytes once the queued writes are stored, and the target for them."""
+        """The usable free bytes once the queued writes are stored, and how many should be free."""
         held_bytes, room_bytes, _ = self._engine.size
         taken_bytes = self._engine.queued_bytes + self._admitted_bytes + self._scattered_bytes
         return max(room_bytes - taken_bytes, 0), target_free_bytes(held_bytes + room_bytes)
@@ -106,11 +109,14 @@ class FreeSpaceTracker:
         self._scattered_until_s = asyncio.get_running_loop().time() + _SCATTERED_S
 
     def missing_bytes(self, margin: float = 0.0) -> int:
-        """The bytes to free to fit the waiting writes and have the target * (1 + `margin`) free."""
+        """How many bytes must be freed to store the waiting writes and reach the free space target.
+
+        `margin` raises the target (`target_free_bytes`) by that fraction.
+        """
         if not self.is_near:
             return 0
         free_bytes, wanted_bytes = self._measured()
-        # A value that can never fit must not empty a cache.
+        # Capped, or one value that can never fit would cause the eviction of all cached keys.
         waiting_bytes = min(self._waiting_bytes, 2 * wanted_bytes)
         return max(int(wanted_bytes * (1 + margin)) + waiting_bytes - free_bytes, 0)
 
@@ -133,15 +139,16 @@ class FreeSpaceTracker:
         return room_bytes - min(_KEY_BYTES_MAX, held_bytes // 64)
 
     def free_content_bytes(self) -> tuple[int, int]:
-        """The bytes of values that can still be added: (by a write, by a removal).
+        """Two estimates of how many bytes of values still fit: for a write, and for a removal.
 
-        Each is half of the available space, since disk pages may be half empty.
+        A removal may also use a part of the disk reserve. Each estimate is half of the available
+        space, since disk pages may be half empty.
         """
         free_bytes = max(self._free_bytes_for_state() - self._engine.queued_bytes, 0)
         return free_bytes // 2, self._engine.spare_bytes // 2
 
     def allow_reserve(self, storage_key: bytes) -> None:
-        """For a short time, treat all writes of a key as removals, which may use the reserve."""
+        """For a short time, let all writes of a key use the disk reserve, as removals do."""
         keys = self._reserve_access_until_s
         keys.pop(storage_key, None)
         keys[storage_key] = asyncio.get_running_loop().time() + _RESERVE_ACCESS_S
@@ -165,7 +172,10 @@ class FreeSpaceTracker:
         return free_bytes - size_bytes < min(wanted_bytes // 2, self._waits_below_bytes)
 
     def call_when_free(self, size_bytes: int, until_s: float, then: Callable[[], None]) -> None:
-        """Call `then` once there is space or none can be freed, at latest halfway to `until_s`."""
+        """Call `then` once a write of this size fits, or once no more space can be freed.
+
+        The wait ends after at most `WAIT_S_MAX`, or half of the time left until `until_s`.
+        """
         loop = asyncio.get_running_loop()
         wait_s = min((until_s - loop.time()) / 2, WAIT_S_MAX)
         timer = loop.call_later(wait_s, self._end_wait, name := object())
@@ -176,7 +186,7 @@ class FreeSpaceTracker:
     async def wait_for_space(self, size_bytes: int, until_s: float) -> None:
         """Await free space for a write, as in `call_when_free`.
 
-        Returns at once unless it `would_wait`.
+        Returns at once if `would_wait` is false for this size.
         """
         if self.would_wait(size_bytes):
             ended = asyncio.Event()

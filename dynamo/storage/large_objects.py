@@ -111,7 +111,7 @@ class LargeObjectTable:
             self._has_all = False
 
     def proves_object_exists(self, key: bytes) -> bool:
-        """Always false: a stored size and clock may be stale, so they prove no object."""
+        """Always false: this table's rows may be stale, so none proves that an object exists."""
         return False
 
     def mark_suspect(self, storage_key: bytes) -> None:

@@ -44,7 +44,7 @@ class SimulatedPageCache:
             self._used_at_s[table, stored[max(bisect_right(stored, key) - 1, 0)]] = now_s
 
     def load_changed(self, batch: Batch) -> None:
-        """Bring the rows that a batch has changed into memory, as a memtable has them."""
+        """Cache the rows that a batch has changed, as the real engine keeps them in a memtable."""
         for table in {operation.table for operation in batch}:
             self.load(table, [operation.key for operation in batch if operation.table is table])
 

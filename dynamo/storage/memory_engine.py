@@ -1,9 +1,8 @@
 """An engine in memory, for simulations and tests, whose faults are chosen by the caller.
 
-A `SimulatedDisk` outlives the engines that are opened on it, as a disk outlives processes. A
-simulation may it does not make. An engine does group commit, as the real one does: batches that
-were queued while the last group was committed become durable together, after a delay that the
-simulation chooses.
+A `SimulatedDisk` outlives the engines that are opened on it, as a disk outlives processes. An
+engine does group commit, as the real one does: batches that were queued while the last group was
+committed become durable together, after a delay that the simulation chooses.
 
 A crash may keep any part of a group that `Engine` allows, while LMDB keeps all of it or nothing. So
 a store that is right on this disk is right on LMDB.
@@ -30,7 +29,7 @@ _T = TypeVar("_T")
 
 
 class SimulatedDisk:
-    """Tables of durable pairs.
+    """The durable key-value tables of a simulated node. They survive the crash of its engine.
 
     Attributes:
         held_bytes: the size of all values.
@@ -71,7 +70,7 @@ class SimulatedDisk:
         return copy
 
     def restore(self, source: "SimulatedDisk") -> None:
-        """Hold what `source` holds and nothing else, durably."""
+        """Replace the disk's content by a copy of `source`'s, which then survives a power cut."""
         self._kept = None
         self.held_bytes = source.held_bytes
         self._values = {table: dict(values) for table, values in source._values.items()}
@@ -166,7 +165,7 @@ class MemoryEngine:
     Attributes:
         is_cold: simulates a store far larger than memory. While it is set, background reads take
             time. Otherwise they end at once.
-        read_s: returns the duration of the next such read, in seconds.
+        read_s: returns the duration of the next background read, in seconds.
         cache: the rows that a cold store has in memory.
         on_stall: called when a read of a cold store would block the event loop.
     """
@@ -193,9 +192,9 @@ class MemoryEngine:
         self._disk = disk
         self._delay_s = delay_s
         self._queue = CommitQueue(queued_bytes_max)
-        self._next_step: asyncio.Handle | None = None  # None: no group is under way
+        self._next_step: asyncio.Handle | None = None  # None: no group commit is under way
         self._under_way: list[QueuedCommit] = []
-        self._faults: deque[CommitFault | None] = deque()  # one per batch to come
+        self._faults: deque[CommitFault | None] = deque()  # the outcomes of the next batches
         self._failure: CommitFailed | None = None
         self._is_closing = False
         self._idle: asyncio.Future[None] | None = None
@@ -354,7 +353,10 @@ class MemoryEngine:
             self._disk.store(commit.batch)
 
     def fail_next_commit(self, fault: CommitFault, *, after: int = 0) -> None:
-        """Make one batch fail, after `after` others. A further call counts from that batch on."""
+        """Make one batch fail, once `after` other batches have been committed.
+
+        If an earlier fault is still pending, `after` counts from that faulty batch on.
+        """
         self._faults.extend([*[None] * after, fault])
 
     def _start_group(self) -> None:

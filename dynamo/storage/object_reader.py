@@ -58,7 +58,8 @@ class ObjectReader:
             engine: the storage engine.
             partition_of: the partition of an encoded key.
             on_loss: called with the storage key of each record that is found lost.
-            index: the index of the hash trees. Pass it if they may have a journal.
+            index: the index of the hash trees. Pass it if its newest entries may still be in its
+                journal.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -113,7 +114,10 @@ class ObjectReader:
         return state and clock_of(state)
 
     def get_states_at_once(self, keys: Sequence[bytes]) -> list[bytes] | None:
-        """`get` for each key, with b"" for nothing. None if the keys have to be read one by one."""
+        """The durable state of each key, with b"" for a missing key, read in one lookup.
+
+        Returns None if the caller must use `get`: some objects are large, lost or unreadable.
+        """
         if self._lost or self.large.exist:
             return None
         return self._states_at(self.storage_keys_of(keys))
@@ -164,7 +168,10 @@ class ObjectReader:
         return bool(self._lost)
 
     def partitions_with_lost_records(self) -> list[int]:
-        """The sorted partitions with lost records. A corrupt storage key may yield any number."""
+        """The partitions that have corrupt or missing records, in order.
+
+        A corrupt storage key may yield the number of a partition that does not exist.
+        """
         return sorted({int.from_bytes(lost[:PARTITION_BYTES]) for lost in self._lost})
 
     def _is_lost(self, storage_key: bytes) -> bool:
@@ -204,7 +211,7 @@ class ObjectReader:
         return self.storage_keys_between(next_storage_key(after) if after else start, stop, limit)
 
     def storage_keys_between(self, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
-        """As `storage_keys`, from the storage key `start` to before `stop`."""
+        """Up to `limit` storage keys with start <= storage key < stop. The records are not read."""
         storage_keys = self._engine.keys(_TABLE, start, stop, limit + 1)
         # A corrupt storage key may be out of order, and must not move the scan backwards.
         return [storage_key for storage_key in storage_keys if storage_key >= start][:limit]
@@ -350,7 +357,7 @@ class ObjectReader:
     def non_empty_partitions(self, partitions: Iterable[int]) -> list[int]:
         """The given partitions that have a durable record, readable or not.
 
-        After `PAGE_BYTES_MAX` of records were read, all further partitions count as not empty.
+        It reads at most about `PAGE_BYTES_MAX`. Partitions left unchecked are returned as well.
 
         Raises:
             StorageError: the disk cannot be read.

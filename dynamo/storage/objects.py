@@ -71,8 +71,8 @@ class _Followers(list[OnCommit]):
     """The callbacks that wait for one commit.
 
     Attributes:
-        is_used: one of its states was read before it was durable. So that state may be stored or
-            sent as part of a later one, even if this commit fails.
+        is_used: one of the commit's states was read before it was durable. So that state may be
+            stored or sent as part of a later one, even if this commit fails.
     """
 
     is_used = False
@@ -102,7 +102,7 @@ class ObjectStore(ObjectReader):
         on_written: called with the keys of each batch of writes that is coordinated here.
         on_concurrent: called with the key, the held and the merged state of each merge that has
             changed a copy, and left values of several actors in it.
-        is_flushed: whether a FLUSHDB has made an encoded key obsolete
+        is_flushed: whether a flush of its bucket has made an encoded key obsolete
             (`core/objects/generations.py`), so that a merge need not store it.
         shortened: the prefixes of the keys whose records may be stored in a compact form
             (`short_forms.py`).
@@ -126,7 +126,8 @@ class ObjectStore(ObjectReader):
             derived_tables: the tables that are updated together with the objects.
             owner: "cluster/node", which is hashed into the actors so that reports can find their
                 node.
-            index: the index of the hash trees. Pass it if they may have a journal.
+            index: the index of the hash trees. Pass it if its newest entries may still be in its
+                journal.
         """
         super().__init__(engine, partition_of, self._mark_suspect, index)
         self.dot_generator = DotGenerator(lambda: rng.randbytes(ACTOR_BYTES), owner)
@@ -143,7 +144,10 @@ class ObjectStore(ObjectReader):
         self._dropped = DroppedBuckets(self.dot_generator.renew_actor)
 
     def _mark_suspect(self, storage_key: bytes) -> None:
-        """Tell the derived tables of a lost state. Renew the actor, whose dots it may have held."""
+        """Tell the derived tables that a key's state was lost, or that its commit failed.
+
+        Also take a new actor (vector clock id), since that state may have held dots of the old one.
+        """
         self.dot_generator.renew_actor()
         for derived_table in self._derived_tables:
             derived_table.mark_suspect(storage_key)
@@ -187,7 +191,10 @@ class ObjectStore(ObjectReader):
         return state
 
     def call_when_durable(self, key: bytes, on_done: OnCommit) -> None:
-        """Call `on_done`, never at once, when the commit of the newest state has ended."""
+        """Call `on_done` once the key's newest state is durable, or its commit has failed.
+
+        The call never happens before this method returns.
+        """
         self._commit([ObjectChange(self._storage_key(key), key, b"", b"")], on_done, {})
 
     # -- changes ---------------------------------------------------------------------------------
@@ -286,12 +293,15 @@ class ObjectStore(ObjectReader):
     def _check_own_dots(self, theirs: Siblings, ours: Siblings) -> None:
         counter, live = theirs.entries.get(actor := self.dot_generator.actor, (0, ()))
         if live and counter > ours.version_vector().get(actor, 0):
-            # Only a restore can send a dot of this actor that this copy lacks. The actor's next
-            # dots may be in use too.
+            # Only a restore can send a dot (write id) of this node's actor that the local copy
+            # lacks. The actor's next dots may then be in use too, so stop issuing them.
             self.dot_generator.renew_actor()
 
     def _merged(self, key: bytes, held: bytes, incoming: bytes, concurrent: list[_Merge]) -> bytes:
-        """The merge of two encoded states. Adds it to `concurrent` if `on_concurrent` needs it."""
+        """The encoded merge of the held and the incoming state.
+
+        If it changes the held state and has values of several actors, it is added to `concurrent`.
+        """
         if not held:
             return self._first(key, incoming)
         if clock_of(held) == clock_of(incoming):
@@ -340,7 +350,8 @@ class ObjectStore(ObjectReader):
             states.append(after)
             if size_bytes > _BATCH_BYTES_MAX:
                 break
-        # If a key is written twice, its second state contains the first, so no failure is definite.
+        # If the batch writes a key twice, the second state contains the first. So the first write
+        # may survive even a failed commit, whose error must not claim that it had no effect.
         self._commit(batch.values(), on_done, {}, may_be_definite=len(states) <= len(batch))
         if self.on_written is not None:
             self.on_written(batch.keys())
@@ -398,7 +409,8 @@ class ObjectStore(ObjectReader):
         end = bisect_left(self._lost, stop) if stop else None
         within = self._lost[bisect_left(self._lost, start) : end]
         lost = [storage_key for storage_key in within if storage_key not in self._pending]
-        # Their digests and any truncated keys are unknown, so `_mark_suspect` repairs the index.
+        # Their digests and any truncated keys are unknown, so these changes update the index of the
+        # hash trees wrongly. `_mark_suspect` schedules its repair.
         changes = [
             ObjectChange(storage_key, storage_key[PARTITION_BYTES:], UNREAD, b"", 1)
             for storage_key in lost
@@ -460,7 +472,10 @@ class ObjectStore(ObjectReader):
             self.dot_generator.renew_actor()
 
     def mark_lost(self, key: bytes, on_done: OnCommit) -> None:
-        """Mark a record as lost, because its chunks cannot be repaired. Raises `Overloaded`."""
+        """Overwrite a key's record with a corrupt one, so that it is repaired like any lost record.
+
+        This is for a large collection whose chunks cannot be repaired. Raises `Overloaded`.
+        """
 
         def stored(error: StorageError | None) -> None:
             with suppress(StorageError):
@@ -486,8 +501,8 @@ class ObjectStore(ObjectReader):
     ) -> None:
         """Queue a batch, and call `on_done` when it and the `awaited` commits have ended.
 
-        `may_be_definite` promises that none of the caller's states is stored unless this batch is,
-        so that a full disk can be reported as a definite failure.
+        With `may_be_definite`, the caller guarantees that none of its states is stored unless this
+        batch is. A full disk can then be reported as a failure that certainly had no effect.
         """
         self._queue(batch, awaited)
         if not awaited:
@@ -502,7 +517,7 @@ class ObjectStore(ObjectReader):
     def _queue(self, batch: Iterable[ObjectChange], awaited: _Awaited) -> None:
         """Queue the changes as one commit.
 
-        Adds it to `awaited`, along with the pending commits of unchanged keys.
+        Adds that commit to `awaited`, and also the pending commit of each key that does not change.
         """
         pending = self._pending
         changes: list[ObjectChange] = []

@@ -6,7 +6,7 @@ from dynamo.storage.engine import Engine
 from dynamo.storage.tables import KeyRange, Table
 
 Page = tuple[list[tuple[bytes, bytes]], bool]
-"""Encoded keys with their states, in the order of their storage keys; whether more follow.
+"""A list of (encoded key, state) in the order of their storage keys, and whether more follow.
 
 If more follow, the page is not empty: its last key says where the next page begins.
 """
@@ -17,7 +17,7 @@ PAGE_BYTES_MAX = 4 * 2**20
 _ROWS_AT_ONCE = 16  # few, because a page may end after any of them
 
 Unseal = Callable[[bytes, bytes], tuple[bytes, bytes] | None]
-"""Key and state of the record at a storage key; None if the record is unreadable."""
+"""Decodes (storage key, record) into (encoded key, state); returns None if it is unreadable."""
 
 
 def read_page(
@@ -59,7 +59,7 @@ def rows_after(
         start: the exclusive lower bound.
         stop: the exclusive upper bound; None: to the end.
         limit: at most this many.
-        bytes_max: fewer if the values before the last have more bytes than this.
+        bytes_max: the result ends with the first pair that brings the values above this size.
 
     Raises:
         StorageError: the disk cannot be read.

@@ -25,18 +25,22 @@ _TERM: Final = b"term/%d"
 
 
 class PaxosPromiseStore:
-    """One node's Paxos promises. They bind it at once, and are confirmed only when durable.
+    """One node's Paxos promises.
+
+    The node obeys a promise at once, but confirms it to the coordinator only when it is durable.
 
     Attributes:
         terms: each partition's highest promised term (ballot number); b"" if there was none.
-        floor_us: the stamp floor. No plain SET stamped at or before this time is accepted.
+        floor_us: the lower bound for the timestamps that order writes (*stamps*). A plain Redis SET
+            stamped at or before this time is refused.
     """
 
     def __init__(self, engine: Engine, partitions: int, stamped_prefix: bytes) -> None:
-        """Load the promises. Only keys that begin with `stamped_prefix` can have plain SETs.
+        """Load the promises from the disk.
 
-        The stamps of a consistent bucket are never above the floor that a majority has promised,
-        so dropping one need not raise the floor.
+        `stamped_prefix` is the prefix of the Redis keys. Only these can have a plain SET, whose
+        ordering stamp may be above the floor, so only their removal may have to raise the floor.
+        In a consistent bucket, no stamp is above the floor that a majority has promised.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -49,14 +53,16 @@ class PaxosPromiseStore:
         self._durable_floor_us = self.floor_us
 
     def has_promised(self, partition: int, term: bytes, floor_us: int) -> bool:
-        """Whether exactly this term and stamp floor are promised for a partition, durably."""
+        """Whether a partition's term and `floor_us` are exactly these, in memory and on disk."""
         return (
             term == self.terms[partition] == self._durable_terms[partition]
             and floor_us == self.floor_us == self._durable_floor_us
         )
 
     def promise(self, terms: Mapping[int, bytes], floor_us: int, on_done: OnCommit) -> None:
-        """Raise these partitions' promised terms and the stamp floor. Neither is ever lowered.
+        """Promise a Paxos term for each of these partitions, and a minimum for write timestamps.
+
+        A value below the one already promised is ignored. `on_done` is called after the commit.
 
         Raises:
             Overloaded: too much waits for the disk.
@@ -85,7 +91,10 @@ class PaxosPromiseStore:
     def add_derived_operations(
         self, changes: Sequence[ObjectChange], batch: list[Operation]
     ) -> OnQueued:
-        """If these changes discard a stamp above the stamp floor, raise it in the same batch."""
+        """Raise `floor_us` to the latest write timestamp that the changes discard, in their batch.
+
+        So a key's next write is ordered after all that other replicas may still hold of it.
+        """
         lost: list[bytes] = []
         for change in changes:
             if change.before and change.key.startswith(self._stamped_prefix):
@@ -105,7 +114,7 @@ class PaxosPromiseStore:
         return False
 
     def mark_suspect(self, storage_key: bytes) -> None:
-        """Do nothing: a failed commit may leave the stamp floor too high, which is harmless."""
+        """Do nothing: a failed commit can only leave `floor_us` too high, which is harmless."""
 
 
 def _floor_row(floor_us: int) -> PutRow:

@@ -31,8 +31,8 @@ class DroppedPage(NamedTuple):
     """What `drop_page` did.
 
     Attributes:
-        keys: how many are removed.
-        kept: how many stay, because they are being changed or are damaged.
+        keys: how many keys are removed.
+        kept: how many keys stay, because they are being changed or are damaged.
         rest: the range that is still to be dropped; None if the page is empty.
     """
 

@@ -20,9 +20,9 @@ from dynamo.storage.tree_index import state_digest
 KEPT_S: Final = 10.0
 """How long a collected tombstone is remembered.
 
-Longer than a garbage collection with all its retries at the default time limits. If a replica has
-missed the collection, the tombstone can spread again after this time, which the next collection
-needs."""
+It is longer than a collection with all its retries takes at the default time limits. If a replica
+has missed the collection, its tombstone can spread again after this time. The next collection needs
+that, since all replicas must hold the tombstone."""
 
 KEPT_MAX: Final = 2**14
 """The most collected tombstones to remember. They take 3 MB."""

@@ -32,7 +32,10 @@ _COMPLETE_MARK: Final = b"terms"
 """The key of the `META` row which records that all objects have been indexed."""
 
 _LOST_MAX: Final = 10_000
-"""The most corrupt objects to track. Others keep stale entries until a query or the daily scan."""
+"""The most corrupt objects to track.
+
+The index entries of further ones stay stale until a query or the daily scan finds them.
+"""
 
 _encode_storage_keys = msgspec.msgpack.Encoder().encode
 _decode_storage_keys = msgspec.msgpack.Decoder(list[bytes]).decode
@@ -130,7 +133,10 @@ class SecondaryIndex:
         return False
 
     def mark_suspect(self, storage_key: bytes) -> None:
-        """Note a corrupt object. It stays indexed until replaced, so that queries ask for it."""
+        """Note that an object may be corrupt, so that its next change looks up its old entries.
+
+        Until then the entries stay, so that queries still ask for the object.
+        """
         if self._is_used and len(self._lost) < _LOST_MAX:
             self._lost.add(storage_key)
 
@@ -190,7 +196,7 @@ class SecondaryIndex:
 
 @lru_cache(maxsize=256)
 def field_prefix(bucket: bytes, field: bytes) -> bytes:
-    """What the storage keys of an index begin with. No client can make two indexes share it."""
+    """The storage key prefix of one secondary index: a hash, so no client can cause a collision."""
     return b"t" + blake2b(bucket + field, digest_size=16).digest()
 
 

@@ -49,7 +49,7 @@ class ShortForm(NamedTuple):
     """A compact encoding of a state: a tag, then each field of its template once, in order.
 
     Attributes:
-        tag: its index in `FORMS`, as one byte.
+        tag: this form's index in `FORMS`, as one byte.
         match_state: extracts the fields from a full state.
         match_short: extracts the fields from the short form.
         layout: the format string that rebuilds the full state, as `layout % repeated(fields)`.

@@ -27,12 +27,15 @@ from dynamo.errors import DynamoError
 from dynamo.storage.tables import KeyRange, Table, TableKeys
 
 RESTARTS_MAX: Final = 256
-"""After this many restarts a read blocks on the disk: its pages may be evicted as they arrive."""
+"""After this many restarts, a read stops prefetching and blocks on the disk.
+
+Otherwise it might never finish, if its pages are evicted as fast as they arrive.
+"""
 
 WASTED_S_MAX: Final = 0.5
-"""An awaited step blocks on the disk once its abandoned attempts took this much CPU time.
+"""`run` stops restarting a read, and lets it block, once its attempts wasted this much CPU time.
 
-A long script may miss one chunk after another, and would repeat all its work for each.
+A long Lua script may miss one chunk after another, and would repeat all its work for each.
 """
 
 _BYTES_MAX: Final = 2**28
@@ -61,8 +64,8 @@ class PageCache(Protocol):
     def prefetch(self, keys: TableKeys, bytes_max: int, on_done: Callable[[], None]) -> None:
         """Load values into the cache in the background, so that `get` will not block the loop.
 
-        It ends after `bytes_max` of a table, or at an error.
-        `on_done` is called then, perhaps at once.
+        Loading stops after `bytes_max` bytes of each table, or at an error. Then `on_done` is
+        called, perhaps at once.
         """
         ...
 
@@ -75,7 +78,7 @@ class PageMiss(BaseException):
     """A read would block on the disk. A `BaseException`, so that error handlers cannot swallow it.
 
     Attributes:
-        prefetch: reads the missing pages, and calls its argument then.
+        prefetch: loads the missing pages in the background, then calls the callback it is given.
         keys: the keys whose pages are missing; none for a scan.
     """
 
@@ -87,7 +90,7 @@ class PageMiss(BaseException):
 
 
 class _Restart:
-    """Calls a function once: when its pages are there, or at a deadline."""
+    """Restarts a read once: when its pages are loaded or at a deadline, whichever comes first."""
 
     def __init__(self, start: Callable[[], None], until_s: float | None) -> None:
         self._start: Callable[[], None] | None = start
@@ -106,11 +109,12 @@ class RestartableReadRunner:
     """Runs *steps*: functions that read from an engine, and restart after a page cache miss.
 
     Attributes:
-        may_restart: a step is running, and has neither committed nor answered.
+        may_restart: the running code is such a function, and has neither committed nor answered.
+            So a read may raise `PageMiss`.
     """
 
     def __init__(self, engine: PageCache, cpu_s: Callable[[], float] = float) -> None:
-        """`cpu_s` reads the CPU time of this thread. In a simulation steps take none."""
+        """`cpu_s` returns this thread's CPU time. The default, for simulations, returns 0."""
         self.may_restart = False
         self._engine = engine
         self._cpu_s = cpu_s
@@ -138,7 +142,7 @@ class RestartableReadRunner:
     async def read_items(self, items: Iterator[_T], count: int = sys.maxsize) -> list[_T]:
         """Take up to `count` items from an iterator that reads the store, retrying cache misses.
 
-        It must not be a generator, which a `PageMiss` would end.
+        The iterator must not be a generator, which cannot be resumed after a `PageMiss`.
         """
         taken: list[_T] = []
         while len(taken) < count and (item := await self.run(next, items, None)) is not None:
@@ -148,7 +152,10 @@ class RestartableReadRunner:
     def run_and_respond(
         self, step: Callable[[], _T], respond: Callable[[_T | DynamoError], None]
     ) -> None:
-        """Run a restartable function; call `respond` once, maybe at once, with result or error."""
+        """Run a function, again after each `PageMiss`, and pass its result or error to `respond`.
+
+        `respond` is called exactly once, perhaps before this returns.
+        """
 
         def answering() -> None:
             try:
@@ -165,7 +172,8 @@ class RestartableReadRunner:
     ) -> None:
         """Run a function now, and again after each `PageMiss`. It must handle its own errors.
 
-        At `until_s` (loop time) it runs again even if its pages are missing, and should give up.
+        At `until_s` (loop time) the function runs again even if its pages are still missing. It
+        should then notice the deadline and give up.
         """
         if not (restarts and self._engine.is_cold):
             step()
@@ -173,7 +181,7 @@ class RestartableReadRunner:
         try:
             self.run_once(step)
         except PageMiss as miss:
-            self.may_restart = False  # an outer step would start this one twice
+            self.may_restart = False  # restarting an enclosing read would start this one twice
             miss.prefetch(_Restart(partial(self.start, step, until_s, restarts - 1), until_s).soon)
 
     def run_once(self, step: Callable[[], _T]) -> _T:
@@ -187,8 +195,8 @@ class RestartableReadRunner:
     def require_cached(self, table: Table, keys: Sequence[bytes]) -> None:
         """In a restartable read, raise `PageMiss` if `get` would wait for any of these keys.
 
-        Each read does this itself. Code that reads many keys one by one can name them first, so
-        that they are fetched concurrently, and it restarts only once.
+        Every read makes this check itself. Code that reads many keys one by one can call this
+        first, so that they are fetched concurrently and it restarts only once.
         """
         if self.may_restart and (missing := self._engine.uncached_keys(table, keys)):
             raise PageMiss(partial(self._engine.prefetch, {table: missing}, _BYTES_MAX), missing)

@@ -14,17 +14,19 @@ class Table(enum.StrEnum):
     HINT_ORDER = "hint_order"
     TREES = "trees"
     TOMBSTONES = "tombstones"
-    EXPIRIES = "expiries"  # empty at feature level 1, whose releases refuse a log that names it
-    TERMS = "terms"  # likewise empty below feature level 3
-    CHUNKS = "chunks"  # likewise empty below feature level 4
+    # Older releases refuse a log that names a table unknown to them. So each of these tables stays
+    # empty until the cluster has reached the feature level that introduced it.
+    EXPIRIES = "expiries"  # from feature level 2
+    TERMS = "terms"  # from feature level 3
+    CHUNKS = "chunks"  # from feature level 4
 
 
 TableKeys = Mapping[Table, Sequence[bytes]]
-"""Some keys of each of some tables."""
+"""Storage keys, grouped by their table."""
 
 
 class KeyRange(NamedTuple):
-    """The rows that `Engine.scan` reads with these arguments; without `values`, `Engine.keys`."""
+    """The arguments of an `Engine.scan`, or of `Engine.keys` if `values` is false."""
 
     table: Table
     start: bytes

@@ -43,7 +43,7 @@ class Tombstone(NamedTuple):
 
     Attributes:
         key: the encoded key.
-        since_ms: when the tombstone was stored here, by the wall clock; or the instant of expiry.
+        since_ms: the wall-clock time at which the tombstone was stored here, or the key expires.
         size_bytes: the size of an expiring state; 0 for tombstones.
     """
 
@@ -56,7 +56,13 @@ _Row = tuple[bytes, bytes]
 
 
 class DueEntriesPage(NamedTuple):
-    """A page of entries that are due: their raw rows, the number scanned, and the page's cursor."""
+    """One page of the keys whose deletion or expiry time has passed.
+
+    Attributes:
+        rows: their undecoded entries, as (storage key, entry).
+        read: how many entries were scanned, due or not.
+        end: where the next page begins; b"" if this is the last.
+    """
 
     rows: list[_Row]
     read: int
@@ -69,7 +75,10 @@ class DueEntriesPage(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        """The total size of the expiring keys and states. Long keys count as truncated."""
+        """The total size of the page's expiring keys and their states.
+
+        A long key counts only with the part that fits into its storage key.
+        """
         sizes = slice(_TIME_BYTES, _TIME_BYTES + _SIZE_BYTES)
         in_all = sum(
             [len(storage_key) + int.from_bytes(entry[sizes]) for storage_key, entry in self.rows]
@@ -81,8 +90,9 @@ class DeadKeyList:
     """The list of tombstones, or the list of expiring states. Keys are encoded.
 
     Attributes:
-        stored: how many entries were stored since it was opened.
-        earliest_ms: the earliest expiry seen. The list only lowers it; its reader may raise it.
+        stored: how many entries were added since this list was opened.
+        earliest_ms: the earliest expiry time seen in the list. Writes and `due_page` only lower it.
+            The task that looks for expired keys resets it before each scan.
     """
 
     def __init__(self, engine: Engine, table: Table, storage_key: Callable[[bytes], bytes]) -> None:
@@ -120,7 +130,9 @@ class DeadKeyList:
         return None if entry is None else self._decoded(storage_key, entry)
 
     def partitions(self) -> Iterator[int]:
-        """The partitions that have entries, in order, read lazily, for `read_items` in `steps.py`.
+        """The partitions that have entries, in order.
+
+        They are read lazily, by an iterator that `RestartableReadRunner.read_items` can use.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -160,7 +172,10 @@ class DeadKeyList:
         return [*filter(None, starmap(self._decoded, rows))], end
 
     def due_page(self, partition: int, after: bytes, limit: int, now_ms: int) -> DueEntriesPage:
-        """Like `page`, but only the entries that are due. Every entry read lowers `earliest_ms`."""
+        """Like `page`, but returns only the entries whose deletion or expiry is not after `now_ms`.
+
+        It also lowers `earliest_ms` to the earliest time of all the entries that it has read.
+        """
         (rows, end), later = self._rows(partition, after, limit), _time(max(now_ms, 0) + 1)
         if rows:
             self.earliest_ms = min(self.earliest_ms, _earliest_ms(rows))
@@ -182,7 +197,9 @@ class DeadKeyList:
         return rows[:limit], rows[limit - 1][0] if len(rows) > limit else b""
 
     def remove_wrong_entry(self, key: bytes, on_done: OnCommit) -> None:
-        """Remove a key's entry that does not match its object, which must have no pending change.
+        """Remove a key's entry, because it does not match the key's object.
+
+        The caller must make sure that no change of the object waits for the disk.
 
         Raises:
             Overloaded: too much waits for the disk; nothing was removed.
@@ -194,7 +211,7 @@ class DeadKeyList:
         return (at_ms > 0) is (self._table is Table.EXPIRIES)
 
     def put_operation(self, storage_key: bytes, key: bytes, facts: bytes) -> PutRow:
-        """The operation that stores an entry."""
+        """The operation that stores a key's entry. `facts` is its encoded time, and size if any."""
         return PutRow(
             self._table, storage_key, facts + key if len(storage_key) == KEY_BYTES_MAX else facts
         )
@@ -221,7 +238,7 @@ class DeadKeyList:
 
 
 class TombstoneStore(DeadKeyList):
-    """The list of tombstones. As a `DerivedTable` of the objects it keeps both lists.
+    """The list of tombstones. As a `DerivedTable`, it updates this list and the expiry list.
 
     Attributes:
         expiring: the list of states that expire.
@@ -240,8 +257,9 @@ class TombstoneStore(DeadKeyList):
             engine: the storage engine.
             partition_of: the partition of an encoded key.
             wall_ms: the time of day.
-            on_gone: called with the storage key of each object that may have replaced a value and
-                can be collected, or that was handed over or lost; sometimes more than once.
+            on_gone: called with an object's storage key when a value of it may have disappeared: it
+                became a tombstone or an expiring state, was dropped after a move, or was lost. It
+                may be called more than once for the same change.
         """
 
         def storage_key(key: bytes) -> bytes:
@@ -281,7 +299,7 @@ class TombstoneStore(DeadKeyList):
                     entered, facts = self.expiring, _time(at_ms) + size_bytes.to_bytes(_SIZE_BYTES)
                 else:
                     entered, facts = self, _time(self._wall_ms())
-                # Even if there was an entry before: its commit may have failed.
+                # Store the entry even if the old state needed one too: that commit may have failed.
                 batch.append(entered.put_operation(storage_key, change.key, facts))
             if left is not None and left is not entered:
                 batch.append(left.delete_operation(change.key))
@@ -309,7 +327,7 @@ class TombstoneStore(DeadKeyList):
 
 
 def _earliest_ms(rows: list[_Row]) -> int:
-    # An entry begins with its instant, so the others need not be decoded.
+    # An entry begins with its big-endian time, so only the smallest needs to be decoded.
     return int.from_bytes(min(map(itemgetter(1), rows))[:_TIME_BYTES])
 
 

@@ -69,7 +69,7 @@ class TreeIndex:
     """Reads the durable entries (key and digest) of the hash trees' index. Keys are encoded.
 
     Attributes:
-        journal: has the newest entries.
+        journal: holds the newest entries, which the index table on disk may still lack.
     """
 
     def __init__(self, engine: Engine, partition_of: Callable[[bytes], int]) -> None:
@@ -139,7 +139,9 @@ class TreeIndex:
         return None if record is None else _entry(storage_key, record).digest
 
     def digests(self, keys: Sequence[bytes]) -> list[int]:
-        """`digest` for each key, with 0 for None. One scan serves keys that follow each other.
+        """The durable digest of each key, with 0 if it has no readable entry.
+
+        Keys that are adjacent in the index are read in one scan.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -186,7 +188,10 @@ class TreeIndex:
         return self._stored_at(storage_key) if record == b"" else record
 
     def _rows(self, start: bytes, stop: bytes | None, limit: int) -> list[tuple[bytes, bytes]]:
-        """As `Engine.scan`. With a journal it ends with the partition of `start`."""
+        """Scan the index as `Engine.scan` does, with the journal's newer entries merged in.
+
+        While the journal is on, the scan stops at the end of the partition of `start`.
+        """
         if not self.journal.is_on:
             return self._engine.scan(_TABLE, start, stop, limit)
         stop = min(filter(None, (stop, prefix_range_end(start[:PARTITION_BYTES]))), default=None)
@@ -225,7 +230,7 @@ def state_digest(key: bytes, state: bytes | None) -> int:
 
 
 def entry_operation(storage_key: bytes, key: bytes, digest: int) -> Operation:
-    """Stores the entry of a key at its storage key, or removes it if `digest` is 0."""
+    """The operation that stores a key's digest in the index, or removes its entry for digest 0."""
     if not digest:
         return DeleteRow(_TABLE, storage_key)
     return PutRow(
@@ -239,7 +244,10 @@ def digest_in(record: bytes | None) -> int:
 
 
 def split_storage_key(storage_key: bytes) -> tuple[int, bytes]:
-    """The tree position and key in a storage key. A long key is truncated but keeps its bucket."""
+    """The position in the hash tree and the encoded key, from the storage key of an index entry.
+
+    A long key is returned truncated, but still has its bucket.
+    """
     return int.from_bytes(storage_key[PARTITION_BYTES:_PREFIX_BYTES]), storage_key[_PREFIX_BYTES:]
 
 

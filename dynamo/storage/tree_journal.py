@@ -61,9 +61,10 @@ class TreeJournal:
     Attributes:
         is_on: changes of the index go to the journal. It is never turned off.
         next_number: the sequence number of the next journal row.
-        valid_from: the first row number after the last gap. Earlier tree snapshots are invalid.
-        new_bytes: the size of the rows that no checkpoint has been started for.
-        is_damaged: a row was unreadable at the start, so any entry may be out of date.
+        valid_from: the first row number after the last skipped number. Hash tree snapshots from
+            before that row are invalid.
+        new_bytes: the size of the rows that no checkpoint has begun to copy into the index.
+        is_damaged: a row was unreadable at startup, so any index entry may be out of date.
     """
 
     def __init__(self, engine: Engine) -> None:
@@ -79,8 +80,8 @@ class TreeJournal:
     def make_row(self, changes: Sequence[IndexChange]) -> tuple[PutRow, Callable[[], OnCommit]]:
         """Build the next journal row, and the callback for when its batch is queued.
 
-        See `DerivedTable` for the callback. Raises `Overloaded` while checkpoints lag, so that they
-        have the disk to themselves.
+        See `DerivedTable` for the callback. Raises `Overloaded` while too many rows wait for a
+        checkpoint, so that the checkpoint has the disk to itself.
         """
         if self.new_bytes > BEHIND_BYTES_MAX:
             raise Overloaded("the disk does not keep up with the writes; try again later")
@@ -105,12 +106,12 @@ class TreeJournal:
         remember = on_queued()
 
     def invalidate_snapshots(self) -> None:
-        """Skip a row number. That gap in the journal invalidates all earlier tree snapshots."""
+        """Invalidate all stored hash tree snapshots, by skipping a row number of the journal."""
         self.next_number += 1
         self.valid_from = self.next_number
 
     def replay(self, firsts: Sequence[int]) -> dict[int, list[IndexChange]]:
-        """Read the journal at a start.
+        """Read the journal at startup, and keep the entries that the index may lack in memory.
 
         Args:
             firsts: for each partition, the number of the first row that its snapshot lacks.
@@ -161,7 +162,10 @@ class TreeJournal:
                 sections[storage_key[:_SECTION_BYTES]] = {storage_key: record}
 
     def forget_stored_entries(self, stored: Sequence[Operation]) -> None:
-        """Forget the entries that these operations have stored, unless they have changed since."""
+        """Drop from memory the entries that these operations have written to the index.
+
+        An entry that has changed again since then stays.
+        """
         for row in stored:
             section = self._sections.get(prefix := row.key[:_SECTION_BYTES], {})
             if section.get(row.key, b"") == row.value:

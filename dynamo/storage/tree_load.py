@@ -43,7 +43,10 @@ class PartitionTreeBuilder:
     def follow_change(
         self, storage_key: bytes, key: bytes, position: int, toggled: int, digest: int
     ) -> None:
-        """Apply a newly queued write to the trees, or save it if the load has not got that far."""
+        """Apply a newly queued write to the trees.
+
+        If the index has not been read up to its key yet, the write is applied at the end instead.
+        """
         if storage_key > self._last:
             self._changed[storage_key] = key, position, digest
         else:

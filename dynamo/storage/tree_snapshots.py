@@ -28,7 +28,7 @@ _T = TypeVar("_T")
 
 
 class PartitionTrees(dict[int, HashTree]):
-    """One partition's hash trees by replica count (n). Those that never had a key are left out.
+    """One partition's hash trees, one for each replica count (n) that any of its keys has had.
 
     Attributes:
         shares: additional trees for the buckets shared with other regions, by key prefix.
@@ -48,8 +48,8 @@ class TreeSnapshot(msgspec.Struct, array_like=True):
     """A partition's hash trees as of one journal position. The index has all earlier changes.
 
     Attributes:
-        first_lacking: the number of the first row of the journal that it lacks.
-        key_count: the number of keys; None if the trees were not loaded, and are left out.
+        first_lacking: the number of the first journal row that the snapshot does not include.
+        key_count: the number of keys; None if the trees were not loaded, so the snapshot has none.
         by_n: the leaves of each tree that has keys, 8 bytes each, compressed by Zstandard.
         by_share: the same for the shared buckets.
     """
@@ -72,9 +72,9 @@ class SnapshotHeader(msgspec.Struct, array_like=True):
 
     Attributes:
         valid_from: see `TreeJournal`.
-        shared: the key prefixes that have trees of their own.
-        n_by_bucket: the n of each encoded bucket.
-        n_vals_hash: None, or if there are too many buckets to name, a hash of all `n_val`s.
+        shared: the key prefixes of the buckets shared with other regions, which have extra trees.
+        n_by_bucket: the replica count (`n_val`) of each encoded bucket.
+        n_vals_hash: a hash of all `n_val`s, if the buckets are too many to list; otherwise None.
     """
 
     valid_from: int
@@ -87,7 +87,7 @@ class TreeSnapshotTracker:
     """Reads the hash tree snapshots at startup, and tracks which of them need rewriting.
 
     Attributes:
-        shared: the key prefixes that have trees of their own.
+        shared: the key prefixes of the buckets shared with other regions, which have extra trees.
         numbers: for each partition, the number of the first journal row that its snapshot lacks.
     """
 
@@ -114,7 +114,10 @@ class TreeSnapshotTracker:
         self._number_at_start = journal.next_number
 
     def take_valid_snapshots(self) -> Iterator[tuple[int, PartitionTrees, list[IndexChange]]]:
-        """The partitions with valid snapshots: each with its trees, and the changes they lack."""
+        """Yield (partition, its trees, later journal changes) for each valid snapshot from startup.
+
+        Only the first call yields anything.
+        """
         header, found, lacking, journal = self._header, self._found, self._lacking, self._journal
         self._header, self._found, self._lacking = None, [], {}
         if (
@@ -141,7 +144,7 @@ class TreeSnapshotTracker:
         self._with_trees.discard(partition)
 
     def header(self) -> SnapshotHeader:
-        """The header for the snapshots taken since `TreeJournal.invalidate_snapshots` last ran."""
+        """The header to store with new snapshots. It has the settings that assign keys to trees."""
         n_vals_hash = self._n_vals_hash() if self._ns.is_partial else None
         n_by_bucket = {} if self._ns.is_partial else self._ns.by_bucket
         return SnapshotHeader(self._journal.valid_from, self.shared, n_by_bucket, n_vals_hash)

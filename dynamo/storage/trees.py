@@ -56,12 +56,12 @@ class MerkleTrees:
 
     Attributes:
         index: reads what is on the disk.
-        stored: the snapshots on the disk.
+        stored: tracks the snapshots of the trees on the disk.
         n_of: how many replicas an encoded key has.
-        on_suspect: called when there is something to check or to load.
+        on_suspect: called when index entries need a recheck, or a partition's trees a reload.
         on_checkpoint_due: called when a checkpoint may be due: after writes, loads and unloads.
         complete: every object has its entry in the index.
-        mended: how many partitions had trees that differed from their index.
+        mended: how many partitions had their trees replaced, because they differed from the index.
     """
 
     def __init__(
@@ -171,7 +171,10 @@ class MerkleTrees:
         return self._loaded.get(partition)
 
     def trees_for_n(self, partitions: Iterable[int], n: int) -> list[HashTree | None]:
-        """Each partition's tree for keys with n replicas; None if it has none or is unloaded."""
+        """Each partition's hash tree of the keys with n replicas.
+
+        An element is None if the partition has no such tree, or its trees are not loaded.
+        """
         return [trees.get(n) if trees else None for trees in map(self._loaded.get, partitions)]
 
     def trees_for_share(self, partitions: Iterable[int], prefix: bytes) -> list[HashTree | None]:
@@ -180,7 +183,7 @@ class MerkleTrees:
         return [trees.shares.get(prefix) if trees else None for trees in loaded]
 
     def track_shared_prefixes(self, prefixes: tuple[bytes, ...]) -> None:
-        """Keep further trees for the keys with each of these prefixes."""
+        """Keep an extra hash tree for each of these key prefixes, which other regions share."""
         if prefixes != self.stored.shared:
             self.stored.shared = prefixes
             self.unload(range(self._partitions))
@@ -206,7 +209,10 @@ class MerkleTrees:
     # -- loading ---------------------------------------------------------------------------------
 
     def unload(self, partitions: Iterable[int]) -> None:
-        """Drop the trees of these partitions, to be loaded anew, and void all snapshots."""
+        """Drop these partitions' hash trees from memory, so that they are rebuilt from the index.
+
+        This also invalidates the stored snapshots of all partitions.
+        """
         self._journal.invalidate_snapshots()
         self.on_checkpoint_due()
         for partition in partitions:
@@ -274,7 +280,8 @@ class MerkleTrees:
         Raises:
             Overloaded: too much waits for the disk.
         """
-        self.unload([self._partition_of(key)])  # first, so the journal gap precedes the new row
+        # Unload first, so that the journal row below comes after the gap that voids the snapshots.
+        self.unload([self._partition_of(key)])
         entry = entry_operation(self.index.storage_key(key), key, state_digest(key, newest))
         if self._journal.is_on:
             self._journal.commit([(entry.key, entry.value, 0)], on_done)
@@ -300,7 +307,7 @@ class MerkleTrees:
         self.complete = True
 
     def take_suspect_keys(self) -> dict[int, list[bytes] | None]:
-        """Take the keys to recheck, by partition. None means the whole partition."""
+        """Take the keys whose index entries need a recheck, by partition; None for all its keys."""
         suspects, self._suspects = self._suspects, {}
         return {partition: _keys_at(storage_keys) for partition, storage_keys in suspects.items()}
 
@@ -321,7 +328,7 @@ class MerkleTrees:
     def _toggle(
         self, trees: PartitionTrees, key: bytes, position: int, toggled: int, digest: int
     ) -> None:
-        """Give a key a new digest, of which `toggled` is the XOR with the old one."""
+        """Update a key's digest in a partition's trees. `toggled` is the old digest XOR the new."""
         for prefix in self.stored.shared:
             if key.startswith(prefix):
                 if prefix not in trees.shares:
@@ -331,7 +338,8 @@ class MerkleTrees:
         if tree is None:
             tree = trees[n] = HashTree(self._leaves)
         tree.toggle_digest(position, toggled)
-        trees.key_count += (toggled == digest) - (not digest)  # the key is new, or gone
+        # +1 if the old digest was 0 (a new key), -1 if the new digest is 0 (a removed key).
+        trees.key_count += (toggled == digest) - (not digest)
 
 
 def _keys_at(storage_keys: Collection[bytes]) -> list[bytes] | None:

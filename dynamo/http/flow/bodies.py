@@ -12,7 +12,10 @@ BODY_S_MAX = 120.0
 """How long a body may take to arrive: enough for 50 MiB at 3.5 Mbit/s."""
 
 _PARTIAL = text_reply(400, "Content-Range is not supported: send the whole value in one request\n")
-"""Refuses partial uploads (`curl -C`), whose part would replace the value (RFC 9110, 14.5)."""
+"""The reply to a partial upload (`curl -C`).
+
+The part would otherwise replace the whole value (RFC 9110, 14.5).
+"""
 
 
 class BodyReader:

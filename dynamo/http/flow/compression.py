@@ -26,7 +26,7 @@ LOOP_BYTES_MAX: Final = 64 * 1024
 """Longer answers are compressed in a thread; this much blocks the event loop for about 1 ms."""
 
 AT_ONCE_MAX: Final = 2
-"""The number of threads. Each holds one answer twice, plain and compressed."""
+"""The number of compression threads. Each holds one answer in memory, plain and compressed."""
 
 # With these two settings a compressor takes 48 KiB, and 2 us to create. zlib's defaults (15 and 8)
 # take 256 KiB and 45 us, and compress text only a sixth smaller.

@@ -69,7 +69,7 @@ VERSION: Final = (*SIBLINGS, "Link", "Content-Encoding")
 
 
 def content_map(**schemas: str) -> Json:
-    """An OpenAPI content map, from media types (with `_` for the slash) and schema names."""
+    """An OpenAPI content map from media types to schema names, given as in `text_plain="Text"`."""
     return {
         kind.replace("_", "/", 1): {"schema": schema_ref(schema)}
         for kind, schema in schemas.items()

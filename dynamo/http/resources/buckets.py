@@ -136,7 +136,7 @@ class BucketHandlers:
 
     async def flush(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """POST that removes all keys of a bucket."""
-        # Refuse parameters such as `prefix`, whose sender would expect other keys to be kept.
+        # Refuse parameters such as `prefix`: the client would expect other keys to survive.
         if parse_query(query).keys() - {"", "timeout"}:
             raise BadRequest(
                 "a flush removes all keys of the bucket, and nothing selects among them"
@@ -240,7 +240,8 @@ def name_as_text(name: bytes) -> str:
 def json_bytes(document: object) -> bytes:
     """JSON in ASCII without spaces.
 
-    Clients decode a stream block by block, which could cut a character of several bytes in two.
+    Non-ASCII characters are escaped, because clients decode a stream block by block, which could
+    cut a multi-byte character in two.
     """
     return json.dumps(document, separators=(",", ":")).encode()
 

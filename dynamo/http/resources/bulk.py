@@ -165,8 +165,8 @@ def render_failure(api: Api, result: BulkResult, error: DynamoError, *, is_read:
     """Fill in the result of a key that has failed."""
     if isinstance(error, QuorumError):
         api.cluster.explain_quorum_error(error)
-    # Rendered as for a GET, which omits the note on a write's outcome: the result has the fields
-    # `definite` and `acks` for that.
+    # Rendered as for a GET, so that the text lacks the sentence on whether a write may still take
+    # effect. The result's fields `definite` and `acks` say that instead.
     reply = reply_for_error(error, "GET")
     result.status = reply.status
     is_html = isinstance(error, ConditionFailed)

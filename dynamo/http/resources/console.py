@@ -39,7 +39,7 @@ async def console_page(request: HttpRequest, target: PathNames, query: str) -> H
 
 
 async def console_file(request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-    """GET of a script or style. Its name is looked up in a table and never reaches the disk."""
+    """GET of a script or stylesheet. Its name is looked up in a table, never used as a path."""
     found = _files().get((target.bucket, target.key))
     if found is None:
         return NO_PATH

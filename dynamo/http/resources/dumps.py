@@ -45,7 +45,8 @@ class DumpRequests:
 async def _restore(api: Api, given: RestorePageRequest) -> object:
     """Restore a page, and return the outcome of each key.
 
-    A `dynamo restore` before release 0.5.0 gets counts of the outcomes, or an error for a conflict.
+    An older `dynamo restore` (before release 0.5.0) sends no `replace`. It gets the number of keys
+    with each outcome instead, or an error if any key conflicts.
     """
     outcomes = await api.dumps.restore_page(given)
     if given.replace is not None:

@@ -88,7 +88,10 @@ def _best_first(accept: str) -> str:
 
 
 def _valid_accept_header(accept: str) -> str:
-    """The `Accept` header, or "" if it has a malformed version, on which the library raises."""
+    """The `Accept` header, or "" if a `version=` in it is malformed.
+
+    The Prometheus client library would raise an exception for such a version.
+    """
     if all(_VERSION.fullmatch(version.strip()) for version in _VERSIONS.findall(accept)):
         return accept
     return ""

@@ -60,7 +60,7 @@ class ObjectReads:
     ) -> Awaitable[HttpReply]:
         """GET or HEAD of an object."""
         api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
-        # As in Riak, an unknown bucket type or invalid quorum is reported before the timeout.
+        # As in Riak, an unknown bucket type or invalid quorum takes precedence over `timeout=0`.
         if wanted.timeout_ms == 0:
             api.buckets.properties(target.bucket_type, target.bucket).read_quorum(wanted.asked)
         timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)

@@ -25,11 +25,14 @@ _INERT_TYPES = frozenset(
 )
 
 _SANDBOX = "Content-Security-Policy: sandbox\r\n"
-"""Sandboxes stored HTML, which has the node's origin and could otherwise act as the console."""
+"""The header that sandboxes stored HTML in a browser.
+
+That HTML is served from the same origin as the console, so its scripts could otherwise act as it.
+"""
 
 
 def with_datatype_rendered(view: ObjectView) -> ObjectView:
-    """The same object, in which the value of a data type has a body and a content type."""
+    """The view, with each counter, set or other data type rendered as a body and a content type."""
     content = view.content
     if content is None:
         return view

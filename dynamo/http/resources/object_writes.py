@@ -204,14 +204,17 @@ class ObjectWrites:
         deleted = await api.objects.delete(
             key, context, wanted.asked, timeout_s, trace, wanted.session, condition=condition
         )
-        # With a context the answer is never 404, which would claim that the key is absent.
+        # A delete with a context never gets 404, which would claim that the key is absent.
         reply = DELETED if deleted.was_there or context is not None else NOT_FOUND
         return with_stand_in_header(reply, deleted.is_from_stand_ins)
 
     async def _read_body(
         self, request: HttpRequest, wanted: ObjectParameters, timeout_s: float
     ) -> tuple[bytes | HttpReply, float]:
-        """The body, and the time left; the client's own timeout runs while the body arrives."""
+        """Read the body. Returns it or an error reply, and the seconds left for the write.
+
+        A timeout that the client has given also runs while the body arrives.
+        """
         if wanted.timeout_ms is None:
             return await self._bodies.read(request), timeout_s
         clock_s = asyncio.get_running_loop().time

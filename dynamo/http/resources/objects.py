@@ -98,7 +98,7 @@ class ObjectHandlers:
         session = self._api.objects.session(request.headers[SESSION])
         try:
             reply = await handle(request, target, replace(wanted, session=session), trace)
-        except ConditionFailed as failed:  # checking it read the key, which advances the session
+        except ConditionFailed as failed:  # the check has read the key, so the token is still due
             reply = reply_for_error(failed, request.method)
         return reply._replace(head=f"{reply.head}{SESSION}: {session.to_token()}\r\n")
 

@@ -26,8 +26,11 @@ from dynamo.http.resources.transfers import ImportExportHandlers
 from dynamo.http.resources.users import UserRequests
 
 PROPERTIES_BYTES_MAX: Final = 128 * 1024
-"""Size of a body with bucket properties. A bucket may have 64 KiB of them; decoding, checking and
-encoding that much JSON blocks the event loop for some milliseconds."""
+"""The largest request body with bucket properties.
+
+A bucket may have 64 KiB of them. Decoding, checking and encoding that much JSON blocks the event
+loop for some milliseconds.
+"""
 
 _PROPERTIES_AT_ONCE: Final = 64
 

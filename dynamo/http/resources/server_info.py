@@ -81,10 +81,9 @@ class ServerInfoHandlers:
     async def ready(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET /ready: 200 if the node serves and has its data.
 
-        With `quorum`, the node must also reach enough replicas.
-
-        `quorum` is a query parameter, which earlier releases ignore. With a new path, their nodes
-        would fail the load balancer's check during an upgrade.
+        With the query parameter `quorum`, the node must also reach enough replicas. This is a
+        parameter because earlier releases ignore it. They would answer a new path with 404, and so
+        fail the load balancer's check during an upgrade.
         """
         front_end = parse_query(query).get("quorum")
         if front_end not in (None, *FrontEnd):

@@ -69,7 +69,7 @@ class ImportExportHandlers:
         return HttpReply(200, JSON + VARY, msgspec.json.encode(limits))
 
     async def read(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
-        """GET of a Redis key, byte for byte."""
+        """GET of a Redis key's exact value and its expiry, in MessagePack, for an export."""
         wanted, timeout_s = self._parse_query(target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
         found = await self._api.datatypes.read(

@@ -42,7 +42,7 @@ _KEYS: Final = {
     "WholePath": "buckets/{bucket}/keys/{key}",
     "TypedWholePath": "types/{bucket_type}/buckets/{bucket}/keys/{key}",
 }
-"""The path templates that name a key, by the suffix that they add to the OpenAPI operation id."""
+"""The four ways to name a key in a path, each under the suffix of its OpenAPI operation ids."""
 
 _HINTS_WAITED: Final[Answers] = {
     **WHEN_WRITING,

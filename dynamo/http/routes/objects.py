@@ -46,7 +46,7 @@ _SEVERAL: Final = response_object(
 _READ: Final[Answers] = {
     **WITH_FORMS,
     "200": _ONE,
-    "400": response_ref("BadRead"),  # Riak has no fixed content type for one of these errors
+    "400": response_ref("BadRead"),  # as in Riak, one of these errors has no content type
     "206": response_object(
         "The part that was asked for.", ANY, (*VERSION, "Content-Range", "Accept-Ranges")
     ),
@@ -114,7 +114,7 @@ _KEYS: Final = {
     "Typed": "/types/{bucket_type}/buckets/{bucket}/keys",
     "Old": "/riak/{bucket}",
 }
-"""The parent path of keys in each URL style, by the style's name in OpenAPI operation ids."""
+"""The path before the key in each URL style, under the style's name in OpenAPI operation ids."""
 
 
 def routes() -> Iterator[HttpRoute]:

@@ -22,7 +22,10 @@ _POSTS: Final = {
     "channels": ("shareChannels", "ChannelSharing", "Share channels; or change or end that."),
     "wait": ("waitForRegion", "Awaited", "Wait until a region has all that was acknowledged here."),
 }
-"""The POST routes by last path segment (also the handler): operation id, schema, description."""
+"""The OpenAPI operation id, body schema and description of each POST route.
+
+The key is the last segment of the route's path, which is also the name of its handler.
+"""
 
 
 def routes() -> Iterator[HttpRoute]:

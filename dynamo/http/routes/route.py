@@ -53,8 +53,8 @@ class HttpRoute:
         description: for OpenAPI. The text before its first colon or semicolon is the summary.
         answers: the OpenAPI responses, by status.
         parameters: names from `openapi/parameters.py`, for the query and the headers.
-        needs: the required permissions, on the bucket or type in the path, or else on any. Empty
-            if any login is enough, and None if the route is public.
+        needs: the permissions required on the bucket or type in the path; if the path has neither,
+            on all buckets. Empty if any login is enough, and None if the route is public.
         tag: the section of the OpenAPI document that lists the route.
         body: describes the body of the request.
         before_join: it is answered before the node has joined its cluster.

@@ -35,7 +35,7 @@ class ClientConnections:
         tasks: the connections' tasks, each of which ends soon after its connection.
         heads: limits the memory that all connections use for large request headers.
         rejected_count: connections that were closed at once, as there were too many.
-        is_draining: the next answer on each connection is its last.
+        is_draining: the node is stopping, so the next answer on each connection is its last.
         is_stopped: no further request is served.
     """
 
@@ -75,9 +75,9 @@ class ClientConnections:
     async def drain(self) -> None:
         """End all connections, so that no client is left in doubt about a request.
 
-        A connection that is in use ends with an answer with `Connection: close`. One that stays
-        idle is sent a definite 503 before it is closed, which answers a request that is on its way
-        just then.
+        A connection that is in use ends with an answer with `Connection: close`. An idle one is
+        sent a 503 before it is closed. If a request is on its way just then, the client takes that
+        503 as its answer, and knows that the request had no effect.
         """
         self.is_draining = True
         await self._until_none_open(GRACE_S)

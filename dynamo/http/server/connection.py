@@ -39,9 +39,9 @@ UNREAD_S_MAX = 1.0
 """While input is being discarded, a pause this long closes the connection."""
 
 LINGER_S_MAX = 30.0
-"""How long input is discarded in total.
+"""The longest time to read and discard a client's remaining input before closing its connection.
 
-Many clients read the answer only after sending the body.
+Many clients read the answer only after sending the whole body, even if that body was refused.
 """
 
 HALF_CLOSED_S_MAX = 1.0
@@ -49,7 +49,7 @@ HALF_CLOSED_S_MAX = 1.0
 (`nc -N`) or may have gone; TCP does not tell which."""
 
 UNPARSED_BYTES_MAX: Final = 64 * 1024
-"""The socket is not read while more than this waits for the parser."""
+"""The socket is not read while more than this many bytes wait for the parser."""
 
 _CLOSE: Final = "Connection: close\r\n"
 _KEEP_ALIVE: Final = "Connection: keep-alive\r\n"
@@ -83,7 +83,7 @@ class HttpConnection(asyncio.Protocol):
         self._is_ending = False  # the connection closes after the current answer
         self._is_reading = True
         self._is_half_closed = False
-        # the body of an answered request, to be discarded
+        # The body of an answered request, which is still arriving and is discarded.
         self._unwanted_body: ArrivingBody | None = None
         self._linger_until_s: float | None = None  # set while input is dropped
         self._task: asyncio.Task[None] | None = None
@@ -113,7 +113,7 @@ class HttpConnection(asyncio.Protocol):
         has_work = (
             reader.requests or reader.unparsed or (self._is_busy and reader.arriving_body is None)
         )
-        # TLS has no half-closed connections.
+        # Returning true keeps the connection open for the answers, which TLS does not allow.
         if has_work and not (
             self._dispatcher.admission.is_at_adaptive_limit or self._origin.is_encrypted
         ):
@@ -276,9 +276,9 @@ class HttpConnection(asyncio.Protocol):
     def _open_answer(self, request: HttpRequest, closes: bool) -> str:
         """Decide whether to keep the connection alive, and return the answer's last header lines.
 
-        A client that still waits for `100 Continue` gets that first, even before a refusal:
-        Java 17's client would wait for ever. Other clients see the refusal after it, and stop
-        sending.
+        A client that still waits for `100 Continue` is sent that first, even before a refusal,
+        because Java 17's client would otherwise wait for ever. Other clients then see the refusal,
+        and stop sending their body.
         """
         lines = self._dispatcher.common_header_lines(request)
         reader, body = self._reader, cast("ArrivingBody", request.content)
@@ -358,8 +358,8 @@ class HttpConnection(asyncio.Protocol):
         self._reader.close()
         if self._transport.is_closing():
             return
-        # No lingering is needed if the input has ended, or with TLS, whose shutdown waits for the
-        # client.
+        # There is no input to wait for if it has ended already. With TLS, the shutdown itself waits
+        # for the client.
         if self._is_half_closed or self._origin.is_encrypted:
             self._close()
         else:

@@ -23,7 +23,7 @@ HEADERS_MAX: Final = 1000
 HEAD_BYTES_MAX: Final = 256 * 1024
 
 HEAD_BYTES_COMMON: Final = 64 * 1024
-"""A request head up to this size does not count towards `HEADS_BYTES_MAX`."""
+"""A request line with headers up to this size does not count towards `HEADS_BYTES_MAX`."""
 
 HEADS_BYTES_MAX = 64 * 2**20
 """The memory limit for all request heads larger than `HEAD_BYTES_COMMON`, together."""
@@ -61,7 +61,7 @@ class UnknownMethod(UnreadableRequest):
 
 
 class PartialRequestHead(NamedTuple):
-    """The method, `Origin` and path of a request that is refused unhandled, as far as known.
+    """As much of a request's method, `Origin` and path as was read before it was refused.
 
     Attributes:
         origin: its `Origin`; "" if it has none, and None if the head was not read that far.
@@ -87,7 +87,8 @@ class HeaderFields(msgspec.Struct, frozen=True):
 def decode_header_fields(lines: tuple[Line, ...], *, is_short: bool = False) -> HeaderFields:
     """Decode lines that the parser has accepted, and join those of the same name.
 
-    With `is_short`, the decoding of all lines but the `VARYING` ones is cached.
+    With `is_short`, the decoding is cached, except that of the headers that change with each
+    request (`VARYING`).
 
     Raises:
         UnreadableRequest: a unique header occurs twice, `Host` is invalid, or the body
@@ -199,8 +200,8 @@ def check_header_line_sizes(lines: list[Line]) -> None:
 def require_http_1_0_length(method: bytes, fields: HeaderFields) -> None:
     """Refuse an HTTP/1.0 write whose body has no declared length (RFC 1945, 7.2.2).
 
-    The parser would take such a body for empty. A request without `Content-Type` stores no value,
-    and may be one that has no body.
+    The parser would treat such a body as empty. A request without `Content-Type` is allowed, since
+    it stores no value and may really have no body.
 
     Raises:
         UnreadableRequest: it has content of an unknown length.

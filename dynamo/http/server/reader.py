@@ -82,9 +82,10 @@ class RequestReader:
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
         self._target = b""
         self._lines: list[Line] = []
-        self._head_ended = False  # `_lines` are all lines of the head
+        self._head_ended = False  # all header lines of the request are in `_lines`
         self._failed_head = PartialRequestHead()
-        # Bytes parsed since the last head or body piece. This also bounds chunk trailers.
+        # Bytes parsed since the end of the last request's headers, or since the last body piece.
+        # So the size limit for headers also bounds the trailers of a chunked body.
         self._head_bytes = 0
         self._held_bytes = 0  # reserved in `heads` for the current head
         self._body_left_bytes = 0  # 0 if the body has no Content-Length
@@ -199,9 +200,8 @@ class RequestReader:
         if self._head_bytes <= SLICE_BYTES and len(lines) <= _SHORT_LINES_MAX:
             fields = decode_header_fields_cached(tuple(lines))
         else:
-            check_target_length(
-                self._target
-            )  # only here, so that the error's CORS headers know `Origin`
+            # Checked only after all headers, so that the error's CORS headers can use `Origin`.
+            check_target_length(self._target)
             self._hold_head()
             check_header_line_sizes(lines)
             fields = decode_header_fields(tuple(lines))

@@ -15,7 +15,7 @@ SEND_S_MAX = 60.0
 _COPIED_BYTES_MAX: Final = 64 * 1024  # up to this size, copying is cheaper than a second write
 
 TLS_PIECE_BYTES: Final = 64 * 1024
-"""The size of writes over TLS, which keeps a buffer as large as its largest write."""
+"""The size of each write over TLS, whose transport keeps a buffer as large as its largest write."""
 
 _BODILESS: Final = frozenset({204, 304})
 
@@ -82,7 +82,10 @@ class ReplySender:
     async def send_stream(
         self, method: str, stream: StreamedReply, lines: str, *, chunked: bool
     ) -> None:
-        """Send an answer of unknown length. If it is not `chunked`, the connection must end."""
+        """Send an answer of unknown length.
+
+        Without `chunked`, the caller must then close the connection, which marks the answer's end.
+        """
         async with aclosing(stream.chunks):
             framing = "Transfer-Encoding: chunked\r\n" if chunked else ""
             head = f"{STATUS_LINES[200]}{stream.head}{framing}{lines}\r\n"

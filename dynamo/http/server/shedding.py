@@ -34,8 +34,8 @@ _HEAD: Final = re.compile(
 def method_of_plain_request(data: bytes, epoch: int) -> str | None:
     """The HTTP method, if `data` is exactly one simple data request; else None.
 
-    A request with an `Origin` header or an outdated epoch is not simple: its refusal needs extra
-    headers.
+    A request with an `Origin` header or an outdated `X-Dynamo-Epoch` is not simple: its refusal
+    needs extra headers.
     """
     if (head := _HEAD.match(data, 0, HEAD_BYTES_MAX)) is None:
         return None

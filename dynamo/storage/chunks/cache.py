@@ -59,8 +59,8 @@ class ChunkCache:
     def receive(self, chunks: Iterable[bytes], passes_on_from: str | None = None) -> None:
         """Cache received chunks.
 
-        If `passes_on_from` names the sender, the chunks count as new, so this node forwards them to
-        other nodes along with their collection's root record.
+        If `passes_on_from` names the sender, this node must pass the chunks on: they are sent to
+        other nodes along with their collection's root record, as if they had been made here.
 
         Raises:
             CodecError: a new one does not decode.
@@ -79,7 +79,10 @@ class ChunkCache:
         return found[0]
 
     def decode(self, chunk_id: ChunkId, data: bytes, known: TrieChunk | None = None) -> TrieChunk:
-        """Decode a chunk unless it is `known`, and keep the result. Raises `CodecError`."""
+        """Return a decoded chunk, and cache it. Raises `CodecError`.
+
+        A caller that already has the decoded chunk passes it as `known`, which saves the decoding.
+        """
         if (chunk := self.get_decoded(chunk_id)) is None:
             chunk, size_bytes = known or decode_chunk(data), len(data) + _ENTRY_BYTES
             self._decoded[chunk_id] = chunk, size_bytes

@@ -39,10 +39,16 @@ SLICE_CHUNKS: Final = 128
 """The most chunks stored or freed in one event loop iteration (a *slice*). It takes about 4 ms."""
 
 SLICE_BYTES: Final = 2**20
-"""The most bytes to read per event loop iteration, as a chunk is as large as its largest member."""
+"""The most bytes of chunks to read in one event loop iteration.
+
+A limit on their number is not enough, since one large member makes its chunk large.
+"""
 
 RECEIVED_MAX: Final = 256
-"""The most received chunks to commit with their root record. More are stored in earlier commits."""
+"""The most chunks from other nodes to store in the same commit as their collection's root record.
+
+If there are more, they must be stored first, under a `ChunkPin`.
+"""
 
 PINS_MAX: Final = 16
 """The most `ChunkPin`s on one key's chunks.
@@ -74,7 +80,10 @@ class ChunkBatch:
 
 @dataclass(slots=True, eq=False)
 class ChunkPin:
-    """Keeps tries of chunks on disk until a deadline (loop time) or their root record is stored."""
+    """Protects tries of chunks from deletion while no stored record refers to them.
+
+    It lasts until `until_s` (loop time) or, with `awaits_head`, until such a record is queued.
+    """
 
     walk: TrieWalk
     until_s: float = 0.0
@@ -110,8 +119,8 @@ class KeyChunks:
     """The chunks of one key at this node. Methods raise `StorageError` if the disk cannot be read.
 
     Attributes:
-        garbage: walks the tries that have lost their root record (*head*) or pin, to delete them.
-        last_copy: the pin of the last completed copy to this node, until a head is stored.
+        garbage: the walk that deletes the chunks to which no record or `ChunkPin` refers any more.
+        last_copy: the pin on the chunks last copied to this node, until the key's record is stored.
     """
 
     def __init__(self, table: ChunkStoreContext, storage_key: bytes) -> None:
@@ -127,7 +136,7 @@ class KeyChunks:
 
     @property
     def is_idle(self) -> bool:
-        """Whether the key has no pending batch, pin or garbage to track in memory."""
+        """Whether the key has no pending commit, pinned chunks or garbage to track in memory."""
         return not (self._pending or self.pins or self.garbage.waiting)
 
     @property
@@ -165,13 +174,13 @@ class KeyChunks:
         return self._cache.decode(chunk_id, data)
 
     def next_chunks_of_walk(self, walk: TrieWalk, others: TrieSet) -> dict[ChunkId, bytes]:
-        """Continue a walk for one event loop iteration. Returns the chunks that `others` lack."""
+        """Advance a walk, and return up to `SLICE_CHUNKS` more chunks that `others` lack."""
         found: dict[ChunkId, bytes] = {}
         self._require_walk_cached(walk, others, SLICE_CHUNKS)
         try:
             found.update(islice(walk.next_chunks_not_in(others, self, SLICE_BYTES), SLICE_CHUNKS))
         except PageMiss:
-            if not found:  # otherwise the slice ends here, since the walk has passed these chunks
+            if not found:  # otherwise return those found: a restart would not find them again
                 raise
         return found
 
@@ -222,11 +231,11 @@ class KeyChunks:
         return [root for roots, pin in pins if pin.is_complete == are_complete for root in roots]
 
     def _trusted(self, newest: Roots) -> TrieSet:
-        """The tries known to lack no chunk: those of the newest record and of complete pins."""
+        """The tries known to lack no chunk: the newest record's, and fully stored pinned ones."""
         return TrieSet(self.load, partial=[*newest, *self._pinned_roots(are_complete=True)])
 
     def tries_to_keep(self) -> TrieSet:
-        """The tries that must be kept: those of the durable and pending records, and of pins."""
+        """The tries that must not be deleted: pinned ones, and those of stored or queued states."""
         heads = [self._table.durable_roots(self.storage_key), *self._pending_heads()]
         whole = [root for roots in heads for root in roots] + self._pinned_roots(are_complete=True)
         return TrieSet(self.load, whole, self._pinned_roots(are_complete=False))
@@ -237,8 +246,8 @@ class KeyChunks:
         """Plan the chunk writes and deletes for a new root record. This changes nothing yet.
 
         Raises:
-            ChunksMissing: some chunks are not on this node, or so many are new that they need a
-                pin.
+            ChunksMissing: some chunks are not on this node, or more than `RECEIVED_MAX` came from
+                other nodes and must be stored first (`pin`).
             CodecError: a chunk is malformed.
         """
         added = self._added(before, after)
@@ -282,9 +291,9 @@ class KeyChunks:
     # -- pins ------------------------------------------------------------------------------------
 
     def pin(self, roots: Roots, for_s: float, *, awaits_head: bool) -> ChunkPin:
-        """Create or renew a pin.
+        """Protect the chunks below `roots` from deletion for `for_s` seconds, and return the pin.
 
-        It keeps the chunks below `roots` from deletion; `store_pinned_slice` stores missing ones.
+        An existing pin is renewed. `store_pinned_slice` stores the chunks that the disk lacks.
         """
         if (pin := self.pins.get(name := tuple(roots))) is None:
             if len(self.pins) >= PINS_MAX:
@@ -296,9 +305,9 @@ class KeyChunks:
         return pin
 
     def store_pinned_slice(self, roots: Roots, on_done: OnCommit) -> None:
-        """Store the next `SLICE_CHUNKS` available chunks of a pin. Any error removes the pin.
+        """Store up to `SLICE_CHUNKS` more of the chunks below pinned `roots`, as far as available.
 
-        `on_done` is called when they are on the disk, perhaps at once.
+        `on_done` is called when they are on the disk, perhaps at once. Any error removes the pin.
 
         Raises:
             CodecError: a chunk is malformed.
@@ -338,7 +347,8 @@ class KeyChunks:
     def unpin(self, roots: tuple[ChunkId, ...]) -> None:
         """Remove the pin on these roots, and queue its chunks for garbage collection."""
         if not self.pins.pop(roots).walk.has_visited_all:
-            # The pin may have protected chunks whose parents were only in the cache.
+            # The pin may have protected stored chunks whose parents were only in the cache. A walk
+            # from the roots would miss those, so scan all the key's chunks.
             self.sweep_later()
         self._retire(roots)
 
@@ -355,7 +365,7 @@ class KeyChunks:
     def free_garbage_slice(self, on_done: OnCommit) -> None:
         """Delete up to `SLICE_CHUNKS` garbage chunks. After an error `sweep.py` deletes the rest.
 
-        `on_done` is called when it is gone, perhaps at once.
+        `on_done` is called when they are gone, perhaps at once.
         """
         walk = self.garbage
         try:
@@ -407,8 +417,8 @@ class KeyChunks:
         self._pending.remove(batch)
         if error is not None:
             self.sweep_later()
-            # After a failed removal, stop protecting old trie roots from garbage collection, so
-            # that the retry can free the chunks that it replaces.
+            # After a failed removal, unpin all tries, so that its retry can free the chunks that it
+            # replaces.
             for roots in [*self.pins] if batch.is_removal else ():
                 self.unpin(roots)
         if not self._pending_heads():

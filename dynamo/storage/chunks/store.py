@@ -23,17 +23,17 @@ SWEEPS_MAX: Final = 10_000
 _POLL_S: Final = 0.01
 
 _Planned = list[tuple[KeyChunks, ChunkBatch, bool]]
-"""For each changed key: its chunks, its planned batch, and whether its old record was unread."""
+"""For each changed key: its chunks, its planned batch, and whether its old roots are unknown."""
 
 
 class ChunkStore:
     """The chunks of all keys of a node.
 
     Attributes:
-        busy: the keys with a pending batch, a pin or garbage, by storage key.
+        busy: the keys that have a pending commit, pinned chunks or garbage, by storage key.
         with_garbage: the busy keys that have chunks to free.
         sweeps: the prefixes of the rows that wait for a garbage scan (`sweep.py`), in order.
-        has_work: set when there is a pin, garbage or a sweep.
+        has_work: set when there are pinned chunks, garbage to free, or rows to scan.
         exist: false until the node has its first chunk, so that most checks can be skipped.
     """
 
@@ -67,7 +67,10 @@ class ChunkStore:
         return chunks
 
     def sweep_later(self, prefix: bytes) -> None:
-        """Have the rows of a partition, a bucket or a key checked, and the garbage freed."""
+        """Schedule a scan for garbage and missing chunks among the chunk rows with this prefix.
+
+        The prefix is that of a partition, a bucket or a key; b"" means all rows.
+        """
         if self.exist:
             self.sweeps[prefix if len(self.sweeps) < SWEEPS_MAX else prefix[:PARTITION_BYTES]] = (
                 None

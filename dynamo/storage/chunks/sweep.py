@@ -21,7 +21,7 @@ from dynamo.storage.tables import Table
 
 
 class MissingChunk(NamedTuple):
-    """A chunk that is not on the disk, with a path that leads to it."""
+    """A chunk that is not on the disk, with its path from the root of its trie."""
 
     chunks: KeyChunks
     id: ChunkId
@@ -94,7 +94,7 @@ def _garbage_among(
             garbage.append(chunk_id)
             continue
         chunk = decode_chunk(data)
-        with suppress(ChunksMissing):  # an ancestor is missing; its repair sweeps again
+        with suppress(ChunksMissing):  # a chunk above it is missing, whose repair sweeps again
             if not needed.has(chunk_id, chunk.path):
                 garbage.append(chunk_id)
             elif isinstance(chunk, InnerChunk):

@@ -14,7 +14,7 @@ from dynamo.errors import ChunksMissing, CodecError, DynamoError
 from dynamo.storage.steps import PageMiss
 
 _Subtries = dict[ChunkId, bool]
-"""Chunk ids, each mapped to whether its trie is `whole` (see `TrieSet`)."""
+"""Chunk ids, each mapped to whether a missing chunk below it is an error (see `TrieSet`)."""
 
 
 class ChunkFinder(Protocol):
@@ -30,8 +30,8 @@ class ChunkFinder(Protocol):
 class TrieSet:
     """The set of all chunks in some tries of one key, given by their roots.
 
-    A missing chunk of a `whole` trie is an error, since it hides what that trie needs. A `partial`
-    trie has only what can be reached.
+    The tries in `whole` must be complete: a missing chunk raises an error, since the chunks below
+    it are unknown. Of the tries in `partial`, only the chunks that can be reached count.
     """
 
     def __init__(
@@ -44,7 +44,7 @@ class TrieSet:
         self._load = load
 
     def has(self, chunk_id: ChunkId, path: str) -> bool:
-        """Whether one of the tries has the chunk with this path. Raises as `descend`."""
+        """Whether one of the tries has this chunk at this path. May raise `ChunksMissing`."""
         return self.descend(self.roots, chunk_id, path) is None
 
     def descend(
@@ -52,10 +52,11 @@ class TrieSet:
     ) -> tuple[_Subtries, list[InnerChunk]] | None:
         """Search for a chunk below the chunks in `starts`. Returns None if it is found.
 
-        Otherwise returns where to look for its children, and the inner chunks with the same path.
+        Otherwise returns two things: the chunks from which to search for its children, and the
+        inner chunks that these tries have at its path.
 
         Raises:
-            ChunksMissing: a whole trie lacks a chunk on the way.
+            ChunksMissing: a trie that must be complete lacks a chunk on the way.
         """
         ends: _Subtries = {}
         alike, load = [], self._load
@@ -84,10 +85,12 @@ class TrieSet:
 
 
 class TrieWalk:
-    """A resumable walk over tries of chunks, parents first. Each part may skip different tries.
+    """A resumable walk over tries of chunks, parents first.
+
+    Each call of `next_chunks_not_in` continues it, and may skip the chunks of different tries.
 
     Attributes:
-        waiting: the chunks to visit, each with what its path must begin with.
+        waiting: the chunks to visit, each with the prefix that its path in the trie must have.
         lacking: the chunks that were not found, in the same form, the deepest last.
     """
 
@@ -109,11 +112,10 @@ class TrieWalk:
     def find_uncached_rows(
         self, others: TrieSet, chunks: ChunkFinder, count: int, bytes_max: float
     ) -> list[bytes]:
-        """The rows on the disk that the next `count` visits would wait for.
+        """The row keys of the walk's next `count` chunks that are not in the page cache.
 
-        The walk stays as it is.
-
-        It leaves out what lies below an uncached chunk, so each call gets one trie level deeper.
+        The walk does not advance. The children of an uncached chunk are unknown, so they are found
+        only by a later call, once that chunk is cached.
         """
         rows: list[bytes] = []
         scout = TrieWalk()

@@ -33,7 +33,7 @@ class CachedKeys:
         return missing
 
     def add(self, keys: TableKeys) -> None:
-        """Take these keys for cached, since they were just fetched."""
+        """Record that these keys are in the page cache, since they were just fetched."""
         for table, some in keys.items():
             self._cached[table].update(some)
 

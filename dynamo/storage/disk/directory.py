@@ -187,7 +187,7 @@ def lock_directory(path: Path) -> Iterator[None]:
 
 @contextmanager
 def lock_for_reading(path: Path) -> Iterator[None]:
-    """The same as `lock_directory` on a read-only mount. Other readers may hold the directory too.
+    """Like `lock_directory`, for a read-only mount. Other readers may hold the lock too.
 
     Raises:
         BlockingIOError: a node uses it, perhaps through another mount.
@@ -220,7 +220,10 @@ def _check_not_foreign(path: Path) -> None:
 
 
 def _lock(path: Path) -> int:
-    """Returns the descriptor that holds the lock. The file names the process, for operators."""
+    """Lock the directory, and return the file descriptor that holds the lock.
+
+    The lock file gets this process's id, so that operators can see who holds it.
+    """
     lock = os.open(path / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -241,7 +244,7 @@ def _write_pid(lock: int) -> None:
     try:
         os.ftruncate(lock, os.pwrite(lock, b"%d\n" % os.getpid(), 0))
     except OSError as error:
-        if error.errno not in NO_SPACE_CODES:  # a node starts on a full disk
+        if error.errno not in NO_SPACE_CODES:  # a node must be able to start on a full disk
             raise
 
 

@@ -21,32 +21,33 @@ class LineageStore(Protocol):
     """Stores a data directory's lineage: its history of starts, which reveals clones."""
 
     def read(self) -> Lineage | None:
-        """The lineage that was written last; None if there is none.
+        """The history of starts that was written last; None if there is none.
 
         Raises:
             StartupError: it cannot be read.
         """
 
     def write(self, lineage: Lineage) -> None:
-        """Store a lineage; it is durable when this returns.
+        """Store a history of starts; it is durable when this returns.
 
         Raises:
             StorageError: it could not be written.
         """
 
     async def save(self, lineage: Lineage) -> None:
-        """Like `write`, without stopping the event loop. A later `write` wins over it."""
+        """Like `write`, but does not block the event loop. It never overwrites a later `write`."""
 
 
 def record_process_start(store: LineageStore, drawn: bytes) -> Lineage:
     """Add this process start to the directory's history, before other nodes hear of it.
 
-    `drawn` is `START_BYTES` random bytes. If the disk is full, the node uses its last start again.
-    A start that other nodes remember and the directory does not would make the directory look like
-    a clone. A directory that was already found stale or cloned (`shut_out`) stays as it is.
+    Returns the history to use. `drawn` is `START_BYTES` random bytes. If the disk is full, the node
+    reuses the id of its previous start: other nodes would take the directory for a clone if they
+    remembered a start that it lacks. A directory that was already found stale or cloned
+    (`shut_out`) stays as it is.
 
     Raises:
-        StartupError: the lineage cannot be read, or there is no last start.
+        StartupError: the history cannot be read, or the directory's first start cannot be written.
     """
     before = store.read() or Lineage(directory=drawn[ID_BYTES:])
     if before.shut_out:
@@ -120,7 +121,8 @@ class LineageFile:
         try:
             await asyncio.shield(written)
         except asyncio.CancelledError:
-            # Once the directory is unlocked, a late write would undo the next process's start.
+            # Wait for the write. If it came after the directory is unlocked, it could overwrite the
+            # start that the next process has recorded.
             await asyncio.gather(written, return_exceptions=True)
             raise
 
@@ -147,7 +149,8 @@ def encode_lineage(lineage: Lineage) -> bytes:
 
 
 def _decode_lineage(content: bytes) -> Lineage:
-    fields = {"ticks": {}, "seen": {}, "shut_out": ""} | json.loads(content)  # 0.1.0 drops these
+    # A file that release 0.1.0 has written lacks these fields.
+    fields = {"ticks": {}, "seen": {}, "shut_out": ""} | json.loads(content)
     return Lineage(
         directory=bytes.fromhex(fields["directory"]),
         originals=tuple(map(bytes.fromhex, fields["originals"])),

@@ -34,7 +34,7 @@ from dynamo.storage.tables import Table
 log = logging.getLogger(__name__)
 
 DATA_FILE: Final = "data.mdb"
-"""Holds the whole store except its log. The lock file beside it can be recreated."""
+"""The LMDB file, which holds the whole store except its log. LMDB's lock file can be recreated."""
 
 REMEDY: Final = (
     "start the node with an empty data directory, which the other nodes fill,"
@@ -46,7 +46,7 @@ TABLES_MAX: Final = len(Table) + 2
 
 _IN_USE: Final = "in-use"
 _UNREADABLE: Final = b"unreadable\n"
-_MARKED_S_MAX: Final = 1.0  # from reading the clock to writing the file
+_MARKED_S_MAX: Final = 1.0  # the most time between reading the clock and writing `_IN_USE`
 _CHUNK_BYTES: Final = 2**20
 
 _SPARE: Final = re.compile(r"overflow page \d+ header mp_pages (\d+) != OVPAGES\(\d+\)=(\d+)")
@@ -66,7 +66,7 @@ def mark_in_use(store: Path) -> None:
 def mark_unreadable(store: Path) -> None:
     """Record that this process is exiting because it cannot read the store."""
     marker = store / _IN_USE
-    # In place, as there may be no free space for another block.
+    # Overwrite the marker in place, as the disk may have no free block for a new file.
     with suppress(OSError), marker.open("r+b" if marker.exists() else "wb") as file:
         file.write(_UNREADABLE)
         file.truncate()

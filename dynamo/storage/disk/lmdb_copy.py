@@ -92,7 +92,10 @@ class Snapshot:
         self.bytes_max += sum(map(len, self.log.values()))
 
     def _take_snapshot(self, *, compact: bool) -> ExitStack:
-        """Start the copier and read the log that goes with it; returns what stops the copier."""
+        """Start the copying thread, and read the log of the same moment.
+
+        Returns an `ExitStack` that stops the thread.
+        """
         damage = None
         for _ in range(_ATTEMPTS_MAX):
             position = read_position(self._env)
@@ -101,7 +104,8 @@ class Snapshot:
                 try:
                     files = read_log(self._store, position) if position.is_open else ()
                 except Corrupted as error:
-                    # A frame that was written while it was read looks damaged, but only once.
+                    # A frame that is read while it is being written looks damaged. So the damage is
+                    # real only if the next attempt finds the same.
                     if damage == (position, str(error)):
                         raise
                     damage = (position, str(error))

@@ -42,9 +42,9 @@ not only its last batches.
 _SWITCH_INTERVAL_S: Final = 20e-6
 """How long a thread waits for the interpreter's lock before it demands it (5 ms by default).
 
-The writer releases the lock for each flush, a checkpoint for each put, and a busy event loop takes
-it. The loop releases it for a moment at every system call, which is too short for another thread to
-take it, and starts that thread's 5 ms anew.
+The writer thread releases the lock for each flush, and the checkpoint thread for each put. A busy
+event loop then takes it. The loop releases it at every system call, too briefly for another thread
+to take it, yet each such release restarts that thread's 5 ms wait.
 """
 
 _GROUP_BYTES_MAX: Final = 2**22
@@ -136,7 +136,8 @@ class LmdbEngine:
 
     def prefetch(self, keys: TableKeys, bytes_max: int, on_done: Callable[[], None]) -> None:
         def end(touched: TableKeys | None) -> None:
-            self._cached_keys.add(touched or stored)  # or the read reports the error
+            # After a failure the keys count as cached too, so that the real read reports the error.
+            self._cached_keys.add(touched or stored)
             on_done()
 
         unchanged = self._overlay.keys_not_in_memtables
@@ -164,9 +165,9 @@ class LmdbEngine:
         self.steps.may_restart = False
         if not self._is_group_under_way:
             self._is_group_under_way = True
-            # Deferred, so that all batches of this event loop iteration form one group commit. And
-            # once more, until this iteration's messages are sent: a writer thread that wakes
-            # earlier only competes with the loop for the interpreter's lock.
+            # Deferred, so that all batches of this event loop iteration form one group commit.
+            # Deferred a second time, until this iteration's messages are sent: a writer thread that
+            # wakes earlier only competes with the loop for the interpreter's lock.
             self._loop.call_soon(self._loop.call_soon, self._start_group)
 
     @property
@@ -247,7 +248,7 @@ class LmdbEngine:
         with suppress(RuntimeError):  # the loop was closed before the engine, so nobody waits
             while (group := self._groups.get()) is not None:
                 tell(self._end_group, group, *self._write(group))
-                del group  # or its values would stay in memory until the next one
+                del group  # or its values would stay in memory until the next group arrives
             self._store.close()
             tell(self._closed.set_result, None)
 

@@ -42,7 +42,7 @@ def create_store(path: Path) -> None:
     shutil.rmtree(new, ignore_errors=True)  # left by an interrupted start
     new.mkdir()
     try:
-        # Tried first, because LMDB may report a full disk as "Input/output error".
+        # Test for free space first, because LMDB may report a full disk as "Input/output error".
         (new / DATA_FILE).write_bytes(bytes(_NEW_BYTES_MAX))
         (new / DATA_FILE).unlink()
         with lmdb.open(str(new), max_dbs=len(Table) + 1, lock=False) as env:

@@ -29,7 +29,11 @@ from dynamo.storage.tables import KeyRange, Table, TableKeys
 _ERRORS: Final = (lmdb.Error, OSError, *LAYOUT_ERRORS)
 
 _ROUNDS_MAX: Final = 16
-"""Limits prefetch rounds: pages may be evicted on arrival, or lie beyond a damaged file's end."""
+"""The most rounds of reads in one prefetch.
+
+Without a limit it might never end: pages may be evicted as they arrive, or lie beyond the end of a
+damaged file.
+"""
 
 _RESIDENT_BIT: Final = bytes(state & 1 for state in range(256))
 
@@ -55,7 +59,7 @@ class PageLoader:
         self._walkers: dict[Table, tuple[int, TreeWalker]] = {}
 
     def miss_count(self) -> int:
-        """About how many pages it has read from the disk."""
+        """About how many pages this loader has read from the disk."""
         return self._pages_read
 
     def uncached_keys(self, table: Table, keys: Iterable[bytes]) -> list[bytes]:
@@ -97,7 +101,7 @@ class PageLoader:
         self._walkers = {}
 
     def _walker(self, reading: lmdb.Transaction, table: Table) -> TreeWalker:
-        """Transactions with the same id see the same pages, and so share a walker."""
+        """A table's walker. Transactions with the same id see the same pages, so they share it."""
         transaction_id, walker = self._walkers.get(table, (None, None))
         if walker is None or transaction_id != reading.id():
             row = bytes(reading.get(table.value.encode(), b""))
@@ -126,7 +130,10 @@ class PageLoader:
 
 
 def _map_address(env: lmdb.Environment) -> int:
-    """Where LMDB has mapped its file. Each page begins with its number."""
+    """The address at which LMDB has mapped its file.
+
+    It is computed from the address of any one page, since each page begins with its own number.
+    """
     with env.begin(buffers=True) as reading, reading.cursor() as cursor:
         cursor.first()
         page = address_of(cursor.key()) // mmap.PAGESIZE * mmap.PAGESIZE

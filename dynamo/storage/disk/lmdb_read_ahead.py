@@ -42,7 +42,7 @@ def address_of(view: memoryview) -> int:
 
 
 def extent_of(key: memoryview, page_bytes: int) -> range:
-    """The bytes of the file that hold a value; none if it shares the page of its key.
+    """The byte range of the file that holds a key's value; empty if it is in the key's own page.
 
     Args:
         key: a view into the memory map, from a cursor with `buffers=True`.
@@ -57,7 +57,7 @@ def extent_of(key: memoryview, page_bytes: int) -> range:
 
 
 def read_all_ahead(file: int, extents: Iterable[range], page_bytes: int) -> None:
-    """`read_ahead` for many values: neighbours in one read, and all reads at the same time."""
+    """Read many byte ranges of a file into the page cache concurrently, joining adjacent ones."""
     runs: list[range] = []
     for extent in sorted(extents, key=attrgetter("start")):
         is_neighbour = runs and extent.start <= runs[-1].stop + 2 * page_bytes
@@ -67,7 +67,7 @@ def read_all_ahead(file: int, extents: Iterable[range], page_bytes: int) -> None
 
 
 def read_extents_concurrently(file: int, extents: Sequence[range]) -> None:
-    """`read_ahead` for several parts of a file, which the disk is asked for at the same time."""
+    """Read byte ranges of a file into the page cache, requesting all from the disk at once."""
     if sys.platform == "linux":
         for extent in extents:
             os.posix_fadvise(file, extent.start, len(extent), os.POSIX_FADV_WILLNEED)

@@ -35,11 +35,12 @@ _MAP_RESERVE_BYTES_MIN: Final = 2**19
 _MAP_RESERVE_BYTES_MAX: Final = 2**24
 """The bounds of the part of LMDB's memory map that is kept free for deletions.
 
-That part is 1/16 of the map within these bounds, and never more than a quarter. It is needed since
-deleting the reserve file frees only disk space. The reserve for storing placements is additional.
+That part is 1/16 of the map within these bounds, and never more than a quarter. The reserve file
+cannot replace it: deleting that file frees disk space, but no space in the map. The reserve for
+storing ring placements is additional.
 """
 
-_NODE_BYTES: Final = 16  # what LMDB adds to a pair, at most
+_NODE_BYTES: Final = 16  # the most bytes that LMDB adds to a key and its value
 _PROBE_BYTES: Final = 2**16
 _KEEP_SIZE: Final = 1  # FALLOC_FL_KEEP_SIZE
 
@@ -52,7 +53,7 @@ def choose_map_size_bytes(store: Path, bytes_max: int) -> int:
     """The address space to take for a store, beyond which it cannot grow while it is open.
 
     Without a configured limit this is twice the size of the disk, which may be enlarged meanwhile.
-    It is halved until the process could map twice as much.
+    It is halved until twice its size fits into the process's address space.
     """
     if bytes_max < MAP_BYTES_UNLIMITED:
         return bytes_max
@@ -120,25 +121,26 @@ class LmdbSpace:
     def spare_bytes(self) -> int:
         """The bytes that a removal may add: `free_bytes_for_data` plus up to half of the reserve.
 
-        If the disk fills up before LMDB's map does, the reserve file provides the half that stays
-        free.
+        The reserve is the part of LMDB's map that is kept for deletions. If the disk fills up
+        before the map does, the reserve file provides the half that must stay free.
         """
         half_bytes = min(self._map_reserve_bytes // 2, reserve.BYTES_MIN)
         return max(self._end_of_data + half_bytes - self.used_bytes, 0)
 
     @property
     def _end_of_data(self) -> int:
-        """How large map and disk let the file become, less the reserve."""
+        """The size to which LMDB's map and the disk let the file grow, minus the reserve."""
         disk = os.fstatvfs(self._file)
         on_disk_bytes = max(self.file_bytes, self._allocated_end) + disk.f_bavail * disk.f_frsize
         return min(self._end_in_map, on_disk_bytes - reserve.reserved_disk_bytes(self.partitions))
 
     @property
     def keys_at_once_max(self) -> int:
-        """How many keys one transaction may change without its page copies using the reserve.
+        """How many keys one transaction may change while the pages that LMDB copies still fit.
 
         Each key copies a leaf and a branch page, which LMDB reuses only after three transactions.
-        Scattered over the reserve, they would leave no adjacent pages to store a ring placement.
+        If the copies spread into the reserve for ring placements, they would leave it without the
+        adjacent pages that a placement needs.
         """
         return (self.free_bytes_for_data + self._map_reserve_bytes) // (2 * 3 * self._page_bytes)
 
@@ -152,7 +154,9 @@ class LmdbSpace:
         return new_bytes + touched_bytes + min(2 * touched_bytes, _COPIES_BYTES) + _STEP_BYTES
 
     def reserve(self, keys: int, size_bytes: int) -> None:
-        """Reserve space for all writes that LMDB has yet to store, including earlier reservations.
+        """Reserve disk space for all logged writes that LMDB has yet to store.
+
+        `keys` and `size_bytes` are totals, which include the writes of earlier reservations.
 
         Raises:
             NoDiskSpace: there is not enough free space.

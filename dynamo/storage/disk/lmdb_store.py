@@ -48,7 +48,7 @@ _Cursor: TypeAlias = "lmdb.Cursor[Any]"
 
 
 class CheckpointPosition(NamedTuple):
-    """Identifies a store's log and where its replay starts. No position is ever used twice.
+    """Identifies a store's write-ahead log, and where its replay starts. Each value is used once.
 
     Attributes:
         generation: the first log generation (the writes between two checkpoints) that the tables
@@ -155,7 +155,7 @@ class LmdbStore:
     def get_all(
         self, table: Table, keys: Iterable[bytes], newer: _Values, older: _Values
     ) -> list[bytes | None]:
-        """`get` for each key. One that is in `newer` or `older` is taken from there instead."""
+        """Each key's value, or None. The memtables `newer`, then `older`, override the store."""
         try:
             with self._env.begin(self._tables[table]) as reading:
                 return [
@@ -176,7 +176,9 @@ class LmdbStore:
             return convert(self._value_at(cursor)) if cursor.set_key(key) else None
 
     def load_into_cache(self, keys: TableKeys, bytes_max: int) -> TableKeys:
-        """Bring values into the system's cache, and return the keys for which it got that far.
+        """Load values into the page cache, up to about `bytes_max` for each table.
+
+        Returns the keys that were loaded.
 
         Other threads run while the disk is read.
         """
@@ -280,9 +282,10 @@ class LmdbStore:
                 {table: [key for key, _ in changes[table]] for table in changes}, 1
             )
         try:
-            # Otherwise the pages that a killed backup was reading would never be reused.
+            # Release dead readers, or the pages that a killed backup was reading are never reused.
             self._env.reader_check()
-            # LMDB joins pages that are nearly empty after a delete, but not after a value shrinks.
+            # LMDB merges nearly empty pages after a delete, but not after a value shrinks. So when
+            # space is short, a possible tombstone is written as a delete followed by a put.
             free_bytes = self.space.free_bytes_for_data
             is_tight = is_nearly_full(
                 free_bytes, target_free_bytes(self.space.used_bytes + free_bytes)

@@ -50,7 +50,7 @@ class _Page(NamedTuple):
 
 
 class TreeWalker:
-    """One table, as one read transaction sees it. The transaction must stay open meanwhile."""
+    """Finds the uncached pages of one LMDB table, as one open read transaction sees it."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class TreeWalker:
         is_cached: Callable[[Extent], bool],
         read_page: Callable[[int], bytes],
     ) -> None:
-        """`table` is its row in LMDB's main table. `read_page` is asked only for cached pages."""
+        """`table` is the table's row in LMDB's main table. `read_page` gets only cached pages."""
         depth, _, leaves, _, rows, self._root = _TABLE.unpack(table)
         self._depth: int = min(depth, _DEPTH_MAX)
         self._rows_per_leaf: int = max(rows // max(leaves, 1), 1)
@@ -84,7 +84,10 @@ class TreeWalker:
         return page
 
     def missing_pages_for_key(self, key: bytes, value_bytes_max: int) -> Extent | None:
-        """The next pages that a lookup would wait for, up to `value_bytes_max` of its value."""
+        """The first uncached pages that a lookup of the key would wait for; None if there are none.
+
+        Only the first `value_bytes_max` bytes of its value count.
+        """
         if not self._depth:
             return None
         number = self._root
@@ -108,7 +111,10 @@ class TreeWalker:
         return None if self._is_cached(extent) else extent
 
     def missing_pages_in_range(self, rows: KeyRange) -> Iterator[Extent]:
-        """The next pages that a scan would wait for. What a missing leaf holds is estimated."""
+        """Yield the uncached pages that a scan would wait for.
+
+        The number of rows in an uncached leaf is estimated. An uncached branch ends the search.
+        """
         if not self._depth:
             return
         left, left_bytes = rows.limit, sys.maxsize if rows.bytes_max is None else rows.bytes_max

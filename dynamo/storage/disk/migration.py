@@ -42,7 +42,7 @@ def move_hints(store: Path, partitions: int, *, map_bytes_max: int) -> Iterator[
         lmdb.Error, OSError: the disk has no free space, or failed.
     """
     data = store / DATA_FILE
-    if not data.exists() or not data.stat().st_size:  # the engine creates it, or refuses it
+    if not data.exists() or not data.stat().st_size:  # the engine creates or refuses such a store
         return
     mark_in_use(store)
     try:

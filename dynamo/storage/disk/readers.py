@@ -52,7 +52,10 @@ _ASSUMED_READ_S: Final = 0.003
 _COLD_S: Final = 1.0
 
 _SLOW_READ_S_MIN: Final = 0.0005
-"""A disk is slow if no probe read beats this. One page fault would double a request's latency."""
+"""A disk counts as slow if every timed read of a page takes at least this long.
+
+One page fault would then double a request's latency.
+"""
 
 _SLOW_COLD_S: Final = 10.0
 """How long after the last page cache miss on a slow disk reads still check their pages first."""
@@ -63,10 +66,11 @@ _T = TypeVar("_T")
 
 
 class _Misses(NamedTuple):
-    """How many pages were read from the disk until an instant.
+    """How many pages were read from the disk until the loop time `at_s`.
 
     Attributes:
-        of_loop: the same without page faults of other threads (a checkpoint's), which delay nobody.
+        of_loop: like `of_process`, without the page faults of other threads, such as a
+            checkpoint's. Those delay no request.
     """
 
     at_s: float
@@ -121,7 +125,10 @@ class ReaderThreads:
         self._probes_s.append(_ASSUMED_READ_S if took_s is None else took_s)
 
     def run(self, read: Callable[[], _T], on_done: Callable[[_T | None], None]) -> None:
-        """Call `on_done` with the result; with None if the read fails, or too many wait."""
+        """Run `read` in a thread, and pass its result to `on_done`.
+
+        The result is None if `read` raises, or too many reads are waiting.
+        """
         if self._timer.cancelled() or self._reads >= _READS_MAX:
             on_done(None)
             return
@@ -149,7 +156,7 @@ def _time_page_read(path: Path) -> float | None:
             try:
                 page = int.from_bytes(os.urandom(8)) % (os.fstat(file).st_size // len(aligned) or 1)
                 offset = 0
-                with suppress(OSError):  # a hole would be read without the disk
+                with suppress(OSError):  # skip holes in the file, which are read without the disk
                     offset = os.lseek(file, page * len(aligned), os.SEEK_DATA)
                 began_s = time.monotonic()
                 os.preadv(file, [aligned], offset)

@@ -16,7 +16,10 @@ BYTES_MIN: Final = 2**20
 """The smallest disk reserve, however small the placements are."""
 
 _PARTITION_BYTES: Final = 32
-"""The bytes reserved per partition in a placement. A moving one takes about 20 with N=3."""
+"""The bytes reserved for each partition of a ring placement.
+
+A partition that is being moved takes about 20 with N=3.
+"""
 
 _VERSIONS: Final = 8
 """How many versions of the ring placement and of its Paxos vote the reserve holds.

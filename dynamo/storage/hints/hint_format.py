@@ -52,12 +52,12 @@ class HintRow(msgspec.Struct, frozen=True, order=True, gc=False):
 
 
 class HintCounts(NamedTuple):
-    """The hint *ledger*: counts of what became of all hints since the data directory was made.
+    """What became of all hints since the data directory was made. Stored on disk as the *ledger*.
 
     In every state of the disk, stored = delivered + superseded + expired + the hints held now.
 
     Attributes:
-        stored: writes that were kept for another node, without those that added nothing.
+        stored: writes kept for another node, except those that an existing hint already covered.
         delivered: hints that their target has confirmed to hold durably.
         superseded: hints to which a later write for the same target and key was joined.
         expired: hints that were dropped undelivered, because other replicas hold the same or
@@ -170,7 +170,10 @@ def seal_ledger(counts: HintCounts) -> bytes:
 
 
 def unseal_ledger(sealed: bytes | None, *, held: int) -> HintCounts:
-    """Decode the stored hint counts. If missing or damaged, start new ones with `held` hints."""
+    """Decode the stored hint counts.
+
+    If they are missing or damaged, returns new counts in which `held` hints are stored.
+    """
     try:
         if sealed is not None:
             return HintCounts(*_LEDGER.unpack(unseal(LEDGER_STORAGE_KEY, 0, sealed)[1]))

@@ -12,7 +12,7 @@ class HintLimits(NamedTuple):
 
     Attributes:
         siblings_max: the most siblings.
-        siblings_bytes_max: bytes of all its values, if it has several.
+        siblings_bytes_max: the most bytes of all values together, if the hint has several.
     """
 
     siblings_max: int
@@ -37,7 +37,7 @@ class HintLimits(NamedTuple):
         return encode_siblings(merged)
 
     def _check(self, held: Siblings, merged: Siblings) -> None:
-        """Refuse what grows past a limit. A hint that is past it already may stay so, or shrink."""
+        """Raise `BadRequest` if a merge exceeds a limit, unless the hint was already as large."""
         siblings = len(merged)
         if siblings < 2:
             return

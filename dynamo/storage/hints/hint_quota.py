@@ -20,7 +20,7 @@ COMPLAINT_EVERY: Final = 1000
 """Only one in this many refusals is logged, because a full quota may refuse every write."""
 
 TARGETS_MAX: Final = 1024
-"""For how many nodes hints are kept, so that a peer cannot fill the memory with made-up names."""
+"""The most nodes for which hints are kept, so that a peer's made-up names cannot fill memory."""
 
 
 class HintQuota:
@@ -62,7 +62,7 @@ class HintQuota:
             target: the node that the hint is for.
             key: the encoded key.
             state: the incoming state, encoded.
-            held: reads the hint as it is; None if there is none.
+            held: returns the hint's stored state, or None if there is no hint.
 
         Raises:
             HintsFull: there is no free space for that.
@@ -72,8 +72,8 @@ class HintQuota:
             raise self._refusal(f"hints are kept for {TARGETS_MAX} nodes, which is the most")
         needed_bytes = len(key) + len(state)
         free_bytes = max(self.bytes_max - self._totals.size_bytes - self._reserved_bytes, 0)
-        # The hint grows by less if the state replaces a part of it. That takes a read, so it is
-        # looked at only if space is short, and only while the hint is not being changed.
+        # The hint grows by less if the new state replaces a part of it. Finding that out takes a
+        # disk read, so it is done only if space is short and no change of the hint is pending.
         if needed_bytes > free_bytes and key not in self._pending_keys.get(target, ()):
             before = held()
             needed_bytes = needed_bytes if before is None else _growth_bytes(before, state)
@@ -113,5 +113,5 @@ class HintQuota:
 
 def _growth_bytes(held: bytes, incoming: bytes) -> int:
     joined = encode_siblings(decode_siblings(held).merge(decode_siblings(incoming)))
-    # If the hint is delivered before the state comes, the state takes its place alone.
+    # If the hint is delivered before this merge, `incoming` becomes a new hint by itself.
     return max(len(joined), len(incoming), len(held)) - len(held)

@@ -25,7 +25,11 @@ _OPENING_ROWS = 1000
 _ROWS_AT_ONCE = 8
 
 OnUnreadable = Callable[[NodeId, bytes | int], None]
-"""Called with the target node, and an unreadable record's key or order row's sequence number."""
+"""Reports an unreadable hint, by its target node and one of two things.
+
+The second argument is the key if the hint's record is unreadable, or the sequence number if its row
+in the delivery order is.
+"""
 
 
 class HintReader:
@@ -124,7 +128,7 @@ class HintReader:
             return None
 
     def storage_keys_of(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Map each storage key at which these keys may have a hint, for any node, to its key."""
+        """The storage keys of these keys' possible hints for all nodes, each mapped to its key."""
         targets = self.counts_by_target() if self._totals else ()
         return {self._storage_key(target, key): key for target in targets for key in keys}
 
@@ -219,8 +223,8 @@ class HintReader:
                 return None
             return (row.key, state) if row.key.startswith(bucket) else None
 
-        # The storage keys of long keys are cut, so the range may hold other buckets with long names
-        # too.
+        # The storage keys of long keys are truncated, so this range may also hold hints of other
+        # buckets with long names. `key_and_state` filters them out.
         bounds = (hint_prefix(target, partition) + bucket)[:CUT_BYTES]
         start = hint_storage_key(target, partition, after) if after else bounds
         return read_page(

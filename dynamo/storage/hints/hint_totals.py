@@ -33,7 +33,7 @@ class HintBacklog:
     A hint still counts after a later write is merged into it, because it is still undelivered.
 
     Attributes:
-        until_sequence: the last sequence at that moment.
+        until_sequence: the highest sequence number of a hint at that moment.
         left: how many of the hints are still held, by target.
         empty: set once there are none.
     """
@@ -106,7 +106,10 @@ class HintTotals:
             del self._held[target]
 
     def track_backlog(self, until_sequence: int) -> HintBacklog:
-        """Start tracking the hints held now, up to a sequence. `untrack_backlog` ends that."""
+        """Start tracking the hints held now, whose highest sequence number is `until_sequence`.
+
+        `untrack_backlog` ends that.
+        """
         backlog = HintBacklog(until_sequence, self.counts_by_target())
         if not backlog.left:
             backlog.empty.set()

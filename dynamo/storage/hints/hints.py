@@ -48,11 +48,14 @@ it.
 """
 
 _MERGE_BYTES: Final = 256
-"""The memory of a merge besides its key and state."""
+"""The memory that a queued write to a hint takes besides its key and state."""
 
 _REMOVAL_BYTES: Final = 2**16
 _REMOVALS_MIN: Final = 64
-"""A batch may always remove this many hints. More need free space for the rewritten pages."""
+"""A batch may always remove this many hints.
+
+To remove more, it needs `_REMOVAL_BYTES` of free space for each, for the rewritten pages.
+"""
 
 _COLD_HINTS_MAX: Final = 512
 """The most hints per batch while reads miss the page cache. Checking their pages takes 5 ms."""
@@ -143,9 +146,9 @@ class HintStore(HintReader):
             siblings_bytes_max: the most bytes of these values, if there are several.
             queued_bytes_max: hints are refused while so much waits for the disk, objects included.
                 Less than the engine's own bound, so that under load hints give way to objects.
-            on_change: called with the encoded key, and 1 for each hint that is loaded or added, 0
-                for each that is about to change or go, -1 for each that has gone. A write that
-                waits for the disk counts like a hint. The key is b"" if it is unreadable.
+            on_change: called with a hint's encoded key (b"" if unreadable) and a number: 1 if the
+                hint was loaded or added, 0 if it is about to change or go, -1 if it has gone. A
+                write that waits for the disk counts like a hint.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -193,7 +196,7 @@ class HintStore(HintReader):
     def merge(
         self, target: NodeId, key: bytes, incoming: bytes, hinted_at_ms: int, on_done: OnDone
     ) -> None:
-        """Join a state to the hint; `on_done` is called once that is durable.
+        """Merge a write into the key's hint for `target`; `on_done` is called once that is durable.
 
         `on_done` gets `BadRequest` if the hint would grow past the limits of a key. Nothing was
         stored then.
@@ -204,9 +207,9 @@ class HintStore(HintReader):
             Overloaded: too much waits for the disk, or the store is closed; nothing was stored.
             StorageError: the disk cannot be read; nothing was stored.
         """
-        if self._is_closing:  # a write whose connections have just been closed
+        if self._is_closing:  # a write may still arrive just after the connections were closed
             raise Overloaded("this node is stopping")
-        # Decoded even if it is stored as it came: what does not decode now never will.
+        # Decode only to validate: a malformed state or key would be stored, but never be readable.
         decode_siblings(incoming)
         decode_key(key)
         queued_bytes = self._engine.queued_bytes + self._waiting_bytes
@@ -282,7 +285,7 @@ class HintStore(HintReader):
         if self._unreadable:
             self.steps.start(partial(self._commit, self._repair))
             return
-        # On a full disk, removals may still fit without merges.
+        # After a failed batch the disk may be full, so try the removals alone, which may still fit.
         merges = {} if self._has_failed and self._removals else self._merges
         removals_max = max(self._engine.size.room_bytes // _REMOVAL_BYTES, _REMOVALS_MIN)
         names = [*dict.fromkeys((*islice(self._removals, removals_max), *merges))]
@@ -414,7 +417,8 @@ class HintStore(HintReader):
             for change in batch.changes:
                 self._totals.record_change(change)
         elif batch.repaired:
-            self._take_waiting(batch)  # fail them, or every batch would retry the repair
+            # The repair failed. Fail the target's queued changes too, or each would retry it.
+            self._take_waiting(batch)
         for (target, key), _, _, reserved_bytes, _ in batch.merges:
             self.quota.release(target, key, reserved_bytes)
             self._on_change(key, -1)

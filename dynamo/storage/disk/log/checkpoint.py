@@ -34,7 +34,9 @@ _PAUSE_S_MAX: Final = 0.05
 """A pause lasts `_PAUSE_STEPS` times as long as the transaction before it, up to this limit."""
 
 _LEAD_MIN: Final = 0.25
-"""A checkpoint pauses only if its progress is this fraction ahead of what writers wait for.
+"""A checkpoint pauses only while it is ahead of the progress that writers wait for, by this much.
+
+Both are fractions of the memtable.
 """
 
 
@@ -42,7 +44,7 @@ class Checkpoint:
     """Writes one memtable in a thread of its own, and then the checkpoint position."""
 
     def __init__(self, store: LmdbStore, memtable: Memtable, position: CheckpointPosition) -> None:
-        """Start. The memtable must not change any more."""
+        """Start the checkpoint's thread. The memtable must not change any more."""
         self._fraction = 0.0
         self._needed_fraction = -1.0
         self._has_ended = False
@@ -116,11 +118,12 @@ def drain_memtables(store: LmdbStore, memtables: Sequence[Memtable]) -> None:
     for table in Table:
         for step in _split_into_steps(freeing[table]):
             _write_in_halves(store, table, step)
-    # LMDB reuses freed pages two transactions later.
+    # An empty commit, because LMDB reuses the pages freed above only two transactions later.
     store.write({}, store.position)
     for table in Table:
         for step in _split_into_steps(taking[table]):
-            # Not in halves: that would take the last pages, without which nothing can be deleted.
+            # Do not retry in halves if this does not fit: that would use up the last free pages,
+            # without which nothing can be deleted.
             store.write({table: step})
 
 
@@ -140,7 +143,10 @@ def _steps_in(store: LmdbStore, table: Table, rows: Iterable[Row]) -> Iterator[l
 
 
 def _are_neighbours(store: LmdbStore, table: Table, rows: list[Row]) -> bool:
-    """Whether the store has few keys between sorted rows, apart from those that they delete."""
+    """Whether sorted rows share pages: few stored keys lie between the first and the last.
+
+    Keys that the rows delete are not counted.
+    """
     deleted = {key for key, value in rows if value is None}
     if store.is_cold:
         limit = len(deleted) + _KEYS_BETWEEN_MAX + 1

@@ -44,7 +44,7 @@ class LogSegment(NamedTuple):
         batches: the batches of all complete frames, in order.
         last: the offset of the last whole frame; `end` if there is none.
         end: the offset of the next frame.
-        end_before: the `end` of the generation before; 0 if no frame says it.
+        end_before: the `end` of the previous generation's file; 0 if no frame here records it.
         is_torn: a frame begins at `end` and is not whole.
     """
 
@@ -100,7 +100,7 @@ def read_generation(content: bytes, salt: bytes, generation: int) -> LogSegment:
         last, end, end_before = end, body_end + -body_end % BLOCK_BYTES, head.end_before
     _require_block_at(content, end)
     _require_last(content, end, salt, generation)
-    # A head with one flipped bit still has the right salt or the right offset.
+    # Recognise a damaged frame header: with one flipped bit, its salt or its offset is still right.
     found = _FrameHead(*_FIELDS.unpack_from(content, end))
     is_broken = head is None and (found.salt == salt or found.offset == end)
     is_torn = is_broken or (head is not None and head.generation == generation)

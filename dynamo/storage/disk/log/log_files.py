@@ -41,7 +41,7 @@ class LogFile(NamedTuple):
 
 
 def read_log(store: Path, position: CheckpointPosition) -> tuple[LogFile, LogFile]:
-    """Read both log files: the generation that `position` names, and the next, which may be empty.
+    """Read both log files: first the one where replay starts, then the newer, which may be empty.
 
     Raises:
         Corrupted: the log lacks something that was durable.
@@ -91,10 +91,10 @@ def remove_log(store: Path) -> None:
 
 
 class LogWriter:
-    """Appends frames. Its methods raise OSError.
+    """Appends frames, one for each group commit, to the write-ahead log. Methods raise `OSError`.
 
     Attributes:
-        position: names the generation that is being written.
+        position: identifies the log generation (the writes between two checkpoints) being written.
         end: the offset of its next frame.
         has_failed_frame: the write of a frame at `end` has failed, so that frame may be there.
     """
@@ -106,7 +106,8 @@ class LogWriter:
         self.has_failed_frame = False
         self._end_before = 0
         self._files: list[int] = []
-        # O_DSYNC: one system call a frame, so the interpreter's lock is taken back once.
+        # With O_DSYNC a frame takes one system call, so the thread waits only once to get the
+        # interpreter's lock back.
         flags = os.O_RDWR | (os.O_DSYNC if sync else 0)
         self._needs_flush = sync and FULL_FSYNC is not None
         with ExitStack() as opened:
@@ -119,8 +120,8 @@ class LogWriter:
     def resume(self, found: LogFile) -> None:
         """Continue writing after the recovered frames of the current generation.
 
-        The last frame may be only in the system's cache, even marked as written if its flush
-        failed. It is written again, because reads will show it and later frames follow it.
+        The last frame may be only in the page cache, which may even count it as written if its
+        flush failed. So it is written again, because reads will show it and later frames follow it.
         """
         last, self.end = found.frames.last, found.frames.end
         if found.frames.is_torn:
@@ -128,7 +129,7 @@ class LogWriter:
                 "the log ends in an incomplete frame, as a crash leaves it; the frame is dropped",
                 extra={"file": found.path, "offset": self.end},
             )
-        with suppress(NoDiskSpace):  # a node starts on a full disk
+        with suppress(NoDiskSpace):  # a node must be able to start on a full disk
             _write(self._files[self.position.generation % 2], found.content[last : self.end], last)
         for file in self._files:
             fsync_path(file)
@@ -144,7 +145,7 @@ class LogWriter:
         data = encode_frame(salt, generation, self.end, self._end_before, body)
         end = self.end + len(data)
         self._grow(turn, end + (BLOCK_BYTES if use_spare else _SPARE_BYTES))
-        if not use_spare:  # the disk may be full before the other file gets its first frame
+        if not use_spare:  # grow the other file now, since the disk may be full when it is needed
             self._grow(1 - turn, _SPARE_BYTES)
         self.has_failed_frame = True
         _write(self._files[turn], data, self.end)

@@ -50,7 +50,8 @@ class LogLimits(NamedTuple):
 
     Attributes:
         bytes_max: the size of a generation's frames.
-        keys_max: the limit of its `Memtable.weight`. A key takes about 150 bytes besides its data.
+        keys_max: the most keys in a generation's memtable, counted as by `Memtable.weight`. A key
+            takes about 150 bytes of memory besides its data.
         rest_s: the idle time after which a checkpoint begins. Also the pause between attempts to
             open the log, or to close one whose content does not fit into LMDB.
     """
@@ -61,7 +62,9 @@ class LogLimits(NamedTuple):
 
 
 class LoggedStore:
-    """LMDB and its log. Methods block, and must not overlap each other or `make_visible`.
+    """LMDB with a write-ahead log in front of it.
+
+    Its methods block. They must not run concurrently with each other or `overlay.make_visible`.
 
     Attributes:
         overlay: serves reads. Batches that `write` made durable must go to `overlay.make_visible`
@@ -229,11 +232,14 @@ class LoggedStore:
         self._checkpoint = Checkpoint(self._store, full, log.position)
 
     def _await_checkpoint(self, log: LogWriter, fraction: float) -> bool:
-        """Wait until LMDB has over a fraction of the older memtable; returns whether it has all."""
+        """Wait until the checkpoint has written more than `fraction` of the older memtable to LMDB.
+
+        Returns whether it has finished, or there is no older memtable.
+        """
         memtables = self.overlay.memtables
         if len(memtables) == 1:
             return True
-        if self._checkpoint is None:  # a crash interrupted it
+        if self._checkpoint is None:  # a crash interrupted the checkpoint, so start it again
             self._checkpoint = Checkpoint(self._store, memtables[1], log.position)
         if not self._checkpoint.wait(fraction):
             return False
@@ -283,7 +289,10 @@ class LoggedStore:
             self.overlay.memtables = (Memtable(),)
 
     def _close_log(self, log: LogWriter) -> None:
-        """Drain the log into LMDB and close it. If LMDB has no space, mark the log as stuck."""
+        """Write the log's content to LMDB, and close the log.
+
+        If LMDB has no space, the log stays open and takes only batches that add no data (*stuck*).
+        """
         self._join_checkpoint()
         try:
             drain_memtables(self._store, self.overlay.memtables)

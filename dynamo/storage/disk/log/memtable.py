@@ -20,7 +20,8 @@ _RUN_BYTES: Final = 2
 _DELETE_WEIGHT: Final = 16
 """A delete fills a memtable as much as this many keys, because scans must step over it.
 
-Deletes in `META` count once: nearly all trim the hash trees' journal, where scans do not pass.
+A delete in `META` counts as one key. Nearly all of those trim the hash trees' journal, which scans
+do not cross.
 """
 
 
@@ -60,7 +61,9 @@ class _SortedKeys:
 
 
 class Memtable:
-    """The last change of each key. Any threads may read it while none changes it.
+    """The latest logged change of each key, in memory until LMDB has it.
+
+    Any thread may read it while no thread changes it.
 
     Attributes:
         values: by table and key; None for a deleted key.
@@ -112,7 +115,10 @@ class Memtable:
         return first is not None and (stop is None or first < stop)
 
     def free_some_keys(self) -> bool:
-        """Free a discarded memtable's keys of one two-byte prefix. False if none was left."""
+        """Free a part of a discarded memtable: the keys that share one two-byte prefix.
+
+        Returns False if no keys were left.
+        """
         for table, values in self.values.items():
             if keys := self._orders[table].pop():
                 for key in keys:

@@ -33,7 +33,8 @@ class MemtableOverlay:
         self._visible_memtables: tuple[Memtable, ...] = ()
         self.steps: RestartableReadRunner | None = None
         self._store = store
-        # Row counts, only of tables passed to `count`: each costs a read for every write.
+        # Row counts, kept only for the tables that `count` was asked for, since keeping one up to
+        # date costs a read for every write.
         self._counts: dict[Table, int] = {}
 
     def get(self, table: Table, key: bytes) -> bytes | None:
@@ -63,7 +64,10 @@ class MemtableOverlay:
         return keys
 
     def lmdb_range_for_scan(self, rows: KeyRange) -> KeyRange:
-        """The range that a scan reads in LMDB: longer by the rows at its start that are deleted."""
+        """The range that a scan has to read in LMDB.
+
+        Its limit is raised by the number of leading rows that the memtables delete.
+        """
         deleted = 0
         for memtable in self.memtables:
             for key, value in memtable.rows(rows.table, rows.start):
@@ -147,7 +151,10 @@ class MemtableOverlay:
         return self._counts[table]
 
     def load_pages_for_counts(self, batches: Sequence[Batch]) -> None:
-        """Load the pages that `make_visible` reads to count rows. For the writer's thread."""
+        """Load the pages that `make_visible` will read to update the row counts.
+
+        This blocks, so it is called on the writer's thread.
+        """
         keys = {
             table: [one.key for batch in batches for one in batch if one.table is table]
             for table in [*self._counts]
