@@ -89,7 +89,10 @@ _HELP_SECTIONS = {
 
 
 class LazyCommandGroup(click.Group):
-    """All commands. A `DynamoError` becomes a message on standard error and exit status 1."""
+    """The top-level command group, which imports each subcommand only when it is needed.
+
+    A `DynamoError` becomes a message on standard error and exit status 1.
+    """
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return sorted([*super().list_commands(ctx), *_DECLARED_IN])
@@ -147,9 +150,9 @@ class LazyCommandGroup(click.Group):
 
 @contextmanager
 def _gc_paused_for_imports() -> Iterator[None]:
-    """Pause garbage collection during imports, and exempt the imported modules from it.
+    """Pause garbage collection during imports, and exclude what was imported from later runs.
 
-    They last as long as the process, so scanning them would be wasted time.
+    Modules last as long as the process, so scanning them would be wasted time.
     """
     modules = len(sys.modules)
     gc.disable()
@@ -174,7 +177,10 @@ def _discard_output() -> None:
 
 
 def _examples(*lines: str) -> str:
-    """The examples below a command's help. The leading backspace stops click joining lines."""
+    """Format example command lines for the end of a command's `--help`.
+
+    The leading backspace character tells click not to rewrap the lines.
+    """
     return "\b\n" + "\n  ".join(["Examples:" if len(lines) > 1 else "Example:", *lines])
 
 

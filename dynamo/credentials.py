@@ -65,7 +65,10 @@ class Credentials:
     tls: ssl.SSLContext | None = None
 
     def is_safe_to_send_to(self, url: str) -> bool:
-        """Whether the password, if there is one, is safe to send to this URL: by TLS or locally."""
+        """Whether the login may be sent to this URL: it has TLS, or is on this machine.
+
+        Always True without a login.
+        """
         parts = urlsplit(url)
         return not self.headers or parts.scheme == "https" or is_this_machine(parts.hostname or "")
 
@@ -181,7 +184,8 @@ def write_login(path: File, user: str, password: str, *, may_replace: bool = Fal
 
 def _tls_context_for(ca_file: File) -> ssl.SSLContext:
     try:
-        # `cafile` accepts more than `cadata`, but not UTF-16; such a file is decoded below.
+        # Try `cafile` first: it accepts files that `cadata` refuses. It cannot read UTF-16, so if
+        # it fails, decode the file here and pass the text as `cadata`.
         with suppress(ssl.SSLError):
             return ssl.create_default_context(cafile=ca_file)
         with open(ca_file, "rb") as file:

@@ -141,7 +141,8 @@ class NoDiskSpace(CommitFailed):
     """A batch exceeded the free disk space, a quota or LMDB's map size. Later batches may fit.
 
     It is not `definite` by default: the batch's data may have been read and passed on before the
-    commit failed. The store that made the batch knows, and calls `if_unused` if it was not.
+    commit failed. If the store knows that nobody has read it, it calls `if_unused` to get a
+    `definite` copy of this error.
 
     Attributes:
         may_be_logged: the disk filled while the batch was written to the log, so a restart may
@@ -152,10 +153,14 @@ class NoDiskSpace(CommitFailed):
 
 
 def if_unused(error: StorageError | None) -> StorageError | None:
-    """The error of a commit whose data nobody has read yet, with lack of space made `definite`."""
+    """The error to report for a failed commit whose data nobody has read.
+
+    A `NoDiskSpace` is returned as a `definite` copy, unless the batch may be in the log. Any other
+    error, or None, is returned unchanged.
+    """
     if type(error) is not NoDiskSpace or error.may_be_logged:
         return error
-    refusal = NoDiskSpace(*error.args)  # a copy, since a group commit shares one error
+    refusal = NoDiskSpace(*error.args)  # copy it: all writes of a group commit share `error`
     refusal.definite = True
     return refusal
 
@@ -174,7 +179,7 @@ class RequestError(DynamoError):
     """A client's request was not done.
 
     Attributes:
-        acks: the number of nodes that confirmed a write nevertheless.
+        acks: the number of nodes that acknowledged the write, although the request failed.
     """
 
     acks: int = 0
@@ -206,7 +211,7 @@ class ConditionFailed(BadRequest):
 
     Attributes:
         is_modified: the check that failed is `Condition.if_not_modified`.
-        is_from_stand_ins: no primary has answered, so the primaries may hold a different value.
+        is_from_stand_ins: only stand-ins answered, so the primaries may hold a different value.
         is_consistent: it is a consistent bucket, where a write can have an implicit condition.
     """
 
@@ -292,19 +297,19 @@ class ChunksMissing(NotReady):
 
 
 class StaleEpoch(RequestError):
-    """The key's replicas have changed since the placement that the request was made with."""
+    """The request was routed by an old placement (epoch), and the key's replicas have changed."""
 
     definite = True
 
 
 class UnknownEpoch(RequestError):
-    """The request was made with a placement that the asked node does not know yet."""
+    """The request was routed by a newer placement (epoch) than the asked node knows."""
 
     definite = True
 
 
 class BallotTooLow(RequestError):
-    """A replica has promised a higher ballot than that of a read or write.
+    """A replica refused a read or write, because it has promised a higher Paxos ballot.
 
     Attributes:
         node: that replica, if it is known.
@@ -346,7 +351,10 @@ class QuorumError(RequestError):
 
 
 def only_stand_ins() -> QuorumError:
-    """The error of a request that must know whether its key is absent, but reached no primary."""
+    """Make the error for a key that only stand-ins reported as missing.
+
+    It is for requests that must be sure of the key's absence: the primaries may still have the key.
+    """
     error = QuorumError("PR", needed=1, got=0, definite=True)
     error.reason = (
         "only stand-ins answered, and they do not have the key; it may exist anyway, so try again"
@@ -357,14 +365,14 @@ def only_stand_ins() -> QuorumError:
 
 
 class OutOfSpace(QuorumError):
-    """A write missed its quorum because nodes have no free space, which `reason` names."""
+    """A write missed its quorum because nodes have no free disk space. `reason` has the details."""
 
     def __str__(self) -> str:
         return f"{super().__str__()}; {self.reason}"
 
 
 def out_of_space(error: QuorumError, reason: str) -> OutOfSpace:
-    """The same error, with the lack of free space as its reason."""
+    """Convert a `QuorumError` to an `OutOfSpace` with the same counts and this `reason`."""
     full = OutOfSpace(
         error.what, needed=error.needed, got=error.got, definite=error.definite, acks=error.acks
     )

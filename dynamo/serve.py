@@ -74,8 +74,8 @@ JOIN_WARNING_S = 10.0
 
 GARBAGE_OBJECTS_MIN = 50_000
 """The number of new objects that starts a garbage collection. Almost nothing here creates reference
-cycles. With Python's default of 700, collections took a fifth of a PUT's CPU time, and half of it
-in a node with thousands of connections."""
+cycles. With Python's default of 700, collections take a fifth of a PUT's CPU time. In a node with
+thousands of connections they take half."""
 
 
 def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = None) -> bool:
@@ -128,7 +128,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
         _warn_of_settings(settings)
         _warn_of_network(directory.engine_path)
         _warn_of_exposure(settings.node, directory.engine_path)
-        require_intact(directory.engine_path)  # may take minutes; a signal ends it at once
+        require_intact(directory.engine_path)  # may take minutes; a stop signal interrupts it
         with (
             exit_on_unreadable_page(lambda: _report_unreadable(directory.engine_path, drain_log)),
             asyncio.Runner(loop_factory=_loop_factory()) as runner,

@@ -1,4 +1,4 @@
-"""Requests of the benchmark besides the load: sets `n_val`, finds primaries and processes."""
+"""The benchmark's setup requests: set `n_val`, and find keys' primaries and nodes' process ids."""
 
 import asyncio
 import json
@@ -17,7 +17,7 @@ from dynamo.errors import CodecError, ConfigError
 _TIMEOUT = aiohttp.ClientTimeout(total=5.0)
 
 ANSWERS_S = 10.0
-"""The total timeout of one setup step, such as setting `n_val`, over all nodes that it asks."""
+"""The time limit for one setup task, such as setting `n_val`, however many nodes it tries."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,7 +81,7 @@ async def _set_properties(plan: BenchPlan, body: str, headers: dict[str, str]) -
 
 
 async def keys_by_primary(plan: BenchPlan, keys: list[bytes]) -> dict[NodeAddress, list[bytes]]:
-    """The keys by the address of their first primary.
+    """Group the keys by the address of each key's first primary.
 
     Raises:
         ConfigError: no node reports the placement, or there are fewer connections than primaries.
@@ -116,7 +116,11 @@ async def _fetch_placement(plan: BenchPlan) -> RoutingTable:
 
 
 async def find_processes(plan: BenchPlan) -> NodeProcesses:
-    """The processes of all members, if all run on this machine and report their ids in `/stats`."""
+    """Find the process ids of all members, to measure their CPU time.
+
+    This works only if all run on this machine and report their ids in `/stats`. Otherwise the
+    result's `unknown` says why not.
+    """
     try:
         async with asyncio.timeout(ANSWERS_S):
             return await _ask_all(plan)
@@ -160,7 +164,7 @@ async def _fetch_members(session: aiohttp.ClientSession, plan: BenchPlan) -> lis
 
 
 async def _get(session: aiohttp.ClientSession, node: NodeAddress, path: str) -> object:
-    """A JSON document of a node; None if it does not have it."""
+    """GET a JSON document from a node; None if it does not answer with status 200 and JSON."""
     try:
         async with session.get(f"{node.url}{path}", allow_redirects=False) as response:
             return json.loads(await response.read()) if response.status == 200 else None

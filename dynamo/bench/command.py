@@ -31,9 +31,9 @@ from dynamo.terminal.options import (
 _F = TypeVar("_F", bound=Callable[..., object])
 _T = TypeVar("_T")
 
-_OWN_FILES = 64  # open files besides connections, with a reserve
+_OWN_FILES = 64  # file descriptors needed besides the connections, with a safety margin
 
-_REDRAW_S = 0.5  # rarely, because drawing uses CPU that the nodes may need
+_REDRAW_S = 0.5  # redraw the progress bar rarely: it uses CPU that the nodes may need
 
 _QUORUMS = {
     "r": "Number of replicas that must answer a read: a number, or one, quorum, all, default.",

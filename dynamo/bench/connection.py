@@ -45,7 +45,7 @@ class BenchConnection(asyncio.Protocol):
     Attributes:
         ended: set when the connection has ended.
         sent_s: when the current request was sent; None between requests.
-        leave: close the connection after the current request.
+        leave: set by the owner to have the connection closed after the current request.
         left: this side closed the connection between two requests.
         has_worked: at least one answer has arrived.
     """
@@ -67,7 +67,7 @@ class BenchConnection(asyncio.Protocol):
     def begin(self, began_s: float, now_s: float) -> None:
         """Send the next request, whose latency counts from `began_s`.
 
-        If the workload has none, the connection becomes idle.
+        If the workload has no request left, the connection goes into the idle pool.
         """
         choice = self._phase.work.next()
         if choice is None:
@@ -150,7 +150,7 @@ class BenchConnection(asyncio.Protocol):
         self._began_s = began_s
         self.sent_s = now_s
         assert self._transport is not None
-        # If it is closing, `connection_lost` will count the request as failed.
+        # If the transport is closing, `connection_lost` will count the request as failed.
         if not self._transport.is_closing():
             self._transport.write(request)
 
@@ -159,7 +159,7 @@ class BenchConnection(asyncio.Protocol):
 
 
 class PreloadConnection(BenchConnection):
-    """A connection that stores the server's text when a request is rejected as invalid."""
+    """A connection for the preload. It saves the text of the first 4xx answer for the error."""
 
     def __init__(self, phase: PhaseState, requests: BenchRequests) -> None:
         super().__init__(phase, requests)

@@ -23,13 +23,13 @@ SENDS_MAX = 64
 """The most requests that the open-loop sender issues before it yields to read answers."""
 
 CLOSE_S = 1.0
-"""The time limit for closing a connection, which normally takes one tick of the event loop."""
+"""The time limit for closing a connection, which normally takes one event loop iteration."""
 
 SWEEP_S = 0.05
 """The interval of checks for overdue requests."""
 
 SWEPT_PER_S_MAX = 10_000
-"""The most connections checked for timeouts per second, which takes 1 % of a core.
+"""The most connections checked for timeouts per second. This many checks use 1 % of a core.
 
 With more connections, the checks are further apart than `SWEEP_S`.
 """
@@ -41,10 +41,10 @@ REST_S_MAX = 2.0
 
 
 class NodeSelector:
-    """Decides which node a connection dials: `home` if that works, else another.
+    """Decides which node a connection dials: its first choice, `home`, or else another one.
 
     A connection that stayed with a dead node would measure nothing. One that never went back to
-    `home`, its first choice, would put no load on that node after it has recovered.
+    `home` would put no load on that node after it has recovered.
     """
 
     def __init__(self, *, nodes: int, home: int) -> None:
@@ -54,7 +54,10 @@ class NodeSelector:
         self._pause_s = [REST_S_MIN] * nodes
 
     def pick_node(self, now_s: float) -> tuple[int, float]:
-        """The node to dial next, and the seconds to wait first: 0 unless all are in backoff."""
+        """The node to dial next, and the seconds to wait before that.
+
+        The wait is 0 unless every node is in backoff after a failure.
+        """
         node = min(self._order, key=lambda node: max(0.0, self._paused_until_s[node] - now_s))
         return node, max(0.0, self._paused_until_s[node] - now_s)
 
@@ -141,7 +144,8 @@ class LoadPhase:
                     ssl=self._tls if address.scheme == "https" else None,
                 )
         except OSError as error:
-            # Uvloop does not call this for a connection that completes just after the timeout.
+            # Call `connection_lost` here, because uvloop does not call it for a connection that
+            # completes just after the timeout.
             connection.connection_lost(error)
             self._phase.tally.dials_failed[_failure_reason(error)] += 1
             return None

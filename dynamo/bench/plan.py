@@ -39,7 +39,7 @@ class NodeAddress:
 
     @property
     def url(self) -> str:
-        """The inverse of `parse`."""
+        """The address as a URL, `scheme://host:port`."""
         return f"{self.scheme}://{self}"
 
     def __str__(self) -> str:

@@ -22,14 +22,14 @@ class IdleConnectionPool(Generic[_C]):
         return any(self._turns)
 
     def add(self, node: Hashable, connection: _C) -> None:
-        """A connection has become idle."""
+        """Add a connection that has become idle."""
         if (idle := self._by_node.get(node)) is None:
             idle = self._by_node[node] = {}
             self._turns.append(idle)
         idle[connection] = None
 
     def discard(self, node: Hashable, connection: _C) -> None:
-        """A connection, idle or not, can take no more requests."""
+        """Remove a connection that can take no more requests, if it is in the pool."""
         self._by_node.get(node, {}).pop(connection, None)
 
     def pop(self) -> _C:

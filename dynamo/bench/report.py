@@ -22,7 +22,7 @@ def describe_interpreter() -> str:
 
 
 def describe_optimisations(configured: str | None) -> str:
-    """What the arguments of CPython's `configure` say about optimisations."""
+    """Describe whether Python was built with PGO and LTO, given the arguments of `configure`."""
     if configured is None:
         return "optimisations unknown"
     given = {word.strip("'") for word in configured.split()}
@@ -32,7 +32,7 @@ def describe_optimisations(configured: str | None) -> str:
     }
     if used := [name for name, words in has.items() if words]:
         return f"built with optimisations ({', '.join(used)})"
-    # Some distributions optimise by other means, which leave no trace here.
+    # Do not claim "unoptimised": some distributions optimise without these `configure` flags.
     return "configured without --enable-optimizations"
 
 

@@ -11,8 +11,8 @@ from random import Random
 from typing import NamedTuple, Protocol
 
 TICK_S = 0.001
-"""The resolution of timers. An open loop sends requests up to this early rather than late, so that
-timers never add to the latency."""
+"""The resolution of timers. The open loop may send a request this much before it is due, so that a
+late timer never adds to the measured latency."""
 
 
 class NextRequest(NamedTuple):
@@ -26,7 +26,10 @@ class RequestSchedule(Protocol):
     """Decides when requests are due."""
 
     def next(self, now_s: float) -> float | None:
-        """The instant from which the next request's latency counts; None if none is due now."""
+        """Take the next due request, and return the time from which its latency counts.
+
+        Returns None if no request is due now.
+        """
 
 
 class Workload(Protocol):
@@ -36,11 +39,11 @@ class Workload(Protocol):
         """The next request; None if there are no more."""
 
     def record_failure(self, choice: NextRequest) -> None:
-        """A request failed."""
+        """Record that a request has failed, so that the workload can repeat it."""
 
 
 class ClosedLoop:
-    """A request is always due, until the end."""
+    """A schedule in which each connection sends as soon as it is free, until `end_s`."""
 
     def __init__(self, *, end_s: float) -> None:
         self._end_s = end_s

@@ -44,7 +44,10 @@ class OperationSummary:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CpuUse:
-    """CPU seconds used in the measured time; the fields are as in `CpuPerOperation`."""
+    """The total CPU seconds of the nodes and of the load generator in the measured time.
+
+    `nodes_s` is None if it could not be measured, and `unknown` then says why.
+    """
 
     node_pids: tuple[int, ...]
     nodes_s: float | None

@@ -82,7 +82,7 @@ def server_error(answer: HttpAnswer, *, read: bool) -> ClientError | RequestErro
         error = QuorumError(
             what, needed=int(needed), got=int(got), definite=definite, acks=acks or 0
         )
-        # The body's line "stored by ..." is dropped, since the headers say the same.
+        # Drop the body's line "stored by ...": `acks` already has that count, from a header.
         error.reason = "\n".join(line for line in more if not line.startswith("stored by"))
         if answer.status == 507:
             return out_of_space(error, error.reason)
@@ -123,7 +123,7 @@ def did_key_exist(answer: HttpAnswer) -> bool:
     """Whether a delete or a touch found a value.
 
     Raises:
-        QuorumError: it found none, but reached no primary, so the key may exist.
+        QuorumError: only stand-ins answered, and they have no value; the key may exist anyway.
         Refused: the server rejected the request.
         BadAnswer: malformed.
     """

@@ -27,7 +27,10 @@ from dynamo.errors import DynamoError
 
 _CHECK_S = 1.0
 _CHECKED_MAX = 1000
-"""The most buckets tracked for once-per-bucket warnings, since there may be one per user."""
+"""The most buckets that a client remembers for its once-per-bucket warnings.
+
+This bounds memory, since an application may have a bucket for each of its users.
+"""
 
 
 class BucketAdmin:
@@ -73,8 +76,9 @@ class BucketAdmin:
     ) -> AsyncIterator[str]:
         """The keys whose indexed value (term) in `field` is `first`, or from `first` to `last`.
 
-        They are sorted by term and then by key, and come once for each term that matches. The field
-        `$key` has the keys themselves as its terms. `timeout_s` applies to each page.
+        The keys are sorted by term and then by key. A key appears once for each of its terms that
+        matches. The field `$key` has the keys themselves as its terms. `timeout_s` applies to each
+        page.
         """
         return IndexQuery(self._client_parts, self._path, field, first, last).keys(timeout_s)
 
@@ -107,7 +111,7 @@ class BucketAdmin:
     ) -> None:
         """Change these properties and keep the others.
 
-        Warns of a name that looks like a misspelt known one, unless `allow_unknown`.
+        Warns if a property name looks like a misspelling of a known one, unless `allow_unknown`.
         """
         if not allow_unknown:
             warn_of_misspelt_properties(changes)
@@ -155,14 +159,17 @@ class BucketAdmin:
             return False
 
     async def _is_consistent(self) -> bool:
-        """Whether the bucket has the property `consistent`; False if that is not read in time."""
+        """Whether the bucket is `consistent`; False if its properties cannot be read in time."""
         try:
             return (await self.properties(timeout_s=_CHECK_S)).get("consistent") is True
         except DynamoError:
             return False
 
     async def _check_resolver(self, timeout_s: float | None) -> None:
-        """Warn, once per client and bucket, if the bucket keeps no siblings for its resolver."""
+        """Warn if the resolver can never be called, because the bucket keeps no siblings.
+
+        Each client checks a bucket only once.
+        """
         bucket, checked = self._requests.bucket, self._client_parts.checked
         if bucket in checked or len(checked) >= _CHECKED_MAX:
             return

@@ -19,7 +19,10 @@ from dynamo.core.receipts import Receipt, decode_receipt
 from dynamo.errors import CodecError, DynamoError
 
 OnReceipt = Callable[[Receipt], None]
-"""Gets a request's receipt, a trace of what each replica did, before it returns or raises."""
+"""A callback for a request's receipt, which is a trace of what each replica did.
+
+It is called before the request returns or raises.
+"""
 
 LISTING_S = 300.0
 """The default timeout of a listing, which reads every key of the bucket or of the type."""
@@ -30,7 +33,7 @@ class SharedClientState:
     """The connections, defaults and state that a client shares with its bucket clients.
 
     Attributes:
-        timeout_s: the default limit of a request.
+        timeout_s: the default timeout of a request.
         endpoints: the number of endpoints.
         checked: the buckets whose resolver was checked against their properties.
         warned: the buckets for which the client has warned that `update` removed a TTL.
@@ -51,7 +54,7 @@ class SharedClientState:
     async def stream_names(
         self, path: str, what: str, timeout_s: float, *options: Option
     ) -> AsyncIterator[str]:
-        """The streamed listing of `what`, "keys" or "buckets", below `path`."""
+        """Yield the names in a streamed listing below `path`. `what` is "keys" or "buckets"."""
         listing = ListingParser(what)
         request = ClientRequest(
             method="GET", path=f"{path}/{what}", options=[(what, "stream"), *options]

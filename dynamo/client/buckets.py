@@ -59,7 +59,10 @@ class BucketClient(SingleKeyRequests[T]):
     async def get_each(
         self, keys: Iterable[_Key], **options: Unpack[ReadOptions]
     ) -> AsyncIterator[tuple[_Key, Found[T] | DynamoError]]:
-        """`get_many` in bounded memory: yields each key with its result or error, in no order."""
+        """Like `get_many`, but yield each key with its result or error, in no particular order.
+
+        It needs only bounded memory, however many keys there are.
+        """
         pages = make_read_call(self._requests, keys, options, self._codec, self._resolve, self.get)
         async for entry, result in pages.iter_results():
             yield entry.given, result
@@ -118,7 +121,7 @@ class BucketClient(SingleKeyRequests[T]):
                 is written if that time has passed; `ttl_s` then counts only if there is no current
                 value. Otherwise the expiry is set anew, as by `put`. If that drops an expiry, the
                 client warns once for each bucket, unless this is False or `ttl_s` is given.
-                A kept expiry shifts by as much as the request's latency.
+                A kept expiry time may shift by up to the request's latency.
             indexes: new secondary index terms, by field. The entries of other fields stay, unless
                 `change` returns a `Value`.
             conditional: write only if the key is still as it was read, as `put` with `if_match`.
@@ -259,7 +262,10 @@ class BucketClient(SingleKeyRequests[T]):
         return HllKey(self._requests, key)
 
     async def _could_hide_value(self, seen: Found[T], options: UpdateOptions) -> bool:
-        """Whether only stand-ins said "not found", and a write could overwrite an unseen value."""
+        """Whether a write after the read `seen` could overwrite a value that the read missed.
+
+        That is so if only stand-ins said "not found", and the bucket keeps no siblings.
+        """
         is_unsure = not (seen.exists or seen.reached_primary)
         return is_unsure and not await self._keeps_siblings(options.get("timeout_s"))
 

@@ -190,7 +190,7 @@ class Client:
         return await self._get_report("/admin/hints")
 
     async def each(self, report: Literal["stats", "hints", "tombstones", "gossip"]) -> JsonObject:
-        """This report from every member, by node name; None for a member that did not answer."""
+        """Fetch `report` from every member. Returns it by node name; None if one did not answer."""
         return await self._get_report(f"/admin/each/{report}")
 
     async def wait_for_hints(self, wait_s: float) -> bool:
@@ -218,7 +218,7 @@ class Client:
         return await self._get_report("/admin/placement")
 
     async def health(self) -> JsonObject:
-        """Whether data is safe and what to do, and the state of each node."""
+        """The cluster's health: whether data is safe, what to do if not, and each node's state."""
         return await self._get_report("/admin/health")
 
     async def hidden_writes(self) -> JsonObject:
@@ -301,7 +301,7 @@ class Client:
     ) -> None:
         """Create a bucket type, or replace one that is not active.
 
-        Warns of a name that looks like a misspelt known one, unless `allow_unknown`.
+        Warns if a property name looks like a misspelling of a known one, unless `allow_unknown`.
 
         Raises:
             Refused: the name or a property is invalid, or the type is active.

@@ -16,13 +16,13 @@ _ETAG = re.compile(r'"([!#-~]+)"|([!#-~]+)')
 def condition_headers(
     context: Context | None, if_match: Expected | None = None, *, if_none_match: bool = False
 ) -> dict[str, str]:
-    """The headers that say what a write replaces, and when it may be made.
+    """The headers for a write's causal context and its conditions (If-Match, If-None-Match).
 
     If `if_match` is a read's result, that read's context is the default for `context`. If the read
     found no value, the condition is that the key still has none.
 
     Raises:
-        BadRequest: `if_match` names no version, or is combined with `if_none_match`.
+        BadRequest: `if_match` has no valid ETag, or is combined with `if_none_match`.
     """
     if if_match is not None and if_none_match:
         raise BadRequest("if_match and if_none_match exclude each other: give one of them")

@@ -82,7 +82,7 @@ class BulkError(ClientError):
         return make, arguments, self.__dict__ | {"results": list(map(_picklable, self.results))}
 
 
-def _picklable(result: Any) -> object:  # noqa: ANN401 - a `Found`, whose module imports this one
+def _picklable(result: Any) -> object:  # noqa: ANN401 - importing `Found` would be circular
     """A picklable form of a read's result: if necessary, without its resolver and codec."""
     try:
         pickle.dumps(result)
@@ -122,7 +122,7 @@ class Unreachable(ClientError):
 
 
 class Lost(ClientError):
-    """The connection ended when the request had been sent, at least in part."""
+    """The connection ended after all or part of the request was sent, and before the answer."""
 
     def __init__(self, text: str, *, definite: bool) -> None:
         super().__init__(text)

@@ -22,9 +22,9 @@ REQUEST_ID = "x-request-id"
 SESSION = "x-dynamo-session"
 TTL = "x-dynamo-ttl"
 PRIMARIES = "x-dynamo-primaries"
-"""The number of primaries that answered a read; sent only if it is 0."""
+"""The header that a node sends, with the value 0, only if no primary of the key answered."""
 WARNING = "x-dynamo-warning"
-FOREIGN_CONTEXT = "foreign-context:"  # begins the warning about another key's context
+FOREIGN_CONTEXT = "foreign-context:"  # starts the warning that a context was read from another key
 
 _META = "x-riak-meta-"
 _INDEX = "x-riak-index-"

@@ -68,7 +68,10 @@ def with_indexes(value: Value, indexes: Indexes | None) -> Value:
 def inherited_index_entries(
     siblings: Iterable[Value], value: T | None, codec: Codec[T]
 ) -> list[tuple[str, str]]:
-    """The siblings' index entries, except for fields that the codec derives from `value`."""
+    """The index entries that an update carries over from the siblings that it replaces.
+
+    Fields that the codec derives from the old `value` are left out, since it sets them anew.
+    """
     entries = [entry for sibling in siblings for entry in sibling.indexes]
     if entries and value is not None and codec is not NO_CODEC:
         own = {field for field, _ in encode_with(value, codec).indexes}

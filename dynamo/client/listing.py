@@ -14,7 +14,7 @@ class ListingParser:
     """Parses a listing chunk by chunk, and yields each key or bucket name once it is complete.
 
     Attributes:
-        finished: the listing is complete; it ends with an empty list.
+        finished: the listing's last object, which has an empty list of names, has arrived.
         reached_primaries: False if only stand-ins answered for some keys.
     """
 

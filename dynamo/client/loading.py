@@ -10,7 +10,7 @@ from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded
 
 _Outcome = Value | Exception | None
-"""The result of a load. None if the loading caller was cancelled, so a waiter must take over."""
+"""The result of a load. None if its caller was cancelled: a waiting caller then loads the key."""
 
 
 class SingleFlightLoads:

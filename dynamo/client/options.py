@@ -10,7 +10,7 @@ from dynamo.errors import BadRequest
 
 
 class KeyOptions(TypedDict, total=False):
-    """What every request for a key takes. Without an option, the bucket's property applies.
+    """The options of every request for a key. If one is not given, the bucket's property applies.
 
     Attributes:
         sloppy_quorum: whether stand-in (fallback) nodes count towards the quorum.
@@ -45,7 +45,7 @@ class WriteOptions(KeyOptions, total=False):
 
 
 class DeleteOptions(WriteOptions, total=False):
-    """The options of a delete. `r` and `pr` apply to its read, if it has no context."""
+    """The options of a delete. Without a context it reads the key first, using `r` and `pr`."""
 
     r: Quorum | None
     pr: Quorum | None

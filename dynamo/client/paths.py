@@ -14,7 +14,7 @@ from dynamo.errors import BadRequest
 Name = str | bytes
 Quorum = int | Literal["one", "quorum", "all", "default"]
 Option = tuple[str, object]
-"""A query parameter. None leaves it out, so the bucket's property applies."""
+"""A query parameter as (name, value). With the value None it is not sent, so defaults apply."""
 
 
 def name_bytes(name: Name) -> bytes:
@@ -99,5 +99,5 @@ def _quote_query_value(value: object) -> str:
 
 
 def _segment(name: bytes) -> str:
-    # Some proxies resolve a segment of only dots like a directory.
+    # Escape a name of only dots, since some proxies would resolve `.` and `..` as directories.
     return quote(name, safe="") if name.strip(b".") else "%2E" * len(name)

@@ -63,8 +63,8 @@ class RegionAdmin:
 
         With `deletes="win"`, a delete in this region also removes concurrent updates of what it
         deletes; None keeps the current setting. `claims` names the region that decides conditional
-        writes, or is "each". `even_if_paused` lets this region take that role over although a
-        paused region may still decide them.
+        writes, or is "each" to let every region decide for itself. `even_if_paused` lets this
+        region take over those decisions, although a paused region may still be making them.
 
         Ending the sharing or leaving a region out can be irreversible. The `warning` of the status
         says so.

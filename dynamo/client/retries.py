@@ -77,7 +77,8 @@ class UpdateRetries:
         """Send a write. Returns its answer, or `ConditionFailed` if it lost to another write.
 
         Raises:
-            DynamoError: the write failed otherwise. Unless `definite`, it may take effect.
+            DynamoError: the write failed otherwise. Unless the error is `definite`, the write may
+                still take effect.
         """
         try:
             expect_status(answer := await send(), 204, read=False)
@@ -103,7 +104,10 @@ class UpdateRetries:
         return None
 
     async def _pause(self) -> bool:
-        """Back off with jitter to spread out competing updates. False if the deadline is first."""
+        """Sleep for a random backoff, to spread out competing updates.
+
+        Returns False, without sleeping, if the pause would reach the deadline.
+        """
         self._pause_s = next_pause_s(self._pause_s, _PAUSE_S_MIN, _PAUSE_S_MAX)
         pause_s = random.uniform(0, self._pause_s)
         if time.monotonic() + pause_s >= self._deadline_s:

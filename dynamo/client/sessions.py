@@ -24,7 +24,8 @@ class Session:
         Raises:
             BadRequest: the token is malformed.
         """
-        # One token, or several after parallel requests. The next answer merges them.
+        # Usually one server token. Parallel requests leave several; the next request sends them
+        # all, and gets one merged token back.
         self._parts = token.split(_BETWEEN) if token else []
         self._lock = threading.Lock()
         if not all(map(_TOKEN.fullmatch, self._parts)):

@@ -20,11 +20,14 @@ class UsageWarning(UserWarning):
 
 
 class StandInWarning(UserWarning):
-    """Warns that only stand-ins answered a call whose result has no `reached_primary` field."""
+    """Only stand-ins answered a call, so its result may be incomplete.
+
+    It is issued by calls whose result has no `reached_primary` field to say so.
+    """
 
 
 def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:
-    """The unknown property names, each with the known name that was probably meant, or None."""
+    """Map each unknown property name to the known name that was probably meant, or to None."""
     known = known_property_names() | {"name"}  # reads include "name", and a user may write it back
     return {name: probably_meant_name(str(name), known) for name in names if name not in known}
 

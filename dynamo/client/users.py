@@ -20,9 +20,9 @@ _T = TypeVar("_T")
 class Users:
     """The users of a cluster; this is `Client.users`.
 
-    A change returns the user, any generated `password`, and in `unaware` the nodes that have not
-    confirmed the change. All methods raise `Refused` if there is no such user (`status` is 404), or
-    the change is invalid.
+    Methods that change a user return a `UserChanged`. It has the user, any generated `password`,
+    and `unaware`, the nodes that have not confirmed the change. All methods raise `Refused` if
+    there is no such user (`status` is 404), or the change is invalid.
     """
 
     def __init__(self, shared: SharedClientState) -> None:

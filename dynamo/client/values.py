@@ -39,7 +39,7 @@ class Context:
 
     @classmethod
     def parse(cls, text: str) -> "Context":
-        """The inverse of `str`.
+        """Parse the base64 text that `str(context)` returns.
 
         Raises:
             BadRequest: `text` is not base64.
@@ -111,7 +111,10 @@ class Found(Generic[T]):
 
     @property
     def ttl_s(self) -> float | None:
-        """The seconds until the last value expires; None if one never does, or there is none."""
+        """The longest remaining TTL among the siblings, in seconds.
+
+        None if a sibling never expires, or the key has no value.
+        """
         left_s = [
             math.inf if ttl_s is None else ttl_s
             for sibling, ttl_s in zip(self.siblings, self.ttls_s, strict=False)

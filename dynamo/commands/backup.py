@@ -101,7 +101,7 @@ def _empty_directory(directory: Path) -> None:
 
 
 def _nodes_in(source: Path) -> list[Path]:
-    """The data directories that have data, relative to `source`."""
+    """The nodes' data directories in `source` that hold a store, as paths relative to it."""
     further = [path.relative_to(source) for path in other_process_directories(source).values()]
     nodes = [Path(home, DATA) for home in _node_homes_in(source)] or [Path(), *further]
     return [node for node in nodes if (source / node / FORMAT_FILE).exists()]
@@ -124,7 +124,7 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
     with ExitStack() as held:
         stores = {node: _snapshot(source / node, held, compact=compact) for node in suspicions}
         _copy_nodes(source, copy, stores, console, made_at_ms)
-    # Verify each copy, since copying does not detect damage.
+    # Verify each copy, since a damaged store is copied without any error.
     for node, suspicion in suspicions.items():
         damaged = StorageError(f"the store in {source / node / ENGINE} is damaged")
         try:
@@ -142,7 +142,10 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
 
 
 def _require_current(node: Path) -> None:
-    """Refuse a node that its cluster has rejected: its backup would make stale data look new."""
+    """Raise `StorageError` if the node's cluster has refused this data directory.
+
+    A backup of it would make stale data look new, and could bring deleted keys back.
+    """
     lineage = LineageFile(node).read()
     if lineage is not None and lineage.shut_out:
         raise StorageError(

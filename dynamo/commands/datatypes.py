@@ -34,7 +34,10 @@ def _open_bucket(target: KeyTarget) -> Iterator[SyncBucketClient]:
 
 
 def _command_group(kind: str, summary: str, *uses: str) -> click.Group:
-    """The commands for one data type, with `get`. `kind` also names the client's method."""
+    """Make the command group for one data type, with its `get` subcommand.
+
+    `kind` is the group's name, and also the bucket client's method for that type, such as `set`.
+    """
     create = f'dynamo bucket-type create {kind}s \'{{"datatype":"{kind}"}}\''
     group = click.Group(
         kind,

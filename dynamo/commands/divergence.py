@@ -18,7 +18,7 @@ from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import credential_options, with_node_options
 
 TIMEOUT_S: Final = 65.0
-"""A node needs up to a minute to compare all replicas."""
+"""The request timeout. It is long, because a node needs up to a minute to compare all replicas."""
 
 PARTITIONS_SHOWN_MAX: Final = 10
 """The most partition numbers in a row of the table; the JSON output has all."""

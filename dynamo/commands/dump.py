@@ -47,7 +47,7 @@ class _DumpProgress:
     cursor: DumpCursor = field(default_factory=DumpCursor)
     keys: int = 0
     may_lack: bool = False
-    has_stale_end: bool = False  # an earlier run may have left bytes after the write position
+    has_stale_end: bool = False  # truncate first: an earlier run may have left trailing bytes
 
     def count(self, page: DumpPage) -> None:
         self.cursor = page.cursor

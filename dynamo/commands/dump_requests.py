@@ -104,7 +104,9 @@ class DumpClient(Client):
             raise BadAnswer(str(error)) from error
 
     async def restore(self, given: RestorePageRequest) -> list[Outcome]:
-        """Restore a page of keys. Returns their outcomes, fewer if the node stopped early.
+        """Restore a page of keys, and return the outcome of each.
+
+        If the node stopped early, the list covers only the first keys.
 
         Nodes before release 0.5.0 detect no conflicts, and return only a count of each outcome.
         """
@@ -126,9 +128,9 @@ class KeysInConflict(click.ClickException):
 
 
 async def urls_supporting_route(urls: list[str], path: str) -> list[str]:
-    """The URLs without those of nodes too old to have the route `path`; all URLs if all are.
+    """The URLs of the nodes that have the route `path`. If every node is too old, all URLs.
 
-    During a rolling upgrade, only some nodes may have the route.
+    During a rolling upgrade, only some nodes may have the route. Unreachable nodes stay listed.
     """
 
     async def is_older(url: str) -> bool:
@@ -149,7 +151,7 @@ async def with_retries(attempt: Callable[[bool], Awaitable[_T]], retry_s: float)
     """Retry `attempt` until it succeeds. Its argument says whether an earlier attempt failed.
 
     Raises:
-        DynamoError: a node has refused it, or all attempts for `retry_s` have failed.
+        DynamoError: a node rejected the request, or attempts kept failing for `retry_s` seconds.
     """
     until_s, failures, last_report = time.monotonic() + retry_s, 0, ""
     while True:
@@ -176,7 +178,11 @@ class ProgressLine:
         self._next_s = time.monotonic() + self._every_s
 
     def update(self, partition: int, keys: int) -> None:
-        """Report the current partition and the number of keys so far."""
+        """Show the percentage done and the number of keys so far, if the next report is due.
+
+        `partition` is the work done so far, out of the constructor's `partitions`. Import and
+        export count keys or bytes in these, instead of partitions.
+        """
         if time.monotonic() >= self._next_s:
             self._next_s = time.monotonic() + self._every_s
             line = (

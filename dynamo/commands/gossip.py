@@ -70,7 +70,7 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
 
 
 async def _ask(urls: Sequence[str]) -> _Reports:
-    """The gossip reports of the nodes at `urls`, and of all nodes that they can reach."""
+    """Fetch the gossip reports of the nodes at `urls`, and through them those of their peers."""
     answers = await asyncio.gather(*map(_report_of_node, urls))
     asked = {
         url: one for url, one in zip(urls, answers, strict=True) if isinstance(one, GossipReport)
@@ -150,7 +150,8 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
     table = new_table("change", "age", *(columns or ("first", "last", "known to")))
     for by_node in [*learned.values()][-last:]:
         (origin, first), *later = by_node.items()
-        # A node also has the change if its gossip digest equals that of a node which lists it.
+        # A node that does not list the change still has it if its digest (a hash of all that it
+        # knows by gossip) equals that of a node which does list it.
         digests = {reports[node].digest for node in by_node}
         cells = {node: "known" for node, one in reports.items() if one.digest in digests}
         cells[origin] = "first" + _learned_from_text(first)

@@ -27,7 +27,7 @@ from dynamo.terminal.options import (
 )
 
 OLD_AGE_S_MAX: Final = 2.8
-"""How stale a hints report of release 0.1.0 can be: 1 s to collect, plus 1.8 s in its cache."""
+"""The greatest age of a hints report from a 0.1.0 node: 1 s to collect it, plus 1.8 s cached."""
 
 _HintsByNode = dict[str, Hints | None]
 _Counts = Mapping[NodeId, int]
@@ -59,7 +59,7 @@ def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
 async def _ask(urls: Sequence[str]) -> _HintsByNode:
     async with connect_to_one_node(urls) as asked:
         each = parse_report(await asked.reports_by_member("hints"), _HintsByNode)
-    # The nodes of a local cluster can be asked directly, also across a split.
+    # In a local cluster, ask unreached nodes directly. That works even during a network partition.
     silent = [
         url for node, url in urls_of_local_cluster(urls).items() if node in each and not each[node]
     ]
@@ -85,7 +85,8 @@ def _print(each: _HintsByNode) -> None:
     silent = [node for node, of in each.items() if of is None]
     heard = each.keys() - silent
     none = "no hints are held"
-    # Say which nodes were asked, since a node that has not joined reports only itself.
+    # Name the nodes that answered, since "no hints" may not be true of the whole cluster: some may
+    # be silent, and a node that has not joined reports only on itself.
     if silent or len(heard) == 1:
         none = (
             f"{subject_and_verb(heard, 'holds', 'hold')} no hints" if heard else "no node answered"

@@ -25,7 +25,10 @@ _UNIT_S = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86400}
 
 
 def help_examples(*lines: str) -> str:
-    """The examples below a command's help. The leading backspace stops click joining lines."""
+    """Format example command lines for the end of a command's `--help`.
+
+    The leading backspace character tells click not to rewrap the lines.
+    """
     return "\b\n" + "\n  ".join(["Examples:" if len(lines) > 1 else "Example:", *lines])
 
 
@@ -153,9 +156,10 @@ def timeout_option(default_s: float) -> Callable[[Command], Command]:
 
 
 def key_target_options(command: Command) -> Command:
-    """The arguments BUCKET and KEY and the options that locate them, as one `KeyTarget`.
+    """Decorator that adds BUCKET, KEY, and the options for nodes, bucket type and timeout.
 
-    The options `strict`, `pr` and `pw` go into the `KeyTarget` too, if the command has them.
+    The command receives them as one `KeyTarget`. The options `strict`, `pr` and `pw` go into the
+    `KeyTarget` too, if the command has them.
     """
 
     @with_node_options

@@ -36,7 +36,7 @@ _LOCATE_S_MAX = 1.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class KeyTarget:
-    """A key of a running cluster.
+    """The key that a command acts on, with the nodes to ask and the request's options.
 
     Attributes:
         urls: nodes to ask; if one does not answer, the next is tried.
@@ -65,12 +65,15 @@ class KeyTarget:
 
     @asynccontextmanager
     async def open_bucket(self, trace: Console | None = None) -> AsyncIterator[BucketClient]:
-        """Open a client and yield the bucket. Adds the primaries' status to a `QuorumError`."""
+        """Open a client, and yield the key's bucket.
+
+        A `QuorumError` from the block gets notes that say which primaries are unreachable.
+        """
         async with self.new_client() as client:
             try:
                 yield self.bucket_of(client, trace)
             except QuorumError as error:
-                # The notes are optional: the user may lack the permission to locate a key.
+                # Skip the notes if this fails: the user may lack the permission to locate a key.
                 with suppress(DynamoError, TimeoutError):
                     async with asyncio.timeout(_LOCATE_S_MAX):
                         report = await self.bucket_of(client).locate(self.key)
@@ -120,7 +123,9 @@ def _row(holder: PreferenceListNode, role: str) -> tuple[str, str, str, str]:
 async def get(
     target: KeyTarget, *, r: Quorum | None, as_json: bool, trace: Console | None = None
 ) -> ExitStatus:
-    """Print the value unchanged, or all siblings with their context, and the receipt to `trace`.
+    """Read a key, and print its value unchanged, or all its siblings with their context.
+
+    The receipt, a trace of what each replica did, is printed to `trace`.
 
     Raises:
         DynamoError: the read failed.

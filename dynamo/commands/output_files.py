@@ -1,4 +1,4 @@
-"""Where `dynamo dump` and `dynamo export` write: a stream, or a file that appears when it is whole.
+"""The output of `dynamo dump` and `dynamo export`: a stream, or a file that is created atomically.
 
 The file is written as FILE.partial. The next run reuses it, so killed runs leave no pile of
 temporary files.
@@ -28,7 +28,10 @@ def is_stream(path: Path) -> bool:
 
 @contextlib.contextmanager
 def open_stream(path: Path) -> Iterator[BinaryIO]:
-    """A stream to append to. Errors of standard output are left to `cli.py`."""
+    """Open a pipe, a device or standard output for appending.
+
+    Write errors on standard output are not caught here, since `cli.py` reports them.
+    """
     if path == STANDARD_OUTPUT:
         yield sys.stdout.buffer
         sys.stdout.buffer.flush()
@@ -38,7 +41,7 @@ def open_stream(path: Path) -> Iterator[BinaryIO]:
 
 
 def partial_path_of(path: Path) -> Path:
-    """The name of a file while it is written."""
+    """The temporary path, FILE.partial, that an output file has until it is complete."""
     return Path(f"{path}.partial")
 
 

@@ -28,12 +28,15 @@ def new_table(*columns: str) -> Table:
 
 
 def printable_text(text: str) -> str:
-    """A text as one line or cell: all that is not printable is escaped."""
+    """Escape line breaks and other unprintable characters, so the text fits one line or cell."""
     return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
 
 
 def as_one_line(text: str) -> str:
-    """A user's text as one line, for scripts that read lines: as it is, or as a JSON string."""
+    """A user's text as exactly one line, for scripts that read the output line by line.
+
+    Text that has unprintable characters or begins with a quote becomes a JSON string.
+    """
     return text if text.isprintable() and not text.startswith('"') else json.dumps(text)
 
 

@@ -86,7 +86,10 @@ def server_message_of(refused: Refused) -> str:
 
 
 def refusal_reason_of(refused: Refused) -> str:
-    """The reason for a refusal, which Riak sends as a JSON string or an object by property."""
+    """A readable reason why the server refused a change of properties.
+
+    As in Riak, the server sends a JSON string, or an object with an error code for each property.
+    """
     text = server_message_of(refused)
     try:
         document = json.loads(text)

@@ -45,7 +45,7 @@ def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
 
 
 async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
-    """Warn if keys or replicas are lost when a node is removed, or if that is not known."""
+    """Warn if removing the node would lose keys or replicas, or if the cluster cannot tell."""
     try:
         async with Client(urls, timeout_s=STATUS_S_MAX, **credential_options()) as client:
             status = parse_report(await client.cluster(), MoveStatus)

@@ -1,6 +1,6 @@
 """`dynamo config`: prints sample settings and deployment files, the files of `config/`.
 
-An installed package has them in `config-samples` in its own folder.
+In an installed package, these files are in `dynamo/config-samples/`.
 """
 
 from pathlib import Path

@@ -34,7 +34,7 @@ _UNKNOWN: Final = "?"
 
 
 class _StatusReports(NamedTuple):
-    """The reports of the node that was asked. `health` is None while it starts or stops."""
+    """The reports of the node that was asked. `health` is None if it is starting or stopping."""
 
     members: MemberList
     health: Health | None
@@ -158,7 +158,7 @@ def _print_json(seen: _StatusReports) -> None:
 
 
 def _duplicate_address(member: Member, seen: _StatusReports) -> list[str]:
-    """The addresses of all processes with the name of a member; empty if there is only one."""
+    """The addresses of all processes that run under this member's node id; empty if only one."""
     its_duplicates = (
         member.duplicate,
         *(one.duplicates.get(member.node) for one in seen.vitals.values()),

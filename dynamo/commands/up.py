@@ -65,8 +65,8 @@ class NodeSnapshot:
         seen_up_by: the number of other nodes that can reach it.
         asked: the number of other nodes that answered.
         load: its recent request counts; None if it does not answer.
-        other_pid: process id of the node if its first process has ended and a user started it
-            again; 0 if the process does not tell its id, None if there is no such process.
+        other_pid: the node's new process id, if its process died and a user restarted it by hand.
+            0 if that process does not report its id; None if there is no such process.
         is_removed: it has left the cluster, or was removed.
     """
 
@@ -194,8 +194,8 @@ async def _move_lines(moves: MoveReporter, node: NodeProcess) -> list[str]:
 async def _observe(
     cluster: LocalCluster, nodes: Sequence[NodeProcess]
 ) -> dict[NodeId, NodeSnapshot]:
-    # Read the process states first: if a node has exited because it left the cluster, the later
-    # answers then show that.
+    # Read the process states before asking the nodes. If a node has exited because it left the
+    # cluster, the answers then show its removal, and it is not reported as having died.
     states = {node_id: node.state for node_id, node in cluster.nodes.items()}
     replies = await asyncio.gather(*map(_ask, nodes))
     answers = {node.node_id: answer for node, answer in zip(nodes, replies, strict=True)}

@@ -21,7 +21,7 @@ class MoveReporter:
         self._progress_s = -math.inf
 
     def unreported_lines(self, report: MoveStatus, now_s: float) -> list[str]:
-        """The lines for what is new in a report."""
+        """The lines to print for what has changed since the previous call's report."""
         aim = {share.node: share.copies_then for share in report.nodes if share.copies_then}
         before, self._target = self._target, aim
         was_moving, self._was_moving = self._was_moving, bool(report.moves)

@@ -193,7 +193,7 @@ def _parse_grant(words: Sequence[str], preposition: str) -> tuple[str, list[str]
     match words:
         case [permissions, "on", place, word, name] if "/" in place:  # TYPE/BUCKET, as in errors
             return _parse_grant([permissions, "on", *place.split("/", 1), word, name], preposition)
-        # An empty name, as from an unset variable of a shell, would widen the grant.
+        # Refuse an empty type or bucket, as from an unset shell variable: it would widen the grant.
         case [permissions, "on", *scope, word, name] if (
             word == preposition and len(scope) in (1, 2) and all(scope)
         ):
@@ -214,7 +214,10 @@ def _users_client(urls: Sequence[str]) -> Iterator[SyncUsers]:
 
 
 def _prepare_password(choose: bool, save: Path | None) -> str | None:
-    """Check the login file and password before the change. Returns the chosen password, if any."""
+    """Check that the login file `save` can be created, and with `choose` read a password.
+
+    Returns that password, or None without `choose`. Call it before changing the user.
+    """
     if save is not None and save != STANDARD_OUTPUT:
         try:
             save.touch(0o600, exist_ok=False)

@@ -1,7 +1,8 @@
 """Creates files with data or secrets so that only their owner can read them, under any umask.
 
 A private directory protects all that is in it. Existing files and directories keep their mode,
-which their owner may have chosen for a backup job; `is_readable_by_others` says whether to warn.
+which their owner may have chosen for a backup job. Callers use `is_readable_by_others` to warn of
+a mode that is too open.
 """
 
 import os

@@ -12,7 +12,7 @@ MARK: Final = "\ufeff"
 """A byte order mark. Concatenated files may also have one before a record in the middle."""
 
 END_OF_FILE: Final = "\x1a"
-"""^Z, with which `copy a+b` and old programs end a file on Windows."""
+"""The Ctrl-Z character, which Windows's `copy a+b` and old programs append to a text file."""
 
 FILE_BYTES_MAX: Final = 16 * 2**20
 
@@ -59,7 +59,7 @@ def read_text(file: IO[bytes], bytes_max: int = FILE_BYTES_MAX) -> str:
     """The text of an open file.
 
     Raises:
-        NotText: it is longer than `bytes_max`, or is no text.
+        NotTextError: it is longer than `bytes_max`, or is no text.
         OSError: it cannot be read.
     """
     content = file.read(bytes_max + 1)

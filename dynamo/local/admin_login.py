@@ -22,8 +22,8 @@ def local_address(config: NodeConfig) -> Address:
 def local_url(config: NodeConfig) -> str:
     """The URL at which a program on the node's machine logs in as `local-admin`.
 
-    It has an IP address, since clients send a password without TLS only to a host known to be
-    local.
+    The host name is resolved to an IP address, because clients send a password without TLS only to
+    `localhost` or to an IP address of this machine.
     """
     address = local_address(config)
     with suppress(OSError):  # keep a name that does not resolve; the client reports that error

@@ -93,8 +93,8 @@ class LocalCluster:
             base_port: the HTTP port of n1.
             fresh: delete the data of an earlier cluster in `data_dir`.
             shared: the settings of all nodes; None for those of the last start in `data_dir`, or
-                the defaults if it is new. With fewer nodes than Riak's default `n_val`, the default
-                is the number of nodes at the first start.
+                the defaults if it is new. If the first start had fewer nodes than Riak's default
+                `n_val`, that number of nodes is the default `n_val`.
             adjust: changes the settings of each node before its start.
             command: the command to run instead of `python -m dynamo`.
             serves_redis: open the Redis port of each node, unless another program has it.
@@ -221,8 +221,8 @@ class LocalCluster:
         await self.stop_removed_nodes(await ask_for_removed_nodes(self._serving_nodes()[:1]))
 
     async def stop_removed_nodes(self, removed: Set[str]) -> list[NodeProcess]:
-        """Stop the nodes that the cluster reports as removed, for good. Returns them."""
-        # The disk may be full; the next start detects the removals again.
+        """Stop the nodes named in `removed`, and never start them again. Returns those nodes."""
+        # Recording the removals may fail on a full disk. The next start then finds them again.
         with suppress(StartupError):
             self._locked_directory().note_removed(removed)
         gone = [node for node in self.nodes.values() if node.node_id in removed]

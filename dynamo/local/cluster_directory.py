@@ -127,7 +127,7 @@ class ClusterDirectory:
         return _ids(highest + count)[highest:]
 
     def add(self, node_ids: Iterable[NodeId]) -> None:
-        """Add nodes to the cluster. Later starts find them once they have their directories.
+        """Add nodes to `node_ids`. A later start finds them only if `node_directory` was called.
 
         Raises:
             StartupError: the directory is not writable.

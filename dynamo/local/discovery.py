@@ -45,7 +45,7 @@ def running_cluster(under: Path = Path()) -> Path | None:
 
 
 def _runs(marker: Path) -> bool:
-    # Another user's files, as in /tmp, must not decide where requests and passwords go.
+    # Ignore marker files of other users, as in /tmp: they could redirect requests and passwords.
     with suppress(*_UNREADABLE):
         if marker.is_file() and marker.stat().st_uid == os.geteuid():
             with marker.open("rb") as file:

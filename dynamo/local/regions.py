@@ -1,8 +1,8 @@
 """Several local clusters that are linked as regions, for `dynamo up --regions`.
 
-Each region has a directory named after it, and ports `PORTS_APART` above the previous region's. Its
-peer ports are followed by its link ports, on which it listens for other regions, and then by the
-ports of the `DelayProxy` proxies in front of the link ports.
+Each region has a directory named after it, and ports `PORTS_APART` above the previous region's.
+Three ranges of `NODES_MAX` ports follow each other: the nodes' peer ports, their link ports (for
+other regions), and the ports of the `DelayProxy` in front of each link port.
 """
 
 import asyncio
@@ -101,7 +101,7 @@ class DelayProxy:
 
 
 def with_link_port(config: NodeConfig) -> NodeConfig:
-    """The settings of a local node that listens for other regions."""
+    """The node's settings with a `link_port`, on which it listens for other regions."""
     return replace(config, link_port=config.rpc_port + NODES_MAX)
 
 

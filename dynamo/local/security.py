@@ -25,7 +25,7 @@ _ASK_S_MAX: Final = 10.0
 
 
 def with_tls_and_logins(config: NodeConfig) -> NodeConfig:
-    """The settings of a node with TLS and logins."""
+    """The node's settings, changed to require TLS and logins."""
     certs_dir = f"../{CERTS}/{config.node_id}"
     return replace(config, certs_dir=certs_dir, peer_tls="require", logins="required")
 

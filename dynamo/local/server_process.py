@@ -153,8 +153,8 @@ class ServerProcess(ABC):
 
     def _signal(self, number: signal.Signals) -> None:
         if self.pid is not None:
-            # Not Process.send_signal, which may reap a process that has just ended. asyncio then
-            # reports exit status 255 (CPython issue 87744, fixed in 3.13).
+            # Use `os.kill`, because `Process.send_signal` may reap a process that has just ended.
+            # asyncio would then report exit status 255 (CPython issue 87744, fixed in 3.13).
             with suppress(ProcessLookupError):
                 os.kill(self.pid, number)
 

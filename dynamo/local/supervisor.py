@@ -84,7 +84,10 @@ def next_restart_delay_s(pause_s: float, ran_s: float) -> float:
 
 
 class Supervisor:
-    """Keeps a process running for each node. A line on its stdout shows that it has started."""
+    """Keeps a process running for each node, and restarts it if it exits.
+
+    A process counts as started once it prints a line to its standard output.
+    """
 
     def __init__(self, commands: Mapping[NodeId, Sequence[str]]) -> None:
         self._commands = commands

@@ -30,7 +30,7 @@ _NO_PAGE: Final = "none"
 _PORTS: Final = {"http": 80, "https": 443}
 
 _HOST_CHARS_MAX: Final = 300
-"""Host names have at most 253 characters. Longer headers are not cached."""
+"""A longer `Host` header is refused without being cached. Real names have up to 253 characters."""
 
 _UNKNOWN_HOST: Final = (
     "Host must be an address, localhost, or a name that http_names in the node's settings lists"
@@ -66,7 +66,10 @@ def refusal_reason(headers: Headers, hosts: frozenset[str] | None) -> str | None
 
 
 def host_refusal_reason(headers: Headers, hosts: frozenset[str] | None) -> str | None:
-    """Like `refusal_reason`, but checks only `Host`: for requests whose origin is allowed."""
+    """Why a request is refused for its `Host` header; None if it is not.
+
+    This part of `refusal_reason` also applies to requests from an allowed origin.
+    """
     host = headers.get("Host", "")
     if hosts is not None and host and not _is_known(host, hosts):
         return _UNKNOWN_HOST

@@ -31,7 +31,7 @@ PAUSE_S = 1.0
 """How long accepting pauses after the system has run out of file descriptors or memory."""
 
 FIRST_BYTE_S = 3.0
-"""A TLS client sends at once, so a connection that is silent for this long is plain."""
+"""How long to wait for a client's first byte. TLS clients send at once, so silence means no TLS."""
 
 TLS_HANDSHAKE_S_MAX = 5.0
 
@@ -73,7 +73,8 @@ class Listener:
         self.sockets: list[socket.socket] = []
         self._protocol = protocol
         self._backlog = backlog
-        # A rejected connection keeps its file descriptor for up to four event loop iterations.
+        # Accept at most a quarter of the backlog in one event loop iteration, since even a rejected
+        # connection keeps its file descriptor for up to four iterations.
         self._at_once_max = max(min(AT_ONCE_MAX, backlog // 4), 1)
         self._loop = asyncio.get_running_loop()
         self._setup_tasks: set[asyncio.Task[None]] = set()
@@ -98,9 +99,9 @@ class Listener:
             self._watch(port)
 
     async def close(self) -> None:
-        """Accept the backlog, then stop listening.
+        """Accept the connections that wait in the backlog, then stop listening.
 
-        Returns once each connection has its protocol.
+        Returns once each accepted connection is attached to its `asyncio.Protocol`.
         """
         while self.sockets:
             with self.sockets.pop() as port:
@@ -175,7 +176,7 @@ class Listener:
             async with asyncio.timeout(FIRST_BYTE_S if self.sockets else 0):
                 await spoke.wait()
         except TimeoutError:
-            pass  # a byte may have come while this process was paused
+            pass  # peek anyway: a byte may have come while this process was paused
         finally:
             self._loop.remove_reader(client.fileno())
             self._silent_clients.discard(spoke)

@@ -23,7 +23,7 @@ FILES_WANTED = 10 * 1024
 
 
 def client_budget(files: int) -> ClientFileBudget:
-    """The clients' share of a number of open files: 80 % for connections, 10 % for the backlog."""
+    """The clients' part of an open-file limit: 80 % for connections, 10 % for the backlog."""
     return ClientFileBudget(
         connections_max=min(CLIENTS_MOST.connections_max, max(files * 8 // 10, 1)),
         backlog=min(CLIENTS_MOST.backlog, max(files // 10, 1)),

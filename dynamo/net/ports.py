@@ -27,7 +27,7 @@ def bind_all(found: Iterable[tuple[Any, ...]]) -> list[socket.socket]:
             try:
                 bound.append(on_failure.enter_context(_bind(family, kind, sockaddr)))
             except OSError as error:
-                if error.errno not in _NO_SUCH_ADDRESS:  # `localhost` without IPv6, for one
+                if error.errno not in _NO_SUCH_ADDRESS:  # skip e.g. ::1 if there is no IPv6
                     raise
         on_failure.pop_all()
     if not bound:

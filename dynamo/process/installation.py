@@ -1,4 +1,7 @@
-"""Command lines to run this installation, or add a pip extra from the same source (PEP 610)."""
+"""Builds the command lines that run this installation of `dynamo`, or add a pip extra to it.
+
+An extra is installed from the same source as the package, which pip has recorded (PEP 610).
+"""
 
 import json
 import shlex
@@ -15,8 +18,8 @@ _DISTRIBUTION: Final = "dynamo-kv"
 def dynamo_command() -> tuple[str, ...]:
     """The command `dynamo` for a child process, which must run the same code as this one.
 
-    `python -m` prefers the modules in the working directory, and `-P` prevents that. It is left
-    out only if this package is in that directory, since a checkout need not be installed.
+    `python -m` prefers the modules in the working directory, and `-P` prevents that. The flag is
+    left out only if this package is in that directory, since a checkout need not be installed.
     """
     is_in_checkout = False
     with suppress(OSError):  # this user may not be allowed to look at the working directory

@@ -10,7 +10,7 @@ from dynamo.net.open_files import FILES_WANTED, raise_open_file_limit
 from dynamo.settings.schema import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED, NodeConfig
 
 FILES_MIN: Final = 32
-"""A node without peers and clients has about 20 files open."""
+"""The lowest open-file limit for a node to start. Without peers and clients it uses about 20."""
 
 THREADS_MIN: Final = 12
 """The threads that a node needs: for disk, output, compression, and the event loop's look-ups."""
@@ -58,7 +58,10 @@ def _limit_if_below(kind: int, wanted: int) -> int | None:
 
 
 def _can_start(count: int) -> bool:
-    """Whether `count` threads can start. It starts them, as other processes may share the limit."""
+    """Whether `count` threads can start.
+
+    It really starts them. Reading the limit would not tell, since other processes may share it.
+    """
     done = threading.Event()
     started = []
     try:

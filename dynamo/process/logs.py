@@ -13,7 +13,7 @@ import time
 from dynamo.core.ids import NodeId
 from dynamo.settings.schema import LogFormat, LogLevel
 
-# The attributes of every record; formatters add `message` and `asctime`.
+# The attributes that `logging` itself gives a record. Any other attribute came from `extra`.
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
 
 

@@ -14,7 +14,10 @@ log = logging.getLogger(__name__)
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 
 IGNORED_SIGNALS = (signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-"""Other servers reload settings or reopen logs on these. By default they would kill the node."""
+"""Signals that only log a warning. Their default action would kill the node.
+
+Operators may send them out of habit, since other servers reload settings or reopen logs on them.
+"""
 
 _PR_SET_PDEATHSIG = 1  # sys/prctl.h
 

@@ -17,7 +17,7 @@ from typing import Any
 log = logging.getLogger(__name__)
 
 LINES_MAX = 4096
-"""Lines that may wait for the reader of a stream; further ones are dropped."""
+"""The most output lines that are queued while a stream's reader is stalled; more are dropped."""
 
 DRAIN_S_MAX = 2.0
 """How long an exiting process waits for the reader of a stream."""
@@ -133,5 +133,5 @@ def call_at_end_of_input(call: Callable[[], None]) -> None:
     mode = os.fstat(_INPUT).st_mode
     if stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode) or os.isatty(_INPUT):
         loop.add_reader(_INPUT, read)
-    else:  # systems differ in what they do when asked to wait for a file
+    else:  # count a file as ended, since polling a regular file is not portable
         call()

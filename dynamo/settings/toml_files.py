@@ -124,7 +124,7 @@ def load_shared(path: Path) -> Settings:
 def write(settings: Settings, path: Path, *, without: Container[str] = ()) -> None:
     """Write settings to a file for `load`.
 
-    Default values are omitted, so that older releases can read the file.
+    Default values are omitted, so that older releases, which refuse unknown settings, can read it.
 
     Raises:
         OSError: it cannot be written.

@@ -96,7 +96,9 @@ def parse_variable(variable: str, text: str) -> object:
 
 
 def check_data_dir(environment: Mapping[str, str], directory: Path) -> None:
-    """Refuse a new, empty data directory if DYNAMO_DATA_DIR has stray quotes or the like.
+    """Refuse a DYNAMO_DATA_DIR with stray quotes or the like, unless that directory has files.
+
+    Otherwise a typing error would start the node on an empty directory, without its data.
 
     Raises:
         ConfigError: the variable looks mistyped, and the directory it names is missing or empty.
@@ -110,7 +112,7 @@ def check_data_dir(environment: Mapping[str, str], directory: Path) -> None:
 
 
 def _warning_about(variable: str, text: str) -> str:
-    """What is odd about the text of a variable, or about an item of its list; or ""."""
+    """A warning if the variable's value, or a list item in it, looks mistyped; else ""."""
     value = parse_variable(variable, text)
     items = (value or [text]) if isinstance(value, list) else [value]
     for leftover, pattern in _LEFTOVERS.items():

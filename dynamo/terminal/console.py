@@ -12,7 +12,10 @@ _COLUMNS_MAX: Final = 100_000
 
 
 class _EscapingConsole(Console):
-    """Escapes control characters itself, as it bypasses `escape_terminal_output` for colours."""
+    """A rich console that escapes control characters in the text that it prints.
+
+    It writes past the wrapper of `escape_terminal_output`, which would escape its colour codes too.
+    """
 
     def render_str(self, text: str, **options: Any) -> Text:  # noqa: ANN401  as rich has them
         return super().render_str(escape_control_characters(text), **options)

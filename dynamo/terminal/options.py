@@ -60,7 +60,10 @@ class FiniteRange(click.FloatRange):
 
 
 class OutputPath(click.Path):
-    """A file to write. Standard output by any name, such as /dev/stdout, is `STANDARD_OUTPUT`."""
+    """The click type of an output file.
+
+    Any name for standard output, such as /dev/stdout, is converted to `STANDARD_OUTPUT`.
+    """
 
     def __init__(self, *, dir_okay: bool = False) -> None:
         super().__init__(dir_okay=dir_okay, allow_dash=True, readable=False)
@@ -111,7 +114,10 @@ def _local_nodes(names: set[str]) -> dict[str, str]:
 
 
 def connection_advice(error: str) -> list[str]:
-    """What to do if `error` says that the default node, or a name such as `n3`, is unreachable."""
+    """Lines of advice to print after an error message; empty if there is none.
+
+    There is advice if `error` says that the default node, or a name such as `n3`, is unreachable.
+    """
     if error.startswith(f"cannot connect to {URL_DEFAULT}:"):
         advice = ["If that node is down, ask another with --node URL."]
         if len(clusters := running_clusters()) > 1:
@@ -128,7 +134,10 @@ def connection_advice(error: str) -> list[str]:
 
 
 def _default_urls() -> list[str]:
-    """The URLs without `--node`: the default, or the only local cluster if that port is closed."""
+    """The URLs to use if `--node` is not given: normally `URL_DEFAULT`.
+
+    If its port is closed and exactly one local cluster runs, the URLs of that cluster's nodes.
+    """
     if len(clusters := running_clusters()) == 1:
         default = urlsplit(URL_DEFAULT)
         try:
@@ -173,7 +182,10 @@ def credential_options() -> CredentialOptions:
 
 
 def connection_options() -> list[str]:
-    """This command's connection options, to repeat in a suggested command. Never a password."""
+    """The connection options that the user typed, such as `--node`, for a suggested command.
+
+    They never include a password.
+    """
     ctx = click.get_current_context(silent=True)
     words: list[str] = ctx.meta.get(_TYPED, []) if ctx else []
     return words
@@ -193,7 +205,7 @@ class RepeatableCommand(click.Command):
 
 
 def current_command_with_option(option: str) -> str:
-    """The current `RepeatableCommand` with one more option, to be pasted into a shell."""
+    """The command line of the running `RepeatableCommand` with `option` added, for a shell."""
     ctx = click.get_current_context()
     return shlex.join(["dynamo", str(ctx.command.name), option, *ctx.meta[_ARGUMENTS_META_KEY]])
 

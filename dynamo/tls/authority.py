@@ -67,7 +67,8 @@ class Authority:
             raise ConfigError(
                 f"{directory / CA_KEY_FILE} is not the key of {directory / CA_FILE}: restore both"
             )
-        # A renewal keeps key and name, so nodes with either certificate accept each other.
+        # Renew the CA certificate if it would expire before a new node certificate. It keeps its
+        # key and name, so nodes with the old and the renewed one accept each other.
         self.replaced_until: datetime | None = None
         if not self.is_new and self._certificate.not_valid_after_utc < now + NODE_LIFE:
             self.replaced_until = self._certificate.not_valid_after_utc
@@ -91,7 +92,7 @@ class Authority:
         """Write a new key and certificate for a node that clients reach at these hosts.
 
         The node's other processes get certificates too, including those beyond `processes` that
-        have one already. Returns when the certificates expire.
+        have one already. Returns the time at which the certificates expire.
         """
         home = self._directory / node
         until = self._issue(node, hosts, home)

@@ -94,7 +94,7 @@ class Certificates:
         stamps = self._file_stamps()
         if (
             stamps != self._seen_file_stamps or self._are_files_refused
-        ):  # one may have become valid meanwhile
+        ):  # retry refused files: a certificate may have become valid since
             try:
                 self.contexts, self._are_files_refused = self._read_new_contexts(), False
                 log.info("new certificates are in use")

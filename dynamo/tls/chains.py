@@ -40,7 +40,7 @@ def validity_s(chain: Sequence[x509.Certificate]) -> tuple[float, float]:
 
 
 def public_keys_of(certificates: Sequence[x509.Certificate]) -> frozenset[bytes]:
-    """The certificates' public keys. A renewed authority keeps its key."""
+    """The certificates' public keys. They identify a CA even after a renewal, which keeps them."""
     form = Encoding.DER, PublicFormat.SubjectPublicKeyInfo
     return frozenset(one.public_key().public_bytes(*form) for one in certificates)
 

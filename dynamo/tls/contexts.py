@@ -22,7 +22,10 @@ _SEPARATE_FILES: Final = ("tls.crt", "tls.key", "ca.crt")
 
 
 class CertificateFiles(NamedTuple):
-    """The files of a certificate. `key` may be the same file; only `certs_dir` has a CA file."""
+    """The paths of a certificate, its key and its CA.
+
+    `key` may be the same file as `certificate`. `authority` is set only for `certs_dir`.
+    """
 
     certificate: Path
     key: Path
@@ -80,7 +83,7 @@ def certificate_files_of(config: NodeConfig) -> dict[str, CertificateFiles]:
     if config.certs_dir:
         home = Path(config.certs_dir)
         found["certs_dir"] = CertificateFiles(home / NODE_FILE, home / NODE_FILE, home / CA_FILE)
-        with suppress(OSError):  # reading them says what is wrong
+        with suppress(OSError):  # `read_contexts` reports unreadable files
             if not (home / NODE_FILE).exists() and (home / _SEPARATE_FILES[0]).exists():
                 found["certs_dir"] = CertificateFiles(*(home / name for name in _SEPARATE_FILES))
     if config.http_cert:
@@ -125,10 +128,10 @@ def _mutual_context(files: CertificateFiles, *, is_server: bool) -> ssl.SSLConte
     """A context for connections between nodes, which trusts no authority yet."""
     side = ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT
     context = _context(side, files, ssl.TLSVersion.TLSv1_3)
-    context.check_hostname = False  # the handshake between nodes checks the node's name
+    context.check_hostname = False  # the peer protocol checks the certificate's node URI instead
     context.verify_mode = ssl.CERT_REQUIRED
     if is_server:
-        context.num_tickets = 0  # each connection shows its certificate anew
+        context.num_tickets = 0  # no session resumption: each connection presents its certificate
     return context
 
 

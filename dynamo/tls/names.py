@@ -20,7 +20,7 @@ def node_uri(cluster: str, node: str) -> str:
 
 
 def node_uri_in_certificate(certificate: Mapping[str, Any]) -> str:
-    """The name of a node in a certificate as `ssl` shows it; "" if it has none."""
+    """The node URI in a certificate that `getpeercert()` has decoded; "" if it has none."""
     names = certificate.get("subjectAltName", ())
     return next((name for kind, name in names if kind == "URI"), "")
 

@@ -42,12 +42,15 @@ class RegionTrust:
         for authority in {card.authority for card in self.cards()} - self._trusted:
             self._trusted.add(authority)
             for context in contexts.of_regions:
-                with suppress(ssl.SSLError, ValueError, TypeError):  # that region is refused then
+                with suppress(ssl.SSLError, ValueError, TypeError):  # bad CA: refuse that region
                     context.load_verify_locations(cadata=authority)
         return contexts.of_regions[is_server]
 
     def proven_names(self, transport: asyncio.BaseTransport) -> str | None:
-        """`REGION/NODE` for each region whose CA issued the peer's certificate; None if no TLS."""
+        """The identities that the peer's certificate proves; None without TLS.
+
+        There is one `REGION/NODE` for each region whose CA issued it, separated by spaces.
+        """
         from dynamo.tls import chains  # slow to import
 
         if (uri := verified_peer_uri(transport)) is None:

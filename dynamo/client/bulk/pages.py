@@ -40,7 +40,14 @@ _Done = TypeVar("_Done")
 
 
 class BulkEntry(Struct, Generic[_Given], frozen=True):
-    """One key of a bulk call: its index, the caller's item, its name, and its JSON."""
+    """One key of a bulk call.
+
+    Attributes:
+        position: its index in the caller's input.
+        given: what the caller passed for it: a key, a pair, or a `Put`.
+        name: the key as bytes.
+        item: its JSON in the request's body.
+    """
 
     position: int
     given: _Given
@@ -67,7 +74,7 @@ class BulkOperation(Generic[_Given, _Done]):
 
 
 class BulkCall(Generic[_Given, _Done]):
-    """The requests of one call, such as `put_many`."""
+    """One call such as `put_many`: splits the keys into bulk requests, and collects the results."""
 
     def __init__(
         self,
@@ -100,7 +107,7 @@ class BulkCall(Generic[_Given, _Done]):
             Refused: as for `iter_results`.
             BulkError: any other failure.
         """
-        # Consume the input first, so that its errors come before any write.
+        # Read the caller's iterable to its end first: if it raises, nothing has been written yet.
         self._items = list(self._items)
         results: list[Any] = [None] * len(self._items)
         async for entry, result in self.iter_results():
@@ -110,7 +117,7 @@ class BulkCall(Generic[_Given, _Done]):
         return results
 
     async def iter_results(self) -> AsyncIterator[tuple[BulkEntry[_Given], _Done | DynamoError]]:
-        """Each key with its result, as they come. Only one answer is held at a time.
+        """Yield each key with its result or error. Only one response is in memory at a time.
 
         Raises:
             Refused: the first request was rejected as a whole, so nothing was done.
@@ -138,7 +145,10 @@ class BulkCall(Generic[_Given, _Done]):
     async def _send(
         self, page: list[BulkEntry[_Given]]
     ) -> AsyncIterator[tuple[BulkEntry[_Given], _Done | DynamoError]]:
-        """Send a page and yield its results. Keys that fail or do not fit are sent again."""
+        """Send a page of keys, and yield their results.
+
+        A key is sent again if it failed without effect, or its value did not fit in the response.
+        """
         if page and len(page[0].item) >= _PAGE_BYTES_MAX:
             yield await self._send_singly(page.pop())
         left_s, endpoints = self._timeout_s, self._client_parts.endpoints
@@ -168,7 +178,7 @@ class BulkCall(Generic[_Given, _Done]):
             if len(left_out) == len(asked):
                 yield await self._send_singly(left_out.pop(0))
             page = failed + left_out + page[at_once:]
-            # The values did not all fit one answer: next, ask for twice as many keys as fitted.
+            # Not all values fitted in one response. Ask next for twice as many keys as did fit.
             if len(page) > len(failed):
                 left_s, at_once = self._timeout_s, 2 * (len(asked) - len(left_out))
 
@@ -227,7 +237,7 @@ def key_bytes(key: Name) -> bytes:
 
 
 def error_of_bulk_result(result: BulkResult, *, is_read: bool) -> DynamoError:
-    """The error that a single request with this result would raise."""
+    """Convert one key's failed bulk result to the error that a single-key request would raise."""
     message = result.error or ""
     if result.status == 412:
         return ConditionFailed()

@@ -30,7 +30,10 @@ def make_read_call(
     resolve: Resolver[T] | None,
     get: Callable[..., Awaitable[Found[T]]],
 ) -> BulkCall[_Key, Found[T]]:
-    """The bulk call that reads these keys. `get` is the fallback for a very large value."""
+    """Make the bulk call that reads these keys.
+
+    `get` reads a single key whose value is too large for a bulk response.
+    """
 
     def decode(result: BulkResult) -> Found[T]:
         siblings = result.values or ()

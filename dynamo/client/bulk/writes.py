@@ -50,7 +50,7 @@ async def put_many(
     codec: Codec[Any],
     put: Callable[..., Awaitable[None]],
 ) -> None:
-    """Implements `BucketClient.put_many`. `put` is the fallback for a very large value."""
+    """Implements `BucketClient.put_many`. `put` stores any value too large for a bulk request."""
 
     def encode(given: tuple[Name, Any] | Put) -> tuple[bytes, bytes]:
         key, value, context, ttl_s, indexes = _as_put(given)

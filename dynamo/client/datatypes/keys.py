@@ -84,7 +84,7 @@ class Fetched(Generic[_V]):
 
 
 class DataTypeKey(Generic[_V]):
-    """What all data types have in common."""
+    """The base class of the handles for one counter, set, map or HyperLogLog key."""
 
     _kinds: ClassVar[tuple[str, ...]]
     _empty: ClassVar[Json]
@@ -93,7 +93,8 @@ class DataTypeKey(Generic[_V]):
     def __init__(self, requests: BucketRequests, name: Name) -> None:
         self._requests = requests
         self._key = requests.key(name)
-        # Buckets without a type have only the counters of Riak 1.4, which are plain numbers.
+        # The default bucket type supports only Riak 1.4's counters, which have their own path and
+        # are sent as plain numbers instead of JSON objects.
         self._is_plain = self._key.bucket_type == DEFAULT_BUCKET_TYPE
         if self._is_plain and "counter" not in self._kinds:
             raise self._wrong_type_error("the bucket has no type")
@@ -323,7 +324,7 @@ class MapKey(CollectionKey[dict[str, Any]]):
 def _warn_if_only_stand_ins(fetched: Fetched[_V], consequence: str) -> Fetched[_V]:
     """Return `fetched`, after a warning if only stand-ins answered.
 
-    For methods whose own result has no `reached_primary` field to tell the caller.
+    It is for methods that return a bare value, whose callers cannot check `reached_primary`.
     """
     if not fetched.reached_primary:
         warn_of_stand_ins(consequence)

@@ -27,8 +27,11 @@ class Members:
 
 
 Changes = Mapping[str, "str | bool | Increment | Members | Changes | None"]
-"""By field of a map: text for a register, True or False for a flag, `Increment` for a counter,
-`Members` for a set, more changes for a nested map, or None to remove the field."""
+"""The changes to a map, by field name.
+
+Each is text for a register, True or False for a flag, `Increment` for a counter, `Members` for a
+set, more changes for a nested map, or None to remove the field.
+"""
 
 
 def counter_operation(by: int) -> int:
@@ -122,7 +125,9 @@ def decode_count_value(value: Json) -> int:
 
 
 def decode_map_value(value: Json) -> dict[str, Any]:
-    """The value of a map. Fields of different types that share a name keep their suffix.
+    """Decode a map, and strip the type suffixes, such as `_counter`, from its field names.
+
+    A field keeps its suffix if its bare name would clash with another field.
 
     Raises:
         TypeError: the JSON is not an object.

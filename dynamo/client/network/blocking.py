@@ -57,8 +57,8 @@ class BlockingConnections:
     def __init__(self, connect: Callable[[], Transport]) -> None:
         self._connect = connect
         self._by_pid: dict[int, _ProcessState] = {}
-        # The finalizer is skipped at exit, so that the application's `atexit` functions can still
-        # use the client.
+        # Stop the background thread when this object is garbage collected. But not at interpreter
+        # exit, so that the application's `atexit` functions can still use the client.
         weakref.finalize(self, _stop_own_worker, self._by_pid).atexit = False
 
     def enter(self) -> None:
@@ -130,7 +130,10 @@ class _NoThread(Unreachable):
 
 
 class _ProcessState:
-    """The state of one process. A forked child gets its own, as it may inherit a held lock."""
+    """One process's background thread, its count of `with` blocks, and the lock for both.
+
+    A forked child makes its own, since the inherited lock may have been held during the fork.
+    """
 
     def __init__(self, connect: Callable[[], Transport]) -> None:
         # Reentrant, because a signal handler or a `__del__` may use the client.

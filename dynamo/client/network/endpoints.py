@@ -54,7 +54,7 @@ class EndpointSelector:
         self._observations = {url: seen for url in urls if (seen := self._observations.get(url))}
 
     def order_by_failure(self, urls: Sequence[str]) -> list[str]:
-        """These endpoints in the same order, with failed ones at the end."""
+        """The URLs in their given order, except that endpoints that have failed come last."""
         failed_at_s = self._failed_at_s()
         return sorted(urls, key=lambda url: failed_at_s.get(url, -1.0))
 
@@ -71,7 +71,10 @@ class EndpointSelector:
         ]
 
     def answered_recently(self, url: str, now_s: float) -> bool | None:
-        """Whether an endpoint answered within the last `SEEN_S`; None if it was not tried then."""
+        """Whether an endpoint answered its last request or ping.
+
+        Returns None if there was none within the last `SEEN_S`.
+        """
         seen = self._observations.get(url)
         return seen.answered if seen is not None and now_s - seen.at_s < SEEN_S else None
 

@@ -5,9 +5,9 @@ if it certainly had no effect. A write of unknown outcome may have been applied,
 again would create a concurrent write. Nor is a write sent again if the nodes have no free space.
 
 A slow answer looks like a dead endpoint at first, so an endpoint that is silent for `PATIENCE_S` is
-pinged. If it does not answer the ping either, a read goes to the next endpoint. A write cannot move
-on once it is sent, so it is sent only to an endpoint that has just answered. However many endpoints
-are silent, they delay a request by less than one second.
+pinged. If it does not answer the ping either, a read goes to the next endpoint. A write cannot fail
+over once it is sent, so it is sent only to an endpoint that has just answered. However many
+endpoints are silent, they delay a request by less than one second.
 """
 
 import asyncio
@@ -93,10 +93,10 @@ class Failover:
         ask: Callable[[EndpointAttempt], Coroutine[None, None, _T]],
         urls: Sequence[str],
     ) -> _T:
-        """The answer of the first of `urls`. Gives up early if it does not answer pings.
+        """Send the request to `urls[0]`, and give up early if that endpoint does not answer pings.
 
         Raises:
-            Unreachable, NoAnswer: it does not answer pings.
+            Unreachable, NoAnswer: the endpoint does not answer pings.
         """
         url = urls[0]
         left_s = deadline_s - self._now_s()
@@ -124,7 +124,8 @@ class Failover:
     async def _is_alive(self, urls: Sequence[str], patience_s: float) -> bool:
         """Whether the first of `urls` answers a ping.
 
-        Pings the others at the same time, so that several silent ones take no longer than one.
+        The other URLs are pinged in parallel, so that failing over past several dead endpoints
+        costs only one ping timeout.
         """
         now_s = self._now_s()
         pings = [

@@ -1,4 +1,8 @@
-"""Looks up host names without the thread pool of the event loop; `threads.py` says why."""
+"""Looks up host names in daemon threads.
+
+The event loop's thread pool refuses work at interpreter exit, and can hang in a forked worker (see
+`threads.py`).
+"""
 
 import asyncio
 import socket

@@ -21,7 +21,7 @@ FETCH_PAUSE_S = 1.0
 """The least time between two refreshes of the client's copy of the placement."""
 
 FETCH_RETRY_S = 10.0
-"""The pause before an endpoint that gave no placement is asked again."""
+"""The pause after a failed fetch of the placement, before the same endpoint is asked again."""
 
 AVOID_S = 5.0
 """How long an endpoint is not preferred after it failed a request. A primary that is cut off from

@@ -1,4 +1,4 @@
-"""Threads of the operating system, also in a program that gevent has patched.
+"""Starts real operating system threads, even in a program that gevent has monkey-patched.
 
 gevent turns `threading.Thread` into a greenlet. An event loop in a greenlet counts as running in
 the whole thread, so no second loop can start there, and Django refuses every query.
@@ -18,7 +18,7 @@ from typing import Any
 
 
 def unpatched_attribute(module: ModuleType, name: str) -> Any:  # noqa: ANN401 - whatever the module has
-    """An attribute of a standard module, as it is without gevent."""
+    """The original attribute of a standard module, even if gevent has monkey-patched it."""
     if _gevent() is None:
         return getattr(module, name)
     return _gevent().monkey.get_original(module.__name__, name)
@@ -50,7 +50,10 @@ def start_thread(run: Callable[[], None], name: str) -> Callable[[float], object
 
 
 class CrossThreadEvent:
-    """An event that its creator waits for and any thread sets. Other greenlets run meanwhile."""
+    """An event that only its creating thread waits for, and that any thread may set.
+
+    Under gevent, the wait lets other greenlets run.
+    """
 
     def __init__(self) -> None:
         gevent = _gevent()
@@ -69,7 +72,7 @@ class CrossThreadEvent:
         return bool(self._event.wait(min(timeout_s, threading.TIMEOUT_MAX)))
 
 
-def _gevent() -> Any:  # noqa: ANN401 - no dependency, so it has no types
+def _gevent() -> Any:  # noqa: ANN401 - gevent is not a dependency, so its types are unknown
     """The module `gevent` if it has patched this program; else None."""
     monkey = sys.modules.get("gevent.monkey")
     return sys.modules["gevent"] if monkey and monkey.is_anything_patched() else None

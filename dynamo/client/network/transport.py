@@ -36,7 +36,10 @@ _HEADERS_MAX = 2000  # a node accepts 1,000 and adds its own
 _ANSWER_BYTES_MAX = 1 << 30  # a hundred siblings of 10 MB each
 
 _ONE_PIECE_BYTES_MAX = 2**20
-"""aiohttp warns about larger bodies in one piece, because sending them blocks the event loop."""
+"""The largest request body that is passed to aiohttp as `bytes`; larger ones are streamed.
+
+aiohttp warns about larger ones, because sending them in one piece blocks the event loop.
+"""
 
 _PLACEMENT_S_MAX = 5.0
 
@@ -74,7 +77,7 @@ class Transport:
             max_headers=_HEADERS_MAX,
             middlewares=(_send_once,),
         )
-        # Pings must not wait for a connection while many requests wait for answers.
+        # Pings have their own unlimited pool, so that they never queue behind stalled requests.
         self._pings = aiohttp.ClientSession(connector=connector(limit=0))
         self._failover = Failover(endpoints, self._answers_ping)
         may_use = credentials.is_safe_to_send_to if all_members else None
@@ -237,7 +240,7 @@ def _translate_errors(request: ClientRequest, url: str) -> Iterator[None]:
     except TimeoutError as error:
         raise NoAnswer(f"no answer from {url} in time", definite=read) from error
     except aiohttp.ClientResponseError as error:
-        # Not chained, because the error's repr shows the request headers with the password.
+        # Raise `from None`: aiohttp's error has the request headers in its repr, with the password.
         message = (
             f"{url} does not speak HTTP: give a node's http_port, not its redis_port or rpc_port"
         )

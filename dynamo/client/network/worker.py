@@ -23,7 +23,7 @@ Work = Callable[[Transport], Awaitable[_R]]
 GRACE_S = 2.0
 """How long a caller waits for the background thread after its request's deadline.
 
-The request's own, more specific error arrives less than a second after the deadline.
+This lets it get the request's own, more specific error, which comes less than a second late.
 """
 
 _START_S_MAX = 10.0
@@ -124,7 +124,7 @@ class EventLoopThread:
         return call
 
     def drain(self) -> None:
-        """Wait for the work in progress, until the last of its deadlines."""
+        """Wait for the requests in progress, at most until the latest of their deadlines."""
 
         async def others(_: Transport) -> None:
             if tasks := self._tasks - {asyncio.current_task()}:
@@ -144,7 +144,7 @@ class EventLoopThread:
     def _run(self, connect: Callable[[], Transport]) -> None:
         self._thread_id = unpatched_attribute(_thread, "get_ident")()
         try:
-            # Made here, because gevent ties sockets and selectors to the thread that makes them.
+            # Create the loop in this thread: gevent ties sockets and selectors to their creator.
             with asyncio.Runner(loop_factory=new_fork_safe_loop) as runner:
                 self._loop = runner.get_loop()
                 runner.run(self._serve(connect))
@@ -162,7 +162,7 @@ class EventLoopThread:
         self._start_lock.release()
         await self._stopping.wait()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        await self._transport.close()  # not in a `finally`, which a forked child could also run
+        await self._transport.close()  # no `finally`: a forked child could run it, too
 
     def _begin(self, call: BackgroundCall[_R], work: Work[_R]) -> None:
         if (task := call.begin(work, self._transport)) is not None:

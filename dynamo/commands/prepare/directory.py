@@ -56,7 +56,10 @@ class WrittenFiles:
 
 @contextmanager
 def open_deployment(directory: Path) -> Iterator[Deployment | None]:
-    """Lock the directory against other runs, and yield its deployment; None if absent or empty."""
+    """Lock the directory against other runs, and yield the `Deployment` that is stored in it.
+
+    Yields None if the directory is missing or empty.
+    """
     if not directory.exists():
         yield None
         return
@@ -152,7 +155,10 @@ def _cluster_of(directory: Path, nodes: list[str], site: Deployment) -> ClusterC
 
 
 def _require_balancers(directory: Path, site: Deployment, nodes: list[str]) -> None:
-    """Raise unless each node's certificate names all load balancers, as clients verify that."""
+    """Raise `ConfigError` unless each node's certificate names all load balancers.
+
+    A client that connects through a load balancer checks the certificate against that host.
+    """
     lacking = []
     for node in nodes:
         named = hosts_in_certificate(directory / node) or [site.nodes[node].host]

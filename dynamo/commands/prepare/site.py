@@ -56,7 +56,8 @@ class Deployment(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 class PrepareArguments(NamedTuple):
     """The arguments of one run.
 
-    `fixed` has the partition count and the ports, where given. Only the first run may choose them.
+    `fixed` has the partition count and the ports that the user gave. They cannot change after the
+    first run.
     """
 
     machines: Sequence[Machine] = ()

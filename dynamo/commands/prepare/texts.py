@@ -56,7 +56,10 @@ def node_files(
 
 
 def shared_files(site: Deployment, directory: Path) -> dict[str, str]:
-    """The non-secret files that belong to no node, by path within `directory` (absolute)."""
+    """The texts of the non-secret files that belong to no node, such as HAProxy's, by path.
+
+    The paths are relative to `directory`, which must be absolute.
+    """
     addresses = [str(_address(site, node, "http_port")) for node in site.nodes]
     variables = {
         "DYNAMO_NODES": ",".join(f"https://{address}" for address in addresses),
@@ -107,9 +110,9 @@ def _haproxy_config(site: Deployment) -> str:
 
 
 def _prometheus_config(site: Deployment) -> str:
-    """The sample prometheus.yml.
+    """The sample prometheus.yml, changed to read the list of nodes from dynamo-nodes.yml.
 
-    Nodes are listed in a separate file, so users can edit this one.
+    So adding a node does not change prometheus.yml, and users can edit it.
     """
     start = _with_cluster_title(read_sample("prometheus.yml"), site).partition("static_configs:")[0]
     return f"{start}file_sd_configs:\n      - files: [dynamo-nodes.yml]\n"

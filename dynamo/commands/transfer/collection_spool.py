@@ -40,7 +40,8 @@ _TABLES: Final = """
     CREATE TABLE chunks (id BLOB PRIMARY KEY, data BLOB);
 """
 
-# One external sort is much quicker than inserting each member at a random position.
+# Members are appended to `unsorted`, and then sorted into `members` all at once. That is much
+# quicker than inserting each one at a random position of the B-tree.
 _SORT: Final = """
     REPLACE INTO members SELECT key, value FROM unsorted ORDER BY key, rowid;
     DELETE FROM unsorted;
@@ -110,7 +111,10 @@ class SpooledCollection:
 
     @_as_storage_error()
     def build_tries(self, dot: Dot, now_ms: int) -> TrieRoots:
-        """Build the collection's tries, as if one write, with the id `dot`, added all members."""
+        """Build the collection's prefix trees (tries) of chunks, and return their roots.
+
+        All members count as added by a single write, whose id is `dot`.
+        """
 
         def node(value: bytes) -> ContentNode:
             if self.kind is Kind.ZSET:

@@ -340,7 +340,7 @@ def export(
 
 
 def _database(urls: list[str], bucket: Bucket) -> TransferClient | None:
-    """The request helper if the bucket is a Redis database; else None."""
+    """A `TransferClient` for the bucket if it is a Redis database; else None."""
     if bucket.bucket_type != REDIS_TYPE:
         return None
     requests = TransferClient(urls, bucket)

@@ -33,7 +33,7 @@ _T = TypeVar("_T")
 def spool_keys(spool: IO[bytes], bucket: SyncBucketClient, prefix: str | None = None) -> int:
     """Write a bucket's keys to the file `spool`, and return their number.
 
-    They are spooled because a streamed listing times out if it is consumed slowly.
+    The keys go to a file first, because a streamed listing times out if it is consumed slowly.
     """
     count = 0
     for key in bucket.list_keys(prefix=prefix, timeout_s=LISTING_S, sloppy_quorum=False):
@@ -62,7 +62,9 @@ def may_have_ttl(bucket: SyncBucketClient) -> bool:
 def read_spooled_values(
     spool: IO[bytes], bucket: SyncBucketClient, database: TransferClient | None, retry_s: float
 ) -> Iterator[tuple[bytes, Found]]:
-    """Read the value of each key that `spool_keys` spooled. `database` is set for Redis keys.
+    """Yield each key that `spool_keys` spooled, with its value.
+
+    `database` is None unless the bucket is a Redis database.
 
     Raises:
         DynamoError: a key cannot be read.
@@ -93,7 +95,7 @@ def read_spooled_values(
                         ),
                     )
         # Exporting a large collection can take minutes, which would outdate the TTLs of the keys
-        # that were read with it. So each is read again by itself.
+        # that were read with it. So large collections come last, and each is read again by itself.
         for key in large:
             yield from read_all_or_raise(read, [key], retry_s)
 

@@ -72,7 +72,7 @@ def open_input(path: Path) -> contextlib.AbstractContextManager[io.BufferedReade
 
 @contextlib.contextmanager
 def name_file_in_errors(path: Path) -> Iterator[None]:
-    """Add the file name to an `OSError`. Errors of standard output are left to `cli.py`."""
+    """Turn an `OSError` into a command error that names the file. For `-`, it passes unchanged."""
     try:
         yield
     except OSError as error:

@@ -1,6 +1,7 @@
-"""Finds the header of a table: the first row that has the wanted columns with some separator.
+"""Finds the header row of a CSV file, and with it the file's separator.
 
-So neither title rows nor the separator need guessing.
+The header is the first row that some separator splits into the wanted columns. So neither the
+separator nor the number of title rows above the header has to be guessed.
 """
 
 import itertools
@@ -84,7 +85,9 @@ def find_header(
 def header_from_column_names(
     lines: Iterator[Line], names: Sequence[str]
 ) -> tuple[HeaderRow, Iterator[Line]]:
-    """A header for a file without one, and all its lines. The first row shows the separator.
+    """Make a header from `names` for a file that has none. Returns it with all the file's lines.
+
+    The separator is the one that splits the first row into as many cells as there are names.
 
     Raises:
         BadLine: no separator splits the first row into one cell for each name, or several do.

@@ -36,7 +36,10 @@ from dynamo.errors import DynamoError
 PAGE_KEYS: Final = 500
 PAGE_BYTES: Final = 2**20
 PAGES_AT_ONCE: Final = 4
-"""Pages in flight. Their keys use about half of a node's default `requests_in_flight_max`."""
+"""The most pages of keys that are stored in parallel.
+
+Together their keys use about half of a node's default `requests_in_flight_max`.
+"""
 
 _EMPTY_CONTEXT: Final = Context(encode_context({}))
 

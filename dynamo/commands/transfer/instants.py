@@ -1,7 +1,8 @@
 """Formats and parses the expiry times in import and export files.
 
 Redis clients can set an expiry some 285,000 years ahead, and `datetime` ends with the year 9999.
-The calendar repeats every 400 years, so a later instant is moved by whole cycles.
+The calendar repeats every 400 years, so a later time is shifted into range by multiples of 400
+years, which are added back after the conversion.
 """
 
 import math
@@ -14,9 +15,10 @@ _CYCLE_MS: Final = 146_097 * 86_400_000
 
 _NEVER: Final = ("never", "infinity")  # PostgreSQL writes "infinity"
 _UNIX_TIME: Final = re.compile(r"[1-9][0-9]{9}(\.[0-9]+)?")
-"""Unix times from 2001 to 2286.
+"""Matches Unix times from 2001 to 2286, which have ten digits.
 
-Other numbers may mean "never", a date such as 20300131, or a spreadsheet's day.
+Other numbers are refused as ambiguous: they may mean "never", a date such as 20300131, or a
+spreadsheet's day number.
 """
 
 _TIME: Final = re.compile(

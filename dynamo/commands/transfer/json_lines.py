@@ -19,7 +19,7 @@ from dynamo.core.bulk.bulk import from_json, to_json
 from dynamo.files.text_files import MARK
 
 SHORT_CHARS_MAX: Final = 2**20
-"""The most text that is decoded in full: a short line, or a record without its value."""
+"""The longest line that is decoded in full, and the size limit of a record without its value."""
 
 _RECORD: Final = Decoder(Record)
 _FIELDS: Final = Decoder(dict[str, Raw])
@@ -27,7 +27,7 @@ _TEXT: Final = Decoder(str)
 _VALUES: Final = ("value", "value_base64")
 
 _TYPE_TAGS: Final = frozenset({"$oid", "$uuid", "$numberInt", "$numberLong", "S", "N"})
-"""mongoexport and DynamoDB write a key as an object with one of these fields."""
+"""mongoexport and DynamoDB wrap a key in an object with one of these fields: `{"S": "ann"}`."""
 
 
 class _Null(str):
@@ -68,7 +68,9 @@ def read_json_lines(
 
 
 def record_fields(text: str) -> dict[str, Raw]:
-    """The raw JSON fields of a `Record`. All fields except the value must be short.
+    """Split the JSON of a `Record` into its fields, without decoding them.
+
+    All fields except the value may together have at most `SHORT_CHARS_MAX` characters.
 
     Raises:
         ValueError: the text has unknown fields, or is not a JSON object.
@@ -144,7 +146,7 @@ def _fields(
 ) -> dict[str, Raw]:
     """An object's fields as raw JSON, so no number is rounded.
 
-    A long object yields only `names`.
+    Of an object longer than `SHORT_CHARS_MAX`, only the fields in `names` are returned.
     """
     try:
         if len(text) <= SHORT_CHARS_MAX:
@@ -208,7 +210,7 @@ def _key(field: Raw) -> str:
 
 
 def _set_value(record: Record, field: Raw) -> None:
-    """A string is stored as text, and anything else as JSON."""
+    """Set the record's value from a JSON field: a string as its text, anything else as JSON."""
     written = bytes(field)
     if written.startswith(b'"'):
         record.value = from_json(written, _TEXT)

@@ -1,4 +1,8 @@
-"""Reads a large collection in pages, and stores one as a restore does: chunks, then the root."""
+"""Exports and imports collections that are too large for one request.
+
+A collection is read in pages. It is stored as `dynamo restore` does it: first its chunks, then the
+root record that points to them.
+"""
 
 import asyncio
 import secrets
@@ -75,7 +79,10 @@ class LargeKeyTransfer:
         return held is not None and held.equals(collection)
 
     def read_pages(self, key: bytes, *, is_redis: bool) -> Iterator[tuple[int, Value]]:
-        """Yield (number of pages, page) for a large collection; nothing if it gets deleted."""
+        """Yield each page of a large collection as (total number of pages, page).
+
+        Yields nothing if the key is deleted while it is read.
+        """
         pages = map(as_record_value, filter(None, self._redis_pages(key)))
         written: list[tuple[str, int]] = []
         with tempfile.TemporaryFile() as spool:

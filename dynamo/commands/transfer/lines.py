@@ -11,7 +11,7 @@ from dynamo.errors import BadRequest
 from dynamo.files.text_files import END_OF_FILE, MARK, encoding_of
 
 LINE_CHARS_MAX: Final = 128 * 2**20
-"""Enough for the largest object that a node takes by default, in base64."""
+"""The limit for a line's length. The largest object that a node takes by default fits as base64."""
 
 Line = tuple[int, str]
 """The number of a line, from 1, and its text with the line end that the file has."""

@@ -196,7 +196,10 @@ def records_of_siblings(
 def split_into_part_records(
     records: Iterable[Record], parts: Iterable[tuple[int, Value]]
 ) -> Iterator[Record]:
-    """A key's records, with a large collection's size summary replaced by a record per part."""
+    """Yield a key's records, with a large collection expanded into one record for each part.
+
+    In `records`, such a collection is only a summary of its size. `parts` has its members.
+    """
     for record in records:
         if record.content_type != SUMMARY_TYPE:
             yield record

@@ -38,7 +38,7 @@ _MEMBER_BYTES: Final = 40
 
 
 def is_redis_value(value: Value) -> bool:
-    """Whether a value looks like the HTTP form of a Redis key."""
+    """Whether a value read over HTTP can be a Redis key's: by its content type, and no metadata."""
     return value.content_type in (BINARY_TYPE, *COLLECTIONS) and not _has_metadata(value)
 
 

@@ -1,4 +1,4 @@
-"""Retries the keys of a bulk request that failed without effect, for a reason that may pass."""
+"""Retries those keys of a bulk request that failed temporarily, and certainly without effect."""
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -22,7 +22,7 @@ def with_retries(
 
     Retries stop when no item has succeeded for `retry_s`.
 
-    A rate limit is waited for however long it takes.
+    Rate-limited items are retried without any time limit.
     """
     until_s = time.monotonic() + retry_s
     while items:

@@ -27,7 +27,7 @@ class Dialect(NamedTuple):
     """How the rows of a file are written.
 
     Attributes:
-        is_padded: blanks outside of quotes only align the cells.
+        is_padded: blanks outside of quotes are padding that aligns the columns, and are dropped.
     """
 
     separator: str

@@ -62,7 +62,7 @@ class TransferSummary:
         return not self.failed
 
     def lines(self) -> Iterator[str]:
-        """The number of keys that were written, and a line for each other thing that happened."""
+        """The summary's lines: the number of keys imported, then those replaced, skipped, etc."""
         counts = self._counts
         yield f"imported {pluralize(sum(counts[outcome] for outcome in _WRITTEN), 'key')}"
         if replaced := counts[ImportOutcome.REPLACED] + counts[ImportOutcome.RESOLVED]:
@@ -91,7 +91,7 @@ class TransferSummary:
             yield f"skipped {pluralize(counts[ImportOutcome.EXPIRED], 'expired key')}: {where}"
 
     def failure_message(self) -> str:
-        """Why the import stopped."""
+        """The error message for a failed import: how many keys failed, and the first errors."""
         stopped = (
             f"{pluralize(self.failed, 'key')} failed. Remove the cause, and run the import again."
         )

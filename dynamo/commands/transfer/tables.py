@@ -297,9 +297,10 @@ def has_embedded_formula(text: str, separator: str) -> bool:
 
 
 def escape_embedded_formulas(json: str) -> str:
-    """Escape, as JSON, the first character of each formula that `has_embedded_formula` would find.
+    """Replace the first character of each embedded formula in a JSON text by its Unicode escape.
 
-    The JSON must have no negative number.
+    Then a spreadsheet finds no formula (see `has_embedded_formula`), and the JSON means the same.
+    The JSON must have no negative number, since an escaped minus sign is valid only in a string.
     """
     return _HIDDEN.sub(lambda found: f"{found[1]}\\u{ord(found[2]):04x}", json)
 

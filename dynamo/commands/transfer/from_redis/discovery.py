@@ -1,7 +1,8 @@
 """Finds out what a URL leads to, and which servers hold its keys.
 
-It may be a master, a replica, any node of a Redis Cluster, or a Sentinel. An import compares only
-what it has read, so each reason why these servers may lack data is reported as a *gap*.
+It may be a master, a replica, any node of a Redis Cluster, or a Sentinel. The comparison after an
+import cannot notice keys that these servers lack. So each reason why they may lack data is reported
+as a *gap*.
 """
 
 import time
@@ -24,7 +25,7 @@ from dynamo.core.reports.wording import pluralize
 SLOTS: Final = frozenset(range(16_384))
 
 CATCH_UP_S: Final = 3.0
-"""How long a replica may take to reach the offset that its master had."""
+"""How long a Redis replica may take to reach its master's replication offset."""
 
 _POLL_S: Final = 0.05
 _CHAIN_MAX: Final = 8  # the longest chain of replicas that is followed
@@ -134,7 +135,10 @@ class TopologyDiscovery:
         self._check_replica(found, shard.server, info)
 
     def _check_replica(self, found: Topology, server: SourceServer, info: Info) -> None:
-        """Follow a replica's chain to its master, and record a gap if it is behind or cut off."""
+        """If the server is a replica, check it and each replica between it and the master.
+
+        One that is behind or cut off adds a message to `found.gaps`.
+        """
         for _ in range(_CHAIN_MAX):
             if info.get("role", "master") == "master":
                 return
@@ -212,7 +216,10 @@ class TopologyDiscovery:
 
 
 def read_info_fields(server: SourceServer) -> Info:
-    """The fields of INFO. If INFO is refused, the fields of HELLO, which has `mode` and `role`."""
+    """The fields in the server's reply to INFO.
+
+    If it refuses INFO, those in its reply to HELLO, which include `mode` and `role`.
+    """
     try:
         lines = _text(server.send_command(("INFO",), bytes)).splitlines()
         return dict(line.split(":", 1) for line in lines if ":" in line)
@@ -247,7 +254,7 @@ def _has_slots(server: SourceServer) -> bool:
 
 
 def _masters(node: SourceServer) -> dict[str, tuple[Address, frozenset[int]]]:
-    """By id, the masters of a cluster with their slots, as one of its nodes sees them."""
+    """The address and hash slots of each Redis Cluster master by its id, as `node` sees them."""
     own_host = node.address.host if isinstance(node.address, Address) else "localhost"
     found: dict[str, tuple[Address, set[int]]] = {}
     for part in _ask_cluster(node, "SLOTS", list[_SlotRange]):

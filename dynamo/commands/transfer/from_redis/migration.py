@@ -44,7 +44,10 @@ from dynamo.core.ids import KEY_BYTES_MAX
 from dynamo.core.reports.wording import pluralize
 
 EXPIRY_SLACK_S: Final = 5.0
-"""The tolerance when expiries are compared. A TTL starts on arrival, so keys expire a bit later."""
+"""The tolerance when the expiry times of source and copy are compared.
+
+A copied TTL starts only when the write reaches the cluster, so the copy expires a little later.
+"""
 
 _NAMED_MAX: Final = 5
 _REASONS_MAX: Final = 50
@@ -77,7 +80,7 @@ class KeysByReason:
         self._by_reason[reason] = count + 1, names
 
     def print_counts(self, heading: str) -> None:
-        """Print the findings, if there are any."""
+        """Print the heading, and each reason with its key count and examples; nothing if empty."""
         if self.count:
             _say(f"{heading}:")
         for reason, (count, names) in self._by_reason.items():
@@ -96,7 +99,10 @@ class Migration:
         limits: BucketLimits,
         retry_s: float,
     ) -> None:
-        """`sizes` and `targets` are keyed by source database. One without a target is skipped."""
+        """`sizes` (key counts) and `targets` are keyed by the number of the source database.
+
+        A source database without a target is not copied.
+        """
         self._source = source
         self._sizes, self._total = sizes, sum(sizes.values())
         self._targets = targets
@@ -290,7 +296,10 @@ def import_from_redis(
     allows_gaps: bool,
     retry_s: float,
 ) -> None:
-    """Import each database of a URL under its own number, or a single one into `database`."""
+    """Import the Redis databases at the URL `text`, each into the database of the same number.
+
+    If `database` is given, the URL must name one database, which is imported into that one.
+    """
     url = parse_url(text)
     for warning in url.warnings:
         _warn(warning)

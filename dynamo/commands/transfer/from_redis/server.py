@@ -47,7 +47,10 @@ class CommandRefused(SourceError):
 
 
 def _code_of(error: redis.ResponseError) -> str | None:
-    """The code of an error reply: its first word. redis-py 8.0 sets only codes that it knows."""
+    """The code of an error reply, which is its first word, such as NOPERM.
+
+    redis-py 8.0 sets `status_code` only for codes that it knows, so others are parsed here.
+    """
     word = str(error).partition(" ")[0]
     return error.status_code or (word if word.isupper() else None)
 
@@ -69,7 +72,9 @@ class SourceServer:
     def send_pipeline(
         self, commands: Sequence[Command], shape: object, database: int | None = None
     ) -> list[Any]:
-        """The replies to a pipeline, each of the type `shape`. WRONGTYPE gives None.
+        """Send commands as one pipeline, and return their replies, each converted to `shape`.
+
+        A WRONGTYPE error counts as the reply None.
 
         Raises:
             CommandRefused: the server refuses the database, or one of the commands.

@@ -36,7 +36,10 @@ _SCANS: Final = {b"hash": "HSCAN", b"set": "SSCAN", b"zset": "ZSCAN"}
 _SCAN_KEYS: Final = 500
 _READ_BYTES: Final = 2**20
 _MEMBER_BYTES: Final = 256
-"""An upper bound on Redis's overhead for each member. Its strings take up to twice their size."""
+"""An upper bound on the memory overhead that Redis has for each member of a collection.
+
+Besides that, Redis may allocate up to twice a string's length for it.
+"""
 
 
 class _Type(NamedTuple):
@@ -90,9 +93,10 @@ class SourceReader:
         self._without_hpttl: set[SourceServer] = set()
 
     def estimate_key_counts(self, named: int | None) -> dict[int, int]:
-        """The approximate key count of database `named`, or if None of each non-empty database.
+        """The approximate number of keys by database: of `named`, or if that is None, of all.
 
-        SCAN decides whether a database is empty, since some servers' DBSIZE is 0 until they count.
+        Without `named`, empty databases are left out. SCAN decides whether a database is empty,
+        since some servers answer DBSIZE with 0 until they have counted their keys.
         """
         sizes = {} if named is None else {named: 0}
         for server, _ in self._shards:
@@ -249,7 +253,10 @@ def _pages(
 def _scan(
     server: SourceServer, database: int, command: Command = ("SCAN",), page_size: int = _SCAN_KEYS
 ) -> Iterator[list[bytes]]:
-    """The pages of SCAN. It notices a cycle of cursors by Brent's method, in constant memory."""
+    """Yield the pages of SCAN, or of HSCAN and the like, and raise if the scan never ends.
+
+    Cursors that repeat are detected by Brent's cycle-finding algorithm, in constant memory.
+    """
     cursor, remembered, empty = b"0", b"0", 0
     for count in itertools.count(1):
         cursor, keys = server.send_command((*command, cursor, "COUNT", page_size), _PAGE, database)

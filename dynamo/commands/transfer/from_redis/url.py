@@ -154,7 +154,7 @@ _CLIENT_TUNING_OPTIONS: Final = re.compile(
     "|health_check_interval|retry(_on_(timeout|error))?|socket_(keepalive|read_size|type)"
     "|max_(connections|retries)|pool_size|(min|max)_idle_conns|((dial|read|write|pool)_)?timeout"
 )
-"""Options that tune an application's own client: redis-py, go-redis, ioredis."""
+"""URL options that only tune redis-py, go-redis or ioredis. They are ignored with a warning."""
 
 
 def parse_url(text: str) -> RedisUrl:
@@ -203,7 +203,10 @@ def parse_url(text: str) -> RedisUrl:
 
 
 def _parts(scheme: str, front: str) -> tuple[str, Address | str, list[tuple[str, str]]]:
-    """The login, the address, and the options that the path and the fragment stand for."""
+    """Split the URL's part before `?` into the login, the address, and a list of options.
+
+    The options are `db`, from the path, and `master`, from the fragment.
+    """
     if scheme in _SOCKET_SCHEMES:
         login, at, path = ("", "", front) if front.startswith("/") else front.rpartition("@/")
         if not (at or path.startswith("/")) or _OPTION_IN_PATH.search(path):
