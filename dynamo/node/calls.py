@@ -32,8 +32,8 @@ class Send(Protocol):
 def raise_if_error(outcome: _T | DynamoError) -> _T:
     """Return an outcome, or raise a copy of it if it is an error.
 
-    An error that is raised from a variable or a future is in a reference cycle with the frames of
-    its traceback. That would keep their requests and states until the next garbage collection.
+    Raising the stored error itself would put it in a reference cycle with the frames of its
+    traceback. Their requests and states would stay in memory until the next garbage collection.
     """
     if isinstance(outcome, DynamoError):
         raise copy(outcome)
@@ -71,7 +71,7 @@ async def await_restartable_commit(
 ) -> _T:
     """As `await_commit`, for a `begin` that reads from the disk before it commits.
 
-    `steps` restarts `begin` if a page is not cached. Returns the result of `begin`.
+    If a read would block, `steps` fetches the page and calls `begin` again. Returns its result.
     """
     ended: asyncio.Queue[StorageError | None] = asyncio.Queue(1)
     result = await steps.run(begin, ended.put_nowait)

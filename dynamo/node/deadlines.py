@@ -9,7 +9,7 @@ class TimedRequest(Protocol):
     """A request with a deadline."""
 
     def expire(self) -> None:
-        """The deadline has passed."""
+        """Called when the request's deadline has passed."""
 
 
 class Deadlines:

@@ -194,7 +194,7 @@ class Node(NodeAssembly):
             await self._store_membership()
             await self.time.compare_clocks()
             # Wait for the peers to connect back. Until then they would send this node no messages,
-            # and would take over its Paxos terms without asking it.
+            # and would take over as Paxos coordinators of its partitions without asking it.
             await self._until(self.links.have_peers_connected_back, CONNECT_BACK_WAIT_S_MAX)
             self._serves = not self.is_withdrawn
             log.info("joined", extra={"members": len(self.view.ring.nodes)})
@@ -317,7 +317,7 @@ class Node(NodeAssembly):
     def _on_fact(self, fact: Fact) -> None:
         if fact.name[:1] == MEMBER:
             self.links.update_connections()
-        # Save by name, because another callback may already have replaced `fact` by a newer one.
+        # Save the newest gossiped fact of this name: another callback may have replaced `fact`.
         self._facts.save(fact.name)
         if fact.name[:1] in (PROPERTIES, TYPE):
             self.stores.trees.on_properties_changed()

@@ -40,13 +40,13 @@ WINDOW_S = 0.5
 """How long latencies are measured before the rate is adapted: some hundred requests under load."""
 
 SAMPLES_MIN = 20
-"""With few requests, a window continues until there are enough for a 99th percentile."""
+"""A measuring window is extended until it has this many requests, for a 99th percentile."""
 
 LIGHT_WINDOWS = 6
 LIGHT_REQUESTS_MAX = 45
-"""Traffic is light below this many requests in `LIGHT_WINDOWS` windows: 15 a second.
+"""Client traffic is light below this many requests in `LIGHT_WINDOWS` windows: 15 a second.
 
-Light traffic ends at a much higher rate, so that a random burst seldom ends it.
+It takes a much higher request rate to end that state, so that a random burst seldom does.
 """
 
 RATE_MIN = 20.0
@@ -67,8 +67,8 @@ A much lower factor would be within a percentile's noise, and keep the rate near
 MOVING_TARGET_FACTOR = 2.5
 """Replaces `TARGET_FACTOR` while partitions move.
 
-A request that waits behind a page of a partition copy is delayed by about the 99th percentile. With
-a lower factor, only one request in a hundred could meet a page, however idle the node is.
+A request that waits while a page of keys is copied is delayed by about the 99th percentile. With a
+lower factor only one request in a hundred could be delayed like that, however idle the node is.
 """
 
 _MOVE_ACTIVE_S = 10.0
@@ -85,14 +85,18 @@ CYCLE_WINDOWS = 11
 LULL_WINDOWS = 2
 """The first windows of each cycle are a *lull*: background work slows to measure base latency.
 
-A lull is long compared with the skew between clocks. The cycle has a prime number of windows, so
-that a load with a round period does not always fall into the lull.
+A lull is long compared with the skew between the nodes' clocks, so their lulls overlap. A cycle has
+a prime number of windows, so that a load that repeats every few seconds does not always hit a lull.
 """
 
 LULL_SAMPLES_MIN = 100
-"""Lulls are pooled until they have this many requests; fewer underestimate the percentile."""
+"""The fewest requests from which the base latency is computed; fewer would underestimate it.
 
-# The base latency is the median of this many lulls, so one disk stall does not raise the target.
+Several *lulls* (pauses of background work) are pooled until they have this many.
+"""
+
+# The base latency is the median over this many pauses of background work (lulls), so that one disk
+# stall does not raise the latency target.
 _LULLS_KEPT = 5
 _SLOW_FRACTION = 0.01
 _SLOWDOWN_MAX = 4
@@ -106,7 +110,7 @@ class Pacer(Part):
     Attributes:
         rate: permitted units per second.
         units: number of admitted units since the start.
-        quiet_p99_s: 99th percentile of latencies in the last lulls; 0.0 if unknown.
+        quiet_p99_s: 99th percentile of latencies while background work paused; 0.0 if unknown.
         p99_s: 99th percentile of latencies in the last window with enough requests.
     """
 
@@ -138,14 +142,16 @@ class Pacer(Part):
         self._window_s = self._window_units = 0.0
         self._units_before = 0.0
         self._is_light = False
-        # Client requests in this window. A very slow one counts as `LIGHT_REQUESTS_MAX` requests.
+        # Client requests in this window. A very slow one counts as `LIGHT_REQUESTS_MAX` requests,
+        # so that it alone ends the state of light traffic.
         self._requests = 0
         self._recent_requests: deque[int] = deque(maxlen=LIGHT_WINDOWS)
         self._lull_latencies_s: list[float] = []
         self._lull_until_s = 0.0
         self._is_lull = False
         self._lull_p99s_s: deque[float] = deque(maxlen=_LULLS_KEPT)
-        # When the admitted work would end if done at the adaptive rate, and at each minimum rate.
+        # When the work admitted so far would end: at the adaptive rate (`_next_s`), and for each
+        # kind of work at its guaranteed minimum rate (`_guaranteed_s`).
         self._next_s = clock_s()
         self._guaranteed_s = {"copies": self._next_s, "other": self._next_s}
         self._move_active_until_s = -math.inf
@@ -223,7 +229,7 @@ class Pacer(Part):
             units: the amount of work.
             rate_min: guaranteed units per second for this kind of work. Work admitted because of
                 the guarantee counts as part of the clients' load: it does not delay other
-                background work, and does not count in `units`.
+                background work, and is not added to `Pacer.units`.
         """
         if (pause_s := self._charge_s(units, rate_min)) > 0:
             await asyncio.sleep(pause_s)
@@ -233,7 +239,10 @@ class Pacer(Part):
         return max(int(1000 * self._charge_s(units, 0.0)), 0) if units else 0
 
     def charge_copy_ms(self, units: float, rate_min: float) -> int:
-        """`charge_ms` for a page of a partition copy, which is guaranteed its own `rate_min`."""
+        """Count a copied page of a partition. Returns how long to wait before the next page.
+
+        The copy is guaranteed `rate_min` units per second. A rate of 0 marks a planned move.
+        """
         if not units:
             return 0
         if not rate_min:
@@ -255,7 +264,10 @@ class Pacer(Part):
         return next_s - now_s
 
     def _end_s(self, begin_s: float, units: float) -> float:
-        """When `units` of work end, if done at `RATE_MIN` during a lull and then at `rate`."""
+        """The time at which `units` of background work end, if they begin at `begin_s`.
+
+        They run at `RATE_MIN` while the base latency is measured (a *lull*), and then at `rate`.
+        """
         if self._is_light or not self._is_lull:
             return begin_s + units / self.rate
         lull_units = min(units, max(self._lull_until_s - begin_s, 0.0) * RATE_MIN)
@@ -303,8 +315,8 @@ class Pacer(Part):
             if not self._is_moving:
                 self.rate = min(self.rate, max(self.rate / GROWTH, RATE_START))
             return
-        # The percentile of one window is noisy. The fraction of slow requests averages out over
-        # many.
+        # Steer by the fraction of requests above the target, not by the percentile. The percentile
+        # of one window is noisy, while errors in the fraction average out over many windows.
         slow_fraction = 1 - bisect_right(latencies_s, self.target_p99_s) / len(latencies_s)
         factor = max(GROWTH ** (1 - slow_fraction / _SLOW_FRACTION), 1 / _SLOWDOWN_MAX)
         # With less work than permitted, low latencies do not show that the rate could be higher.

@@ -167,7 +167,8 @@ class Distribution:
         values.sort()
         self._count += len(values)
         self._total += sum(values)
-        # With a clock of whole milliseconds, differences can exceed a bound by a rounding error.
+        # Allow half a unit above each bound: with a clock of whole milliseconds, a latency that
+        # equals a bound can exceed it by a floating-point error.
         for index, bound in enumerate(self._bounds):
             self._up_to[index] += bisect_right(values, bound + self._half_unit)
         at = 0
@@ -187,7 +188,7 @@ class Distribution:
     def recent(self) -> dict[str, int]:
         """Mean and percentiles of the last minute; zeros without values."""
         self._flush()
-        # Not an HDR histogram: it would take 7 ms to fill, and the values are already as coarse.
+        # An HDR histogram would take 7 ms to fill, and the values are already rounded as coarsely.
         counts = sorted((self._previous + self._current).items())
         total = sum(times for _, times in counts)
         if not total:

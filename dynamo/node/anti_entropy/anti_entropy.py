@@ -52,10 +52,10 @@ KEYS_AT_ONCE = 16
 """Number of keys that are repaired at the same time."""
 
 KEYS_MAX = 10_000
-"""Maximum number of keys in one exchange. The rest is done after exchanges with the other peers."""
+"""The most keys per anti-entropy exchange with one peer. The rest waits for the other peers."""
 
 EXCHANGE_S_MAX = 60.0
-"""Time limit for one exchange, so that the other peers get their turn even at the slowest pace."""
+"""Time limit for an anti-entropy exchange, so that a slow one does not keep other peers waiting."""
 
 
 class AntiEntropy(Part):
@@ -98,7 +98,7 @@ class AntiEntropy(Part):
     async def sync_with_next_peer(self) -> None:
         """Sync with the next peer. If no other peer is due, wait for the interval or an event."""
         if self._answers.catch_up_tracker.is_active:
-            self._reachable.clear()  # all peers are due afterwards
+            self._reachable.clear()  # so that every peer is compared once the bulk data has arrived
             await asyncio.sleep(QUIET_S)
             return
         self._wake.clear()
@@ -114,13 +114,14 @@ class AntiEntropy(Part):
 
     def _on_placement(self) -> None:
         if self._view.placement.targets and self._reachable:
-            # A move changes the placement many times, and compares the moving partitions itself.
+            # Do not queue all peers: a partition move changes the placement many times, and
+            # compares the moving partitions itself.
             return
         self._reachable.clear()
         self._wake.set()
 
     def _add_returned(self) -> None:
-        """Queue the peers that became reachable for an exchange; after a move, all peers."""
+        """Queue an exchange with each peer that became reachable; after a move, with all peers."""
         reachable = self._view.reachable & self._view.co_replicas()
         self._due += sorted(reachable - self._reachable - set(self._due))
         self._reachable = reachable
@@ -175,7 +176,7 @@ class AntiEntropy(Part):
         return False
 
     def new_comparison(self, peer: NodeId, n: int) -> TreeComparison:
-        """A comparison with a peer, over the keys with n replicas."""
+        """A new hash tree comparison with a peer, over the keys whose `n_val` is `n`."""
         return TreeComparison(
             self._ask_myself,
             self._request_functions(peer),
@@ -284,7 +285,7 @@ class AntiEntropy(Part):
         if fetcher.would_wait(key) and not await fetcher.fetch_for_write(
             [key], now_s + self._call_timeout_s
         ):
-            return  # the next comparison finds it again
+            return  # the disk is too slow; the next comparison finds the key again
         state = self._objects.get(key)
         if state is None:
             return

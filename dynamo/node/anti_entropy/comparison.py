@@ -25,27 +25,30 @@ from dynamo.storage.tree_index import TreeEntry
 from dynamo.storage.trees import MerkleTrees
 
 NODES_MAX = 256
-"""Maximum number of digests in a message. An answer takes 0.2 to 2.5 ms; the maximum is for digests
-that each cover half the leaves of a partition."""
+"""The most hash tree nodes whose digests one message asks for.
+
+An answer takes 0.2 ms, and up to 2.5 ms if each digest covers half the leaves of a partition.
+"""
 
 LISTED_NODES_MAX = 128
 KEYS_PAGE_MAX = 1000
 KEYS_PAGE_BYTES_MAX = 2**20
 
 BREADTH_MAX = 4096
-"""The most nodes compared per tree level. Later comparisons find the remaining differences."""
+"""The most hash tree nodes compared per level. Later comparisons find the remaining differences."""
 
 _TRIES = 3
 
 ANY_N = 3
-"""The `n_val` whose hash tree a node without keys asks for. The reply lists all that exist."""
+"""The `n_val` to ask a peer about while none is known. Its reply lists the `n_val`s that it has."""
 
 
 class HashTreeRequestHandler(Part):
     """Answers requests for the digests and keys of this node's hash trees.
 
     Attributes:
-        catch_up_tracker: while it is active, anti-entropy finds no partition to compare here.
+        catch_up_tracker: while it reports missing data arriving in bulk, peers' anti-entropy is
+            told that no partition can be compared here.
     """
 
     def __init__(
@@ -64,10 +67,11 @@ class HashTreeRequestHandler(Part):
         return {ReadTrees: self._on_read, ListTreeKeys: immediate_handler(self.list_keys)}
 
     def _on_read(self, request: ReadTrees, asked: IncomingCall) -> None:
-        """Answer a request for digests: at once for anti-entropy, after a commit for a report.
+        """Answer with hash tree digests: at once for anti-entropy, after a commit for a report.
 
-        A report's request has no epoch. The hash trees include uncommitted writes, and are unloaded
-        if such a commit fails.
+        The request of a divergence report is recognised by having no epoch. It waits because the
+        trees include uncommitted writes. If their commit fails, the trees are unloaded, and the
+        answer lists those partitions as absent.
         """
         answer = self.read_digests(request)
         if request.epoch != ANY_EPOCH or not answer.digests:
@@ -83,7 +87,7 @@ class HashTreeRequestHandler(Part):
         self._trees.call_when_durable(respond)
 
     def read_digests(self, request: ReadTrees) -> TreeDigests:
-        """The digests that a peer asks for.
+        """The hash tree digests that a peer asks for. They are counted in the metrics.
 
         Raises:
             BadRequest: the request is not valid.
@@ -116,7 +120,7 @@ class HashTreeRequestHandler(Part):
         return TreeDigests(digests, named, self._trees.n_vals())
 
     def list_keys(self, request: ListTreeKeys) -> TreeKeys:
-        """A page of the keys below tree nodes.
+        """A page of the keys, with their digests, that lie below the requested hash tree nodes.
 
         Raises:
             BadRequest: the request is not valid.
@@ -141,7 +145,7 @@ class HashTreeRequestHandler(Part):
     def _is_deferred(self, request: ReadTrees | ListTreeKeys) -> bool:
         """Whether to put off a comparison because this node is receiving missing data in bulk.
 
-        Comparisons for reports, which have no epoch, are never put off.
+        Comparisons for a divergence report, whose requests have no epoch, are never put off.
         """
         return request.epoch != ANY_EPOCH and self.catch_up_tracker.is_active
 
@@ -227,7 +231,7 @@ class TreeComparison:
 
     Attributes:
         partitions: the partitions that are compared; fewer than given if a side cannot compare all.
-        ns: all n for which a side has keys; valid once the comparison has begun.
+        ns: the `n_val`s for which either side has keys; valid once the comparison has begun.
     """
 
     def __init__(
@@ -297,7 +301,7 @@ class TreeComparison:
         ).nodes
 
     async def _roots(self) -> tuple[list[int], list[int]]:
-        """The roots of both sides, over the partitions that both can compare."""
+        """The root hashes of both replicas, over the partitions that both can compare."""
         for _ in range(_TRIES):
             ours, theirs = await self._answers([ROOT])
             self.ns.update(n for n in (*ours.ns, *theirs.ns) if 0 < n <= N_MAX)
@@ -329,7 +333,7 @@ class TreeComparison:
         return answers
 
     async def _listed(self, nodes: list[int]) -> AsyncGenerator[list[Difference], None]:
-        """The differences below tree nodes, in order."""
+        """Yield pages of the keys below these hash tree nodes that differ between the replicas."""
         after = b""
         while True:
             await self._admit(1)
@@ -370,7 +374,7 @@ def partitions_from_bits(bits: bytes) -> tuple[int, ...]:
 
 
 def validate_digests(reply: Reply, request: ReadTrees) -> TreeDigests:
-    """Check that a reply answers a request for digests.
+    """Return `reply` after checking that it answers this request for hash tree digests.
 
     Raises:
         ProtocolError: it does not.
@@ -402,7 +406,7 @@ def _first_leaf(node: int, nodes: int) -> int:
 
 
 def _differences(ours: dict[bytes, int], theirs: dict[bytes, int]) -> list[Difference]:
-    """The differences in the order of the first side, then the keys that only the second has."""
+    """The keys whose digests differ: first in the order of `ours`, then those only in `theirs`."""
     found = [
         Difference(key, digest, other)
         for key, digest in ours.items()

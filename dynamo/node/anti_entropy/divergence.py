@@ -40,12 +40,12 @@ READ_AGAIN_S = 1.0
 KEYS_AT_ONCE = 32
 
 SUSPECTS_MAX = 2000
-"""The most keys that are rechecked. Beyond it, whole partitions are reported as different."""
+"""The most differing keys that are read twice. Beyond that, whole partitions count as different."""
 
 _TRIES = 3
 
 _Roots = dict[int, dict[NodeId, int]]
-"""By partition, the root of each replica that answered."""
+"""By partition, the root hash of each replica that answered."""
 
 
 class DivergenceChecker:
@@ -126,7 +126,7 @@ class DivergenceChecker:
         return roots
 
     async def _roots_of(self, node: NodeId, n: int) -> dict[int, int]:
-        """The roots of the partitions that a node can compare.
+        """By partition, a node's root hash, for those partitions that it can compare now.
 
         Raises:
             DynamoError: the node did not answer.
@@ -183,7 +183,10 @@ class DivergenceChecker:
         partitions: list[int],
         suspects: dict[bytes, None],
     ) -> bool:
-        """Add the keys that differ between two nodes. Returns whether some may be missing."""
+        """Add the keys that differ between two nodes to `suspects`.
+
+        Returns True if the comparison was incomplete, so that further keys may differ.
+        """
         comparison = TreeComparison(
             self._request_functions(ours),
             self._request_functions(theirs),
@@ -215,7 +218,7 @@ class DivergenceChecker:
     ) -> list[DivergentKey]:
         """The suspect keys that still differ at a second read.
 
-        A replica that fails a read is removed from `roots`.
+        A replica that fails a read is removed from `roots`, so that it is reported as silent.
         """
         if not suspects:
             return []

@@ -289,7 +289,7 @@ class NodeAssembly(LowerLayers, ABC):
         def unfit() -> str:
             if not self.is_serving:
                 return f"{ctx.me} is starting or stopping"
-            # Without witnesses, this node's disk may have been rolled back.
+            # Until enough peers (witnesses) have checked it, this disk may be a rolled-back one.
             if self.witnesses.are_enough:
                 return ""
             awaited = list_nodes(self.witnesses.unconfirmed_voters or ["its cluster"])
@@ -410,7 +410,7 @@ class NodeAssembly(LowerLayers, ABC):
         self._parts.append(self.reports)
 
     def _serve(self) -> None:
-        """Register all parts' message handlers. Large states are split only for peers."""
+        """Register all parts' message handlers. Only peers get large states in several parts."""
         self._handlers |= merge_handlers(self._parts)
         large = LargeStateRequestHandler(
             self.replica.get, self.replica.put, part_bytes_max=self.config.siblings_bytes_max

@@ -107,7 +107,7 @@ class LowerLayers:
 
     @property
     def _name_taken_s_max(self) -> float:
-        """How long the previous process with this node's name may still seem to run."""
+        """How long peers may still believe that the previous process with this node id runs."""
         return 3 * self.links.instances.silence_s
 
     def _build_stores(self, engine: Engine, lineage: LineageStore) -> None:

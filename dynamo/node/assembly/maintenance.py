@@ -79,8 +79,8 @@ class MaintenanceJobs:
     ) -> None:
         """Create the jobs without starting them.
 
-        `versions` remembers the writes that this node has versioned without storing them
-        (*detached* writes), which tombstone collection must allow for.
+        `versions` remembers the writes that this node has coordinated without a local copy of the
+        key. Tombstone collection must know of them, since they may be sent again.
         """
         config = ctx.config
         keep_moved_s = backup_window_s(ctx.cluster.stragglers_s_max)

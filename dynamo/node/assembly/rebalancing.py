@@ -44,7 +44,7 @@ from dynamo.node.streaming.state_puller import StatePuller
 log = logging.getLogger(__name__)
 
 FOUNDING_TRIES: Final = 20
-"""How often the founder polls nodes that are not ready, before it goes ahead without them."""
+"""How often the node that founds a cluster polls unready nodes, before it goes on without them."""
 
 
 class Rebalancing:
@@ -54,7 +54,7 @@ class Rebalancing:
         parts: all parts that are built here.
         voter: votes on placements.
         incoming_moves: copies partitions to this node.
-        decommissioner: empties this node.
+        decommissioner: hands over this node's remaining data when it leaves the cluster.
         progress_poller: asks all nodes for their progress.
         plans: plans and commits changes of the membership.
     """
@@ -158,7 +158,7 @@ class Rebalancing:
         return self.incoming_moves.obstacle or self._move_driver.obstacle
 
     async def try_found_cluster(self) -> None:
-        """Try to make the first placement, of the nodes that are present.
+        """Try to found the cluster: make the first partition placement, from the nodes present.
 
         `membership/cluster_joiner.py` calls this. The placement is in use once it is on disk. If
         the disk refuses it now, it is stored later.

@@ -103,7 +103,7 @@ class BucketTypeManager(Part):
             await self._wait_for_confirmations(fact)
 
     async def _wait_for_confirmations(self, fact: Fact) -> None:
-        """Wait until no node can activate an older version of the bucket type than `fact`."""
+        """Ask all nodes to confirm the bucket type `fact`, so that none activates an older one."""
         unconfirmed = await self._unconfirmed(fact)
         if unconfirmed and not self._is_activated_meanwhile(fact):
             unknown = OutcomeUnknown(
@@ -164,7 +164,10 @@ class BucketTypeManager(Part):
         raise BadRequest("the type was created again meanwhile: check it, and activate it again")
 
     async def status(self, name: bytes) -> TypeStatus | None:
-        """The status of a type; None if it does not exist. Nodes without the type receive it."""
+        """The status of a bucket type; None if it does not exist.
+
+        A type that is not active yet is also sent to all nodes, to learn which cannot confirm it.
+        """
         registry = self._view.properties
         unconfirmed: Mapping[NodeId, str] = {}
         if not self._is_active(name) and registry.is_created_at_run_time(name):

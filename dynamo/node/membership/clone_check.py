@@ -26,8 +26,8 @@ CHECK_S = 0.5
 async def forget_original_starts(tracker: LineageTracker, fact_store: FactStore) -> None:
     """After `dynamo detach`, make a cloned directory forget the original nodes' process starts.
 
-    The clone is also unlinked from all regions. The buckets that its original shared with them are
-    fenced (`core/regions/fences.py`).
+    Otherwise it would refuse the other clones. The clone is also unlinked from all regions, and
+    stops serving the buckets that its original shared with them (`core/regions/fences.py`).
 
     Raises:
         StorageError: the disk failed.
@@ -35,7 +35,7 @@ async def forget_original_starts(tracker: LineageTracker, fact_store: FactStore)
     """
     if tracker.lineage.knows_originals:
         facts = [*fact_store.load()]
-        # Store the fences before the region config is cleared.
+        # First store which buckets are blocked (fenced), then clear the region config naming them.
         for changed in (_fences(facts), _without_starts(facts)):
             await asyncio.gather(*map(fact_store.write, changed))
         tracker.rewrite(replace(tracker.lineage, knows_originals=False))
@@ -55,7 +55,7 @@ def _without_starts(facts: Iterable[Fact]) -> Iterable[Fact]:
             if fact.name[:1] == MEMBER:
                 record = decode_member(fact)
                 yield replace(record, start=without_start_number(record.start)).to_fact()
-            # otherwise other regions mistake the clone for its original
+            # Clear the region config, or other regions would mistake the clone for its original.
             elif fact.name == REGION_CONFIG:
                 yield RegionConfig().to_fact()
 
@@ -85,7 +85,7 @@ async def check_old_address(
 
 
 async def _refusal_at(address: Address, view: ClusterView, peers: Peers) -> HandshakeRefused | None:
-    """The refusal of a process with this node's name at `address`; None if there is none."""
+    """Dial `address`, and return the refusal of a process with this node's id there, if any."""
     try:
         caller = await peers.connect_to(view.me, address)
     except HandshakeRefused as refusal:
@@ -97,7 +97,7 @@ async def _refusal_at(address: Address, view: ClusterView, peers: Peers) -> Hand
 
 
 def explain_clone_refusal(refusal: str, data_dir: Path) -> str:
-    """Add the remedies to the reason why a data directory is refused."""
+    """The message for a refused data directory: the reason, and what the operator can do."""
     command = f"dynamo detach --data-dir {shlex.quote(str(data_dir))}"
     return (
         f"{refusal}. This directory cannot serve in its cluster: to rejoin, start the node with its"

@@ -31,21 +31,27 @@ from dynamo.rpc.peers import Peers
 log = logging.getLogger(__name__)
 
 FOUNDER_WAIT_S = 3.0
-"""How long the founder waits for the other seeds, per `REDIALS_AT_ONCE` seeds to dial."""
+"""How long a node waits for the other seeds before it founds a cluster.
+
+The wait is multiplied by the number of groups of `REDIALS_AT_ONCE` seeds that it has to dial.
+"""
 
 DIALLED_S_MAX = 1.25 * REDIAL_S_MAX
 """How long the only seed waits to be dialled by an existing cluster, before it founds a new one."""
 
 QUIET_S = 0.25
-"""The founder makes the first placement once no new node has appeared for this long."""
+"""A new cluster's first placement is made once no further node has appeared for this long."""
 
 CONTACT_S = 2.0
-"""How long a node waits for others that do not answer, before it serves."""
+"""How long a starting node waits for peers that do not answer, before it serves anyway."""
 
 CHECK_S = 0.05
 
 NO_PEER_S = 2.0
-"""After this long without a connection, all peers count as down. Redialling takes less time."""
+"""A joining node stops waiting for a gossip exchange after this long without any connection.
+
+Redialling a peer that is up takes less time.
+"""
 
 LOG_PAUSE_S = 10.0
 
@@ -100,7 +106,7 @@ class ClusterJoiner:
         self._own.has_joined = True
 
     async def _until_founded(self) -> None:
-        """Wait until there is a placement, or make it."""
+        """Wait until the cluster has a partition placement, or found it by making the first one."""
         started_s = quiet_since_s = self._clock_s()
         known: Set[NodeId] = frozenset()
         while not self._knows_cluster():
@@ -163,8 +169,8 @@ class ClusterJoiner:
             return False
         if not self._callers() <= self._view.peers():
             return False
-        # Seeds that are still starting should be known first. And a seed that is connected but did
-        # not exchange facts may be in a cluster that this node has forgotten.
+        # Wait for the seeds that have not gossiped with this node. One may still be starting. One
+        # that is connected is never skipped: it may be in a cluster that this node has forgotten.
         unheard = self._seeds - {self._view.me} - self._gossip.heard
         wait_s = FOUNDER_WAIT_S * math.ceil(len(self._seeds) / REDIALS_AT_ONCE)
         return not unheard or (
@@ -179,7 +185,10 @@ class ClusterJoiner:
             await self._ask_one_of(self._informed_peers())
 
     def _has_all_facts(self) -> bool:
-        """Whether a full gossip exchange has succeeded: with a member, if any is connected."""
+        """Whether a full gossip exchange has succeeded, so that this node knows all metadata.
+
+        While a member that holds partitions is connected, only an exchange with one counts.
+        """
         heard, holders = self._gossip.heard, self._other_holders()
         return bool(heard & holders) or (
             bool(heard) and holders.isdisjoint(self._peers.connected_peers)
@@ -212,11 +221,11 @@ class ClusterJoiner:
         return True
 
     async def _exchange_again(self) -> None:
-        """Exchange facts once more with a node that knows this one.
+        """Gossip once more with a node that has received this node's member record.
 
-        The first exchange may miss a bucket type that is activated at the same moment: its
-        activation asks all known nodes, and this one was not known yet. A node that has this node's
-        record either names it to the activating node, or already has the type.
+        The first exchange may miss a bucket type that is activated at the same moment: the
+        activating node asks all nodes that it knows, and did not know this one yet. A node with
+        this node's record either tells the activating node about it, or already has the type.
         """
         knowing = frozenset(self._gossip.heard)
         if knowing:
@@ -245,8 +254,8 @@ class ClusterJoiner:
     async def _contact_all(self) -> None:
         """Dial all other nodes once, and exchange facts with one that answers.
 
-        Without this, the node would begin to serve with stand-ins for peers that it has just not
-        dialled yet, and after a downtime with an old ring.
+        Without this, the node would use stand-ins for healthy peers that it has not dialled yet.
+        After a downtime it would also serve with an outdated ring.
         """
         if await self._dial_all() and not self._has_all_facts():
             await self._exchange_with_one_of(self._informed_peers)

@@ -40,13 +40,13 @@ Clocks drift by about 0.2 s meanwhile.
 """
 
 REPAIR_S: Final = 60.0
-"""How long hints and repair are given to arrive after a node has returned."""
+"""How long after a node's return hints and repair are assumed to be still on their way."""
 
 JUMP_MS: Final = 1000
 TIE_MS_MAX: Final = 2000
 
 _DRIFT_MS_PER_S: Final = 1.0  # NTP slews a clock by at most 0.5 ms per second
-_VOTES_ENOUGH: Final = 3  # to outvote one wrong clock
+_VOTES_ENOUGH: Final = 3  # the clocks of three machines are enough to outvote a wrong one
 
 
 class _OffsetSample(NamedTuple):
@@ -113,7 +113,10 @@ class ClusterTime(Part):
         return int(max(1000 * self._stopwatch_s() + self._agreement.passed_ms, 0))
 
     def stable_lower_bound_ms(self) -> int:
-        """`majority_lower_bound_ms` if all members are up and none returned lately; else 0."""
+        """An instant that most machines' clocks have passed, or 0 while repairs may be pending.
+
+        That is while a member is down, and for `REPAIR_S` after one has returned.
+        """
         view = self._view
         is_calm = self._stopwatch_s() >= self._returned_s + REPAIR_S
         return (
@@ -124,7 +127,7 @@ class ClusterTime(Part):
 
     @property
     def why_unsynchronised(self) -> str:
-        """Why the time must not be used now; "" if it may."""
+        """Why the cluster time cannot be trusted for expiry now; "" if it can."""
         if self._peer_offsets and self._has_jumped(self._own_ms):
             self._wake.set()
             return "its clock has jumped, and no other node has confirmed the time yet"
@@ -198,14 +201,15 @@ class ClusterTime(Part):
         has_jumped = self._has_jumped(self._own_ms)
         if has_jumped and (has_moved or before is None):
             self._peer_offsets.clear()
-        # This machine may have been paused, with its wall and monotonic clocks both stopped.
+        # The peer's offset has changed: this machine may have been paused, with both its wall and
+        # its monotonic clock stopped. Then all offsets are wrong, so ask the other peers again.
         elif has_moved:
             self._ask_again = self._peer_offsets.keys() - {node}
         elif before is not None:
             offset = offset.intersect_with(before.offset, _DRIFT_MS_PER_S * (came_s - before.at_s))
         self._own_ms, self._peer_offsets[node] = own_ms, _OffsetSample(offset, came_s)
-        # Recount now if something has changed. Otherwise `compare_clocks` does it after all
-        # answers.
+        # Recompute the cluster time at once if this answer may change it. Otherwise
+        # `compare_clocks` does so after all answers.
         if before is None or has_moved or has_jumped or self._why_unsynchronised:
             self._count_votes()
 

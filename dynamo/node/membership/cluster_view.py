@@ -60,7 +60,10 @@ and all nodes must be able to take the facts of all others. Otherwise they would
 
 MEMBERS_MIN = 1024 + NAMES_MAX + 2 * FLUSHED_BUCKETS_MAX
 MEMBERS_BYTES_MIN = 8 * 2**20 + ALL_BYTES_MAX
-"""The share of `FACTS_MAX` and `FACTS_BYTES_MAX` that is reserved for members, users, flushes."""
+"""The part of `FACTS_MAX` and `FACTS_BYTES_MAX` that bucket types and properties may not use.
+
+It is reserved for the other gossiped facts, such as members, user accounts and bucket flushes.
+"""
 
 
 class ClusterView:
@@ -154,7 +157,7 @@ class ClusterView:
                 self.properties.add_built_in_redis_type()
                 self._n_vals = self._overrides = None
         else:
-            # Unknown kinds come from newer versions. They are passed on, for rolling upgrades.
+            # Facts of unknown kinds come from newer releases. Pass them on, for rolling upgrades.
             self.facts.replace(fact)
         for changed in self.on_change:
             try:
@@ -220,7 +223,10 @@ class ClusterView:
         )
 
     def _follow_tokens(self) -> None:
-        """Derive the placement from old member records' ring tokens, until a vote decides one."""
+        """Derive the placement from the ring tokens in the member records of an old release.
+
+        This applies only until the nodes have voted on a placement.
+        """
         now = self.ring.placement
         if now is not None and not now.born_ms and not now.is_from_token_ring:
             return
@@ -308,7 +314,7 @@ class ClusterView:
     def members_hash(self) -> bytes:
         """A 16-byte hash of all member records, and of the region config if there is one.
 
-        It is equal on nodes that agree on who may hold a key.
+        It is equal on nodes that agree on which nodes and regions may hold copies of a key.
         """
         if not self._members_hash:
             known = hashlib.blake2b(self.facts.fingerprint(REGION_CONFIG) or b"", digest_size=16)
@@ -362,7 +368,10 @@ class ClusterView:
         return self.reachable.intersection(self.ring.nodes)
 
     def avoided_nodes(self) -> set[NodeId]:
-        """The lagging nodes that clients should avoid; none if most reachable storage nodes lag."""
+        """The lagging (unusually slow) nodes that clients should avoid.
+
+        Empty if most of the reachable storage nodes lag.
+        """
         if not self.lagging:
             return set()
         storing = self.reachable_storage_nodes()
@@ -373,7 +382,10 @@ class ClusterView:
         return sorted(nodes, key=self.lagging.__contains__)
 
     def is_route_current(self, route: Route) -> bool:
-        """Whether a route has all primaries, all still reachable, and is of the current epoch."""
+        """Whether a route chosen earlier is still usable: same epoch, all primaries reachable.
+
+        False also if the route left out or reordered any primary.
+        """
         preference = route.preference
         is_whole = route.slots is preference.slots and route.epoch == self.ring.epoch
         return is_whole and self.reachable.issuperset(preference.primaries)
@@ -381,8 +393,8 @@ class ClusterView:
     def route(self, key: bytes, n: int, *, sloppy: bool) -> Route:
         """The nodes to ask for an encoded key now, in order of preference.
 
-        Strict: the primaries that can be reached. Sloppy: also a stand-in for each other primary.
-        Nodes that lag come last, so they coordinate only if no other primary can.
+        These are the reachable primaries, and with `sloppy` a stand-in for each unreachable one.
+        Lagging (slow) nodes come last, so they coordinate only if no other primary can.
         """
         ring, overrides = self.ring, self._overrides or self.replica_count_overrides
         preference = ring.preference_list(ring.partition_of(key), n, overrides.override_for(key, n))

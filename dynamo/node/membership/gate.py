@@ -6,8 +6,8 @@ it trusts only a handshake that it began itself: the answer comes from a member'
 from a node that has found its own disk in order. An incoming handshake may come from anybody, such
 as a clone of the cluster with a history of its own.
 
-A node that must stop for its disk or a split (is *shut out*) records that in its data directory. So
-it does not serve after its next start either, when the nodes that refused it may be out of reach.
+A node that must stop because of its disk or a network split (is *shut out*) records that in its
+data directory. So it does not serve after its next start either, even if no peer can tell it then.
 """
 
 import logging
@@ -44,7 +44,7 @@ log = logging.getLogger(__name__)
 YIELD_S: Final = 10.0
 """If both sides of a network split have removed each other, the smaller stops after this long.
 
-It waits because a side whose nodes are restarting seems small at first.
+The delay is needed because a side whose nodes are restarting seems small at first.
 """
 
 STRANGER_SHOWN_S: Final = 10.0
@@ -52,7 +52,7 @@ STRANGER_SHOWN_S: Final = 10.0
 RIVAL_SHOWN_S: Final = 3600.0
 """How long nodes of other clusters, and rivals, are reported after their last handshake.
 
-Rivals stop, but their data still has to be recovered.
+Rivals are reported for longer: the smaller side stops, but its data still has to be recovered.
 """
 
 _MADE_BY_FOUNDING: Final = (MEMBER, PLACEMENT, LEVEL)
@@ -93,7 +93,7 @@ class MembershipGate(Part):
         self._refill = refill
         self._clock_s = ctx.clock_s
         self._disk = disk
-        # The `born_ms` of the cluster whose placement has listed this node's disk, if any.
+        # The founding time (`born_ms`) of the cluster whose placement has listed this disk, if any.
         self._listed_in: int | None = None
         self._strangers_s: dict[NodeId, float] = {}
         self._rivals_s: dict[NodeId, float] = {}
@@ -167,7 +167,8 @@ class MembershipGate(Part):
     def _born_ms(self) -> int | None:
         """The founding time that identifies this node's cluster.
 
-        None for a founder that is alone and holds nothing, because it may have lost its disk.
+        None if this node has founded a cluster alone and holds nothing. It may then be a member of
+        an older cluster that has lost its disk, and must be able to join that again.
         """
         placement = self._placement()
         has_identity = placement is not None and (
@@ -179,7 +180,7 @@ class MembershipGate(Part):
 
     def _was_listed(self, placement: Placement) -> bool:
         """Whether a placement of the same cluster has listed this node's current disk."""
-        # After `dynamo detach` the operator has chosen this disk, whichever a placement lists.
+        # After `dynamo detach` the operator has chosen this disk, so ignore what placements list.
         is_chosen = self._tracker.lineage.is_just_detached
         return self._listed_in == placement.born_ms and not is_chosen
 
@@ -234,8 +235,8 @@ class MembershipGate(Part):
         me, mine = self._view.me, self.membership_statement(peer)
         relation = relation_of(mine, theirs)
         if relation is PeerRelation.STRANGERS:
-            # An incoming hello is trusted only by a node that belongs to no cluster yet, since that
-            # node has nothing to lose.
+            # A handshake that the peer began may come from anybody. So only a node that belongs to
+            # no cluster yet believes it, since that node has nothing to lose.
             return self._refuse_stranger(peer, is_believed=is_answer or mine.born_ms is None)
         if is_own_disk_replaced(mine, theirs) or self._is_behind(theirs):
             refusal = f"{peer} knows {me} by newer data than {me} has"
@@ -262,7 +263,7 @@ class MembershipGate(Part):
     def _is_behind(self, theirs: MembershipStatement) -> bool:
         """Whether the peer remembers a later state of this node's data directory than it has.
 
-        Also true of a detached clone whose new cluster has already run with another clone.
+        Also true of a clone (`dynamo detach`) if the peer knows this node id from another clone.
         """
         lineage = self._tracker.lineage
         has_met_nobody = bool(lineage.originals) and not self._tracker.seen
@@ -273,7 +274,8 @@ class MembershipGate(Part):
     def _has_run_elsewhere(self, theirs: MembershipStatement) -> bool:
         """Whether this node id has run on another disk, one that no placement has listed.
 
-        That disk may have taken writes, but no tombstone was collected meanwhile.
+        That disk may have taken writes, so this one must be refilled. It need not stop, because no
+        tombstone was collected meanwhile.
         """
         return any(map(self._tracker.lineage.is_other_directory, theirs.your_marks[:1]))
 

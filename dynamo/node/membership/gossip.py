@@ -42,7 +42,7 @@ NEWS_PAUSE_S = 0.02
 """How long gossip waits after a new fact for further ones, to send them together."""
 
 EXCHANGE_S_MAX = 10.0
-"""Time limit for a whole gossip exchange. If it is exceeded, the next one brings the rest."""
+"""Time limit for a whole gossip exchange. After a timeout, the next exchange sends the rest."""
 
 PIECE_S_MAX = 5.0
 """Time limit for one message of gossiped facts and its reply. It is enough at 2 Mbit/s."""
@@ -89,7 +89,7 @@ class Gossip(Part):
                 await asyncio.sleep(NEWS_PAUSE_S)
 
     async def run_round(self, fanout: int) -> None:
-        """Exchange facts with `fanout` random peers that are connected."""
+        """Gossip with `fanout` random connected peers, one after the other."""
         connected = sorted(set(self._candidates()) & set(self._peers.connected_peers))
         for node in self._rng.sample(connected, min(fanout, len(connected))):
             try:
@@ -120,7 +120,7 @@ class Gossip(Part):
     async def _exchange_pieces(self, node: NodeId, digest: GossipDigest, deadline_s: float) -> None:
         """Exchange the facts that differ, a limited number (a *piece*) per message.
 
-        The loop ends because each piece either sends facts or fetches wanted ones.
+        The loop ends because each message either delivers facts or fetches some that are missing.
         """
         trade = FactExchange(self._view.facts, digest.names, digest.versions)
         overflow: Overloaded | None = None
@@ -145,7 +145,10 @@ class Gossip(Part):
         return max(1.0, 2 * self._interval_s)
 
     def on_offer(self, offer: GossipOffer) -> GossipDigest:
-        """Answer a peer's hash of its facts with a digest of ours; empty if the hashes match."""
+        """Answer a peer's hash of its gossiped facts with the names and versions of ours.
+
+        The answer is empty if the hashes match.
+        """
         facts = self._view.facts
         if offer.view_hash == facts.hash:
             return GossipDigest([], [])
@@ -167,10 +170,10 @@ class Gossip(Part):
         return GossipFacts(encode_first_batch(fact for fact in known if fact is not None))
 
     def _learn(self, facts: list[bytes], peer: NodeId) -> tuple[list[bytes], Overloaded | None]:
-        """Learn all valid facts, unless the peer was removed.
+        """Merge the valid gossiped facts that a peer has sent, unless that peer was removed.
 
         Returns:
-            The names of all facts, and the error if there was no space for one.
+            The names of all facts that decode, and the error if there was no space for one.
         """
         names: list[bytes] = []
         overflow: Overloaded | None = None

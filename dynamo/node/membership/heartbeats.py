@@ -56,7 +56,7 @@ class Heartbeats(Part):
         self._clock_s = ctx.clock_s
         self._interval_s = ctx.config.heartbeat_interval_s
         self._opinions: dict[NodeId, PeerStatus] = {}
-        # Peers that have answered their last heartbeat, and get none until the rotation returns.
+        # Peers that have answered their last heartbeat, and get none until it is their turn again.
         self._idle_peers: set[NodeId] = set()
         self._intervals = 0
         self._sent_at_s = defaultdict[NodeId, deque[float]](deque)  # unanswered heartbeats only
@@ -68,11 +68,14 @@ class Heartbeats(Part):
 
     @property
     def intervals_per_rotation(self) -> int:
-        """The number of intervals in which each peer gets one heartbeat."""
+        """How many heartbeat intervals it takes until every peer has been sent a heartbeat."""
         return min(math.ceil(len(self._view.peers()) / PEERS_PER_INTERVAL), TURN_INTERVALS_MAX) or 1
 
     def probe_until_answered(self, node: NodeId) -> None:
-        """Send a peer heartbeats until it answers. The failure detector times it from now."""
+        """Send a peer a heartbeat in every interval until it answers.
+
+        If it owed no answer before, the failure detector counts its silence from this moment.
+        """
         if node in self._idle_peers:
             self._idle_peers.remove(node)
             self._detector.on_sign_of_life(node, self._clock_s())
@@ -126,7 +129,7 @@ class Heartbeats(Part):
                 self._idle_peers.add(node)
 
     def on_connected(self, node: NodeId) -> None:
-        """The handshake with `node` succeeded, so it is up."""
+        """Mark `node` as up, because a handshake with it has succeeded."""
         self._detector.on_sign_of_life(node, self._clock_s())
         self._update(node)
 
@@ -140,7 +143,7 @@ class Heartbeats(Part):
                 self._update(node)
 
     def on_lost(self, node: NodeId) -> None:
-        """The connection to `node` broke."""
+        """Tell the failure detector that the connection to `node` broke, and update its status."""
         self._idle_peers.discard(node)
         self._detector.on_connection_lost(node, self._clock_s())
         self._update(node)
@@ -151,7 +154,7 @@ class Heartbeats(Part):
             self._update(node)
 
     def phi(self, node: NodeId) -> float:
-        """The phi of the accrual failure detector for a node; 0.0 if it owes no reply."""
+        """The failure detector's suspicion level (phi) for a node; 0.0 if it owes no reply."""
         owes = node != self._view.me and node not in self._idle_peers
         return self._detector.phi(node, self._clock_s()) if owes else 0.0
 

@@ -32,7 +32,10 @@ LEASE_S: Final = 4.0
 """How long a peer counts as lagging after it has said so; also the timeout of `CompareDelay`."""
 
 BUSY_S: Final = 0.1
-"""A lag check that runs this late counts as no delay, as a busy event loop inflates all delays."""
+"""If the lag check itself wakes up this late, it ignores the measured network and disk delay.
+
+The event loop is busy then, which inflates all measurements.
+"""
 
 _DISK_PROBE_BATCH: Final = (DeleteRow(Table.META, b"probe"),)
 """A write that changes nothing, committed only to measure the disk's flush latency."""
@@ -80,7 +83,7 @@ class LagMonitor(Part):
             self._delays_s.clear()
             return
         peers = sorted(view.reachable - {view.me})
-        # A gateway flushes no data, so its delay says nothing about the usual one.
+        # Compare with storage nodes only: a gateway writes no data, so its delay is not typical.
         storing = sorted(view.reachable_storage_nodes() - {view.me})
         sample = storing[:: self._heartbeats.intervals_per_rotation]
         delays_s = [*map(self._delays_s.get, sample)]

@@ -27,16 +27,19 @@ from dynamo.storage.engine import Engine
 TICK_S: Final = 1.0
 
 PEERS_PER_TICK: Final = 32
-"""With more peers, the interval grows in proportion, so the rate of messages stays bounded."""
+"""For each this many peers, the pause between announcements grows by `TICK_S`.
+
+That keeps the rate of messages bounded in a large cluster.
+"""
 
 
 class LineageTracker(Part):
     """Keeps the history (*lineage*) of this node's data directory up to date while the node runs.
 
     Attributes:
-        lineage: as it is on disk.
-        seen: the last history point that each peer has sent; on disk after the next
-            `save_history_points`.
+        lineage: the directory's history of process starts, as it is on disk.
+        seen: the latest point of its own directory's history that each peer has sent. It is on disk
+            after the next `save_history_points`.
     """
 
     def __init__(
@@ -53,7 +56,7 @@ class LineageTracker(Part):
         return {ReportLineage: self._remember}
 
     def rewrite(self, lineage: Lineage) -> None:
-        """Replace the lineage; it is on disk when this returns.
+        """Replace the data directory's history (lineage); it is on disk when this returns.
 
         Raises:
             StorageError: it could not be written, so the change is lost at a restart.
@@ -62,7 +65,10 @@ class LineageTracker(Part):
         self._store.write(lineage)
 
     async def save_history_points(self) -> None:
-        """Save the peers' disk history points, and a new point if this disk was written to.
+        """Save the data directory's history, by which a rollback of a disk is detected.
+
+        It includes the positions that peers have reported. This node's own counter is raised if
+        anything was committed since the last call.
 
         Raises:
             StorageError: the lineage could not be written.
@@ -108,7 +114,7 @@ class LineageAnnouncer(Part):
     async def announce_last_point(self) -> None:
         """Sleep, store the directory's history, and send its last point to peers that lack it."""
         await asyncio.sleep(TICK_S * (1 + len(self._view.peers()) // PEERS_PER_TICK))
-        with contextlib.suppress(StorageError):  # a full disk: the last point stays
+        with contextlib.suppress(StorageError):  # on a full disk, announce the last saved point
             await self._tracker.save_history_points()
         point = self._tracker.lineage.last_point
         for node in sorted(self._view.reachable - {self._view.me}):

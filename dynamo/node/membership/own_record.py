@@ -36,12 +36,15 @@ log = logging.getLogger(__name__)
 
 CORRECTION_PAUSE_S_MIN = 0.1
 CORRECTION_PAUSE_S_MAX = 60.0
-"""Pause before this node again overrides a foreign record under its name; doubles each time."""
+"""The pause before this node again overrides a member record that claims its node id.
+
+It doubles each time, since a second process with the same id would override the record in turn.
+"""
 
 LOG_PAUSE_S = 60.0
 
 CHECK_S = 0.25
-"""How often the published record is checked."""
+"""How often this node checks that gossip has its own member record, and no peer refuses it."""
 
 _STATES = {
     PlacementRole.STAYS: MemberState.MEMBER,
@@ -112,7 +115,7 @@ class OwnMemberRecord(Part):
 
     @property
     def why_node_refused(self) -> str:
-        """Why this process must stop: its name is taken or its data refused. "" if neither."""
+        """Why this process must stop, such as a duplicate node id or a refused disk; else ""."""
         shut_out = self._gate.why_must_stop
         return explain_clone_refusal(shut_out, self._data_dir) if shut_out else self._stop_reason
 
@@ -146,7 +149,10 @@ class OwnMemberRecord(Part):
             )
 
     def check(self) -> None:
-        """Check the published record and the refusals of other nodes; to be called often."""
+        """Correct this node's gossiped member record, and decide if peers' refusals must stop it.
+
+        Call it often.
+        """
         self._correct()
         now_s = self._clock_s()
         placement = self._view.ring.placement
@@ -185,7 +191,10 @@ class OwnMemberRecord(Part):
             self._publish(self.current_record)
 
     def _seat(self) -> PlacementMember:
-        """This node's entry in the placement, or else one from its settings, with state `GONE`."""
+        """This node's entry in the placement.
+
+        If it has none, an entry with the weight and zone of its settings, and the state `GONE`.
+        """
         placement = self._view.ring.placement
         of_settings = PlacementMember(self._weight, self._zone, state=PlacementRole.GONE)
         return placement.members.get(self._view.me, of_settings) if placement else of_settings

@@ -27,10 +27,13 @@ log = logging.getLogger(__name__)
 _META_KEY: Final = b"refill"
 
 _ALL_OTHERS: Final = "?"
-"""A placeholder in the list of sources for all other nodes, until this node knows them."""
+"""In the list of nodes to copy from, stands for all other nodes until this node knows them."""
 
 _ANYWHERE: Final = "*"
-"""A marker in the stored list of sources: copy from all nodes, as former replicas may have data."""
+"""In the stored list of nodes to copy from, means that every node is asked for every partition.
+
+Nodes that used to be replicas may still have the data.
+"""
 
 
 class RefillTracker:
@@ -68,7 +71,7 @@ class RefillTracker:
         view.on_placement.append(self._on_placement)
 
     def _on_placement(self) -> None:
-        """List the sources again, because the lost data may have moved to other nodes."""
+        """List the nodes to refill from again, because the lost data may have moved to others."""
         if self._sources_left and self._has_joined:
             self._list_sources()
             with contextlib.suppress(Overloaded):  # the list is made anew at a restart too
@@ -83,11 +86,11 @@ class RefillTracker:
 
     @property
     def nodes_left(self) -> int:
-        """Number of nodes left to compare with; 1 while they are not known."""
+        """How many nodes this one must still copy lost data from; 1 while they are not known."""
         return len(self._sources_left)
 
     def begin_after_disk_loss(self) -> None:
-        """Begin a refill: the cluster knows a newer state of this node than its disk has."""
+        """Begin to copy all data back (a refill), as the cluster knows this node by newer data."""
         if not self._has_anti_entropy:
             return
         self._sources_left = {_ALL_OTHERS}
@@ -103,7 +106,7 @@ class RefillTracker:
         self.begin_after_disk_loss()
 
     def on_joined(self) -> None:
-        """List the sources of a pending refill, now that this node has joined and knows its peers.
+        """List the nodes that a pending refill must copy from, once this node knows its peers.
 
         Raises:
             Overloaded: too many writes wait for the disk.
@@ -115,7 +118,7 @@ class RefillTracker:
             self._save()
 
     async def wait_for_sources(self) -> list[NodeId]:
-        """The nodes left to compare with; waits until there are some."""
+        """Wait until a refill has begun, and return the nodes that it must still copy from."""
         await self._listed.wait()
         if not self._sources_left:
             self._listed.clear()
@@ -140,7 +143,7 @@ class RefillTracker:
             log.info(
                 "this node was compared with all others, and its answers count for reads again"
             )
-        with contextlib.suppress(Overloaded):  # then the node is compared again after a restart
+        with contextlib.suppress(Overloaded):  # if unsaved, a restart copies from `node` again
             self._save()
 
     def may_have_lost(self, key: bytes) -> bool:

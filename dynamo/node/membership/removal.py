@@ -68,7 +68,7 @@ class NodeRemover(Part):
         """Remove `node`, and publish that. Does nothing if it is removed already.
 
         Args:
-            node: another node than this one, which could not tell the others afterwards.
+            node: the node to remove. A node cannot remove itself, as it could not tell the others.
             even_if_up: remove it even if it can be reached. Data that only it holds is lost then.
 
         Raises:

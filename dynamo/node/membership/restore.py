@@ -54,7 +54,7 @@ class BackupCheck:
             return
         view, backup = self._view, self._backup
         self._placement = view.ring.placement
-        # Runs first, because another callback resets `copied` for the new placement.
+        # Register this callback first: a later one resets the list of copied partitions.
         view.on_placement.insert(0, self._check_copies)
         view.on_change.append(lambda _fact: self._check_age(backup))
         view.merge_fact(backup.to_fact())
@@ -86,7 +86,7 @@ class BackupCheck:
             )
 
     def _check_copies(self) -> None:
-        """Begin a refill if a new placement has moved a partition that this node has not copied."""
+        """Refill from all nodes if the new placement assigns a partition that was never copied."""
         before, now = self._placement, self._view.placement
         self._placement, copied = now, {*self._copied()}
         if any(

@@ -33,8 +33,8 @@ class RollbackCheck:
     """Counts the peers (*witnesses*) that confirm that this node's disk was not rolled back.
 
     Attributes:
-        are_enough: this node has enough witnesses. It stays true unless the node joins another
-            cluster.
+        are_enough: enough peers have confirmed this disk (the module's docstring has the rule). It
+            stays true unless the node joins another cluster.
     """
 
     def __init__(self, view: ClusterView, refill: RefillTracker, gate: MembershipGate) -> None:
@@ -50,7 +50,7 @@ class RollbackCheck:
 
     @property
     def unconfirmed_voters(self) -> Set[NodeId]:
-        """The voters that are not witnesses yet; none once there are enough."""
+        """The placement voters that have yet to confirm this disk; none once enough have."""
         view = self._view
         if self.are_enough or view.ring.placement is None:
             return frozenset()
@@ -63,15 +63,17 @@ class RollbackCheck:
         self._born_ms, self.are_enough = placement.born_ms, False
         mine, answers = self._gate.membership_statement(view.me), self._gate.answers
         if mine.epoch == placement.epoch:  # the newest placement is on disk
-            # Release 0.1.0 sends no membership statement. Such a peer still counts as a witness,
-            # because it refuses a node with a start that it does not know.
+            # Release 0.1.0 sends no membership statement. Such a peer still confirms this disk by
+            # connecting, because it refuses a node whose last process start it does not know.
             met = (view.reachable | answers.keys()) - self._witnesses
             self._witnesses |= {n for n in met if has_caught_up(mine, answers.get(n, mine))}
         awaited = self.unconfirmed_voters
         self.are_enough = not awaited or 2 * (len(awaited) + 1) <= len(placement.voters)
 
     def must_delay_request(self, request: Request[Any], *, is_taken: bool) -> bool:
-        """Whether a request must wait for witnesses, as it may refill this node with stale data.
+        """Whether a request must be refused until enough peers have confirmed this node's disk.
+
+        That holds for repair traffic while this node is refilled, as it may carry deleted values.
 
         Args:
             request: from this node or to it.
@@ -87,6 +89,6 @@ class RollbackCheck:
         return (is_repair or request.awaits is Precondition.WITNESSES) and not self._refill.is_over
 
     def refusal_error(self) -> NotReady:
-        """The error for a request that is refused until this node has enough witnesses."""
+        """The error for a request that must wait until enough peers have confirmed this disk."""
         awaited = list_nodes(self.unconfirmed_voters or ["its cluster"])
         return NotReady(f"{self._view.me} is not refilled before it has reached {awaited}")

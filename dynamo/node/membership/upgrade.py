@@ -59,7 +59,8 @@ class LevelUpgrader(Part):
 
     Attributes:
         level_max: the highest feature level that this release supports.
-        on_prepared: called when this node has locked out the releases that lack a higher level.
+        on_prepared: called when this node has prepared for a higher level, by locking older
+            releases out of its data and connections.
     """
 
     def __init__(
@@ -153,9 +154,9 @@ class LevelUpgrader(Part):
         await self._publisher.publish(level_fact(self.level_max), peers_max=FACTS_MAX)
 
     async def _prepare_all(self) -> dict[NodeId, str]:
-        """Prepare all members, and those that they name, for the new level.
+        """Have all members, and any further ones that they know, lock out older releases.
 
-        Returns the failures.
+        Returns the nodes that failed to do so, with the reasons.
         """
         view, prepared = self._view, set[NodeId]()
         named = {view.me, *view.peers()}
@@ -177,7 +178,7 @@ class LevelUpgrader(Part):
     def _is_level_due(self) -> bool:
         """Whether this node has founded the cluster, and is about to raise its feature level.
 
-        Its own level does not tell, because that rises before the other nodes hear of it.
+        Its own feature level cannot tell, because that rises before the other nodes hear of it.
         """
         placement = self._view.ring.placement
         if not self._founded_ms or placement is None or placement.born_ms != self._founded_ms:
@@ -187,8 +188,8 @@ class LevelUpgrader(Part):
     async def raise_level_of_new_cluster(self, born_ms: int, is_needed: bool) -> None:
         """Raise a cluster founded here to the highest feature level, once all seeds are in it.
 
-        Until then this may be a founder that lost its disk and is cut off from an older cluster.
-        If the settings of a node need the level (`is_needed`), a second seed is enough.
+        Until then, this node may be a member of an older cluster that has lost its disk and is cut
+        off. If a node's settings need the higher level (`is_needed`), two seeds are enough.
         """
         self._founded_ms = born_ms
         there = {self._view.me, *self._view.peers()}

@@ -50,7 +50,7 @@ def handle_when_fetched(
     """
     steps = fetcher.steps
     if not request.is_step and request.awaits not in _AWAITS_OBJECTS:
-        steps.may_restart = False  # the handler that sent this request must not run again
+        steps.may_restart = False  # a cache miss must not restart the code that sent this request
         handle(request, asked)
         return
 
@@ -84,7 +84,8 @@ def _fetch_and_handle(
         handle(request, asked)
         return
     if type(request) is ReplicaGet and (size_bytes := fetcher.size_bytes(request.key)):
-        # Large states get more time. A peer grants that time when it asks for their parts.
+        # A large state gets a longer deadline. For its own request this node extends it here. A
+        # peer is only told the size, and extends the deadline when it asks for the parts.
         if is_own:
             asked = asked._replace(deadline_s=asked.deadline_s + size_bytes / BYTES_PER_S_MIN)
         elif size_bytes > LARGE_BYTES and not request.version_only:

@@ -50,7 +50,7 @@ LEARN_S_MAX = 2.0
 """Time limit for telling or reading a placement, which includes a commit."""
 
 PLACEMENT_SENDS_MAX = 3
-"""How often a node is sent the placement for one request.
+"""The most times that a peer with an outdated placement is sent the new one, for one request.
 
 Once is too few, because the request may first wait for the transfer of an older placement.
 """
@@ -71,10 +71,10 @@ def _resolve_future(future: asyncio.Future[_T], result: _T) -> None:
 
 
 CATCH_UP_S = 0.5
-"""How long a refused request waits for the newer placement.
+"""How long a request that was refused for its outdated epoch waits for the newer placement.
 
-It is then retried with the old placement. Either it is refused again, which fetches the placement
-again, or the node that refused it is gone.
+It is then retried with the old placement. Either it is refused again, which starts another fetch of
+the placement, or the node that refused it is gone.
 """
 
 
@@ -82,7 +82,7 @@ class EpochSynchroniser(Part):
     """Checks the placement epoch of requests, and updates whichever node is behind."""
 
     def __init__(self, view: ClusterView, fact_store: FactStore, peers: Peers) -> None:
-        """`fact_store` calls back when a new placement is on disk."""
+        """Create the synchroniser. It adopts each new placement once `fact_store` has stored it."""
         self._view = view
         self._peers = peers
         self._clock_s = asyncio.get_running_loop().time
@@ -100,7 +100,7 @@ class EpochSynchroniser(Part):
     # -- requests of others ----------------------------------------------------------------------
 
     def check(self, request: Request[Any]) -> None:
-        """Check that this node may answer a request of a peer.
+        """Check that a request's placement epoch allows this node to answer it.
 
         Raises:
             UnknownEpoch: this node must learn a newer placement first.
@@ -162,9 +162,10 @@ class EpochSynchroniser(Part):
                 _resolve_future(changed, None)
 
     async def wait_for_later_epoch(self, epoch: int, until_s: float) -> bool:
-        """Wait until this node uses a later epoch. Returns whether it does in time.
+        """Wait until this node uses a placement after `epoch`. Returns False if `until_s` passes.
 
-        Each refusal starts one attempt to read the placement. To try again, repeat the request.
+        This only waits. The placement is fetched once each time a peer refuses a request as
+        outdated, so repeat the request to fetch it again.
         """
         if self._view.ring.epoch <= epoch:
             changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -194,9 +195,9 @@ class EpochSynchroniser(Part):
     def send(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
     ) -> None:
-        """Send a request. If the node is behind, it is told the placement, and asked again.
+        """Send a request. If the peer's placement is outdated, send it ours and ask again.
 
-        If it does not learn in time, `on_reply` gets `UnknownEpoch`.
+        If the peer does not adopt the placement in time, `on_reply` gets `UnknownEpoch`.
         """
         if getattr(request, "epoch", ANY_EPOCH) != ANY_EPOCH:
             until_s = self._clock_s() + timeout_s
@@ -287,7 +288,7 @@ class EpochSynchroniser(Part):
         self._peers.send(node, request, LEARN_S_MAX, learnt)
 
     def _catch_up(self, node: NodeId, refused: Request[Any]) -> None:
-        """Read the placement of a node that knows a newer one, unless one has arrived since."""
+        """Fetch the newer placement from a node that refused a request, unless it has arrived."""
         known = self._view.facts.get(NAME)
         if known and decode_placement(known).epoch > getattr(refused, "epoch", ANY_EPOCH):
             return

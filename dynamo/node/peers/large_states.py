@@ -43,7 +43,7 @@ from dynamo.rpc.server import Respond
 LARGE_BYTES = 2**20
 
 BYTES_PER_S_MIN = 10 * 2**20
-"""Minimum speed expected of a link. A large state gets more time accordingly."""
+"""The lowest speed expected between nodes. Timeouts for large states are extended accordingly."""
 
 INCOMING_BYTES_MAX = 256 * 2**20
 """Memory for states that are still arriving in parts. A single state may exceed it."""
@@ -52,7 +52,7 @@ STATE_BYTES_MAX = 2**30
 """The largest state that is received in parts."""
 
 READS_MAX = 4
-"""How often a read of a large state begins again because the state changed meanwhile."""
+"""The most attempts to read a large state in parts. Each change of the state restarts the read."""
 
 _VERSION_BYTES = 8
 
@@ -87,7 +87,7 @@ class LargeStateTransfer:
         self._send(node, request, timeout_s, on_reply)
 
     def fits_one_message(self, state: bytes) -> bool:
-        """Whether a state is sent in one part."""
+        """Whether an encoded state is small enough to be sent in one message."""
         return len(state) <= self._part_bytes_max
 
     def _timeout_s(self, timeout_s: float, size_bytes: int) -> float:
@@ -138,7 +138,7 @@ class LargeStateTransfer:
     def _fetch_parts_if_large(
         self, request: ReplicaGet, timeout_s: float, on_reply: OnReply[Any]
     ) -> OnReply[Any]:
-        """The callback for a read. If the state is large, it fetches the parts first."""
+        """Wrap a read's `on_reply`, so that all parts of a large state are fetched before it."""
 
         def received(node: NodeId, reply: Reply | DynamoError) -> None:
             if type(reply) is not LargeCopyReply:
@@ -191,7 +191,7 @@ class LargeStateRequestHandler(Part):
         *,
         part_bytes_max: int,
     ) -> None:
-        """`held` returns what this node holds of a key, and `store` stores a complete state."""
+        """`held` reads this node's state of a key, and `store` stores a fully received state."""
         self._read_state = held
         self._store = store
         self._part_bytes_max = part_bytes_max

@@ -37,7 +37,10 @@ CHECK_S: Final = 0.25
 HINTS_AT_ONCE: Final = 16
 
 KEEPERS: Final = 2
-"""A leaving node hands a hint to this many nodes, as one may hold the write's only other copy."""
+"""A leaving node hands each hint to this many nodes.
+
+One would be too few: it may already hold the write's only other copy.
+"""
 
 
 class Decommissioner(Part):
@@ -129,7 +132,8 @@ class Decommissioner(Part):
         state, keepers = await read(), self._hint_recipients(target, key)
         missing = min(KEEPERS, len(self._view.placement.staying_members - {target})) or 1
         for node in keepers:
-            # Read again: if the hint is gone, its key may have been collected everywhere.
+            # Read again: if the hint is gone, the key's tombstone may have been purged, and sending
+            # the old state would bring the value back.
             if state is None or await read() != state:
                 return
             request: Request[Done] = ReplicaPut(key, state, "" if node == target else target)
@@ -144,7 +148,10 @@ class Decommissioner(Part):
         self._is_hint_refused = True
 
     def _hint_recipients(self, target: NodeId, key: bytes) -> list[NodeId]:
-        """Who may take a hint, in order: its target if a primary, stand-ins, other primaries."""
+        """The reachable nodes that may take over a hint, in order of preference.
+
+        These are its target if that is still a primary, the stand-ins, and the other primaries.
+        """
         primaries = self._view.primaries(key)
         stand_ins = self._view.preference_list(key, len(primaries) or 1).stand_ins
         others = [node for node in (*stand_ins, *primaries) if node != target]

@@ -29,12 +29,15 @@ log = logging.getLogger(__name__)
 
 BUSY_S: Final = 0.25
 BUSY_S_PER_NODE: Final = 0.01
-"""Pause between polls of all nodes during a change. It allows at most 100 answers a second."""
+"""The pause between polls of all nodes during a membership change.
+
+It grows with the number of nodes, so that at most 100 answers arrive per second.
+"""
 
 IDLE_S: Final = 10.0
-"""Pause between polls of all nodes when idle.
+"""The pause between polls of all nodes while no membership change is in progress.
 
-The second voter waits twice as long, the third 4 times.
+The voter with the second lowest id, a backup for the first, waits twice as long; the third 4 times.
 """
 
 DEPUTIES: Final = 2
@@ -43,10 +46,10 @@ QUIET_S: Final = 1.0
 """Joining nodes are admitted together, once no further one has appeared for this long."""
 
 SWITCH_S: Final = 10.0
-"""The least time between two placements that switch only some partitions to their new replicas."""
+"""While a move is only partly copied, finished partitions change replicas at most this often."""
 
 JOINER_AWAY_S_MAX: Final = 600.0
-"""Moves to a joining node that serves no partition yet are aborted if it is down for longer."""
+"""If a joining node is down for longer and serves no partition yet, the moves to it are aborted."""
 
 
 class MoveDriver(Part):
@@ -90,7 +93,7 @@ class MoveDriver(Part):
         self._wakeup.set()
 
     async def propose_next_placement(self) -> None:
-        """Propose the placement that is due, if any, and wait until another may be."""
+        """Poll the nodes, propose the next partition placement if one is due, and then sleep."""
         await asyncio.sleep(max(BUSY_S, BUSY_S_PER_NODE * len(self._view.reachable)))
         self._wakeup.clear()
         placement = self._view.ring.placement

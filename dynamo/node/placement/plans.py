@@ -29,10 +29,13 @@ from dynamo.node.placement.proposer import Proposer
 from dynamo.rpc.messages.placement import PlanReply, ReadPlan
 
 PLANS_MAX: Final = 64
-"""How many plans a node remembers; the oldest are dropped."""
+"""How many previewed membership changes (plans) a node remembers; the oldest are dropped."""
 
 CHANGES_BYTES_MAX: Final = 2**20
-"""The size limit for a peer's plan; enough to name each of a thousand members in every list."""
+"""The size limit for a planned membership change that is read from a peer.
+
+It is enough to name a thousand members in each of the plan's lists.
+"""
 
 PLANNING_MAX: Final = 8
 """How many plans may be queued or being computed; further ones are refused."""
@@ -66,7 +69,7 @@ class MembershipPlanner(Part):
         }
 
     async def status(self) -> MoveStatus:
-        """How far the current move is."""
+        """The progress of the current rebalancing, polled from all reachable nodes."""
         survey = await self._progress_poller.poll_cluster()
         return move_status_of(
             survey, resize_due=lacks_replica_counts(survey.placement, self._view.n_vals)

@@ -66,9 +66,9 @@ class MoveProgressPoller(Part):
     def has_no_seed_answered(self, told: Mapping[NodeId, MoveProgress]) -> bool:
         """Whether this node has other seeds, and none of them has answered.
 
-        A founder then admits no other node. It may have lost its disk while its real cluster is out
-        of reach. Alone it meets no quorum of two, so it acknowledges no such write in a second
-        cluster.
+        A node that has just founded a cluster then admits no other node, because it may have lost
+        its disk while its real cluster is out of reach. As long as it stays alone, it cannot
+        acknowledge a write with a quorum of two in what would be a second cluster.
         """
         return bool(self._other_seeds) and self._other_seeds.isdisjoint(told)
 
@@ -84,6 +84,6 @@ class MoveProgressPoller(Part):
         return told
 
     async def call_all(self, request: Request[R]) -> dict[NodeId, R | DynamoError]:
-        """The replies of all nodes that can be reached, this one included."""
+        """Send `request` to all reachable nodes, this one included, and return their replies."""
         requests = dict.fromkeys(sorted(self._view.reachable), request)
         return await call_all(self._send, requests, ANSWER_S_MAX)

@@ -25,7 +25,7 @@ TRIES: Final = 5
 """How often a placement is proposed while other proposers have higher ballots."""
 
 PAUSE_S_MAX: Final = 0.2
-"""The longest pause between two tries. It is random, so that one proposer gets through."""
+"""The longest pause between two proposals. It is random, so that competing proposers take turns."""
 
 _STEP_MAX: Final = 2**20
 """Ballot numbers rise by a random amount up to this, so a node that lost its disk reuses none."""

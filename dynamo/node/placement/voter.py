@@ -50,7 +50,9 @@ class VoteRecord:
     """
 
     def __init__(self, engine: Engine) -> None:
-        """Load the votes of earlier starts. Damaged ones count as lost with the disk.
+        """Load the votes that this node stored before its restart.
+
+        A damaged record is treated like a lost disk: the votes and the disk's id are forgotten.
 
         Raises:
             StorageError: the disk cannot be read.

@@ -50,7 +50,7 @@ BATCH = 64
 """Maximum number of hints that are being sent to one target."""
 
 IDLE_BATCH = 256
-"""Replaces `BATCH` while this node has hardly any clients, so more hints share each commit."""
+"""Replaces `BATCH` while this node has hardly any clients, so that more hints share a commit."""
 
 BATCH_BYTES = 2**20
 """Maximum size of the hints that are being sent to one target, unless a single one is larger."""
@@ -136,7 +136,8 @@ class Handoff(Part):
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._active_targets: set[NodeId] = set()
         self._collection_hint_targets: set[NodeId] = set()
-        # The sequence number after which the next round for a target begins, if not at the start.
+        # For each target, the sequence number of the hint after which the next delivery resumes.
+        # Without an entry it begins with the oldest hint.
         self._next: dict[NodeId, int] = {}
         self._waiters = 0
         self._wake = asyncio.Event()
@@ -156,7 +157,7 @@ class Handoff(Part):
     async def wait_for_delivery(self, timeout_s: float) -> HandoffWaitResult:
         """Wait until all hints that are held now are delivered, or until the time limit.
 
-        If later writes are merged into a hint, it is waited for until it is gone.
+        A hint into which later writes are merged counts until the merged hint is gone too.
 
         Raises:
             Overloaded: too many callers wait already.
@@ -241,7 +242,7 @@ class Handoff(Part):
     def _deliver(self, row: HintRow, end: Callable[[_Outcome], None]) -> None:
         """Send a hint, and drop it after all receivers have confirmed.
 
-        The delivery ends after the drop, so that drops cannot pile up before a slow disk.
+        `end` is called only after the drop, so that drops cannot pile up on a slow disk.
         """
         target, key = row.target, row.key
         state = self._hints.get(target, key)

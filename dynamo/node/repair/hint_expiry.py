@@ -46,11 +46,16 @@ HINTS_AT_ONCE: Final = 16
 
 PAUSE_FACTOR: Final = 20
 PAUSE_S_MAX: Final = 60.0
-"""The pause after each run is this many times the duration of the run, up to the maximum. Hints
-that must stay are checked in every run, which takes seconds for a million."""
+"""After a scan for expired hints, pause for `PAUSE_FACTOR` times its duration, at most this long.
+
+Hints that must stay are checked in every scan, which takes seconds for a million.
+"""
 
 _TIME_SLICES: Final = 100
-"""The wall clock's offset from the loop's clock is tracked in this many slices of the age limit."""
+"""`HintAgeCutoff` divides the hints' age limit into this many periods.
+
+For each it remembers the smallest offset of the wall clock from the event loop's clock.
+"""
 
 
 class HintAgeCutoff:
@@ -150,8 +155,8 @@ class HintExpiry(Part):
     async def drop_while_space_is_short(self, is_needed: Callable[[], bool]) -> None:
         """Drop hints of any age while the disk needs their space.
 
-        Writes may wait for that space, here and on other nodes. So this is not paced, and sends no
-        hint to a primary that lacks it.
+        Writes may be waiting for that space, here and on other nodes. So this has no rate limit. It
+        drops only the hints whose writes the other primaries already have, and sends none.
         """
         oldest = self._hints.oldest_rows()
         while is_needed() and (rows := await self._steps.read_items(oldest, 4 * HINTS_AT_ONCE)):
@@ -205,8 +210,8 @@ class HintExpiry(Part):
         clock, is_small = clock_of(state), len(state) < LARGE_BYTES_MIN
         del state  # it may be large, and usually only the clock is needed
         for node in others:
-            # Equal clocks are proof only for a small hint, whose copy is small too. A node reports
-            # the clock of a large copy without reading its record, which may be damaged.
+            # Trust equal vector clocks only for a small value. For a large one, a node reports the
+            # clock without reading the record, so it would not notice that the record is damaged.
             if is_small and await self._held(node, key, version_only=True) == clock:
                 continue
             async with self._transfer_lock:
@@ -229,7 +234,8 @@ class HintExpiry(Part):
         if not sends:
             held = await self._held(node, row.key, version_only=False)
             return held != MISSING and decode_clock(clock_of(held)).covers(decode_clock(clock))
-        # Read it again: if the hint is gone, its key may have been collected everywhere.
+        # Read again: if the hint is gone, the key's tombstone may have been purged, and sending the
+        # old state would bring the value back.
         state = await self._steps.run(self._hints.get, row.target, row.key)
         if state is None or clock_of(state) != clock:
             return False
@@ -237,7 +243,7 @@ class HintExpiry(Part):
         return True
 
     async def _held(self, node: NodeId, key: bytes, *, version_only: bool) -> bytes:
-        """A node's own copy or its clock; `MISSING` also if the record is damaged."""
+        """Read a node's own copy of a key, or only its clock; `MISSING` if absent or damaged."""
         request = ReplicaGet(key, "", version_only)
         try:
             return (await call(self._send, node, request, self._replica_timeout_s)).data

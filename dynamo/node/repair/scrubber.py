@@ -34,7 +34,10 @@ ROWS_AT_ONCE = 200
 OBJECTS_AT_ONCE = 32
 
 PARTITIONS_AT_ONCE = 16
-"""Number of partitions that are loaded together. Writes to them are kept in memory meanwhile."""
+"""How many partitions' hash trees are loaded together.
+
+Meanwhile, the changes that writes make to those trees are kept in memory.
+"""
 
 LOAD_RATE_MIN = 10_000.0
 """Index entries per second that are loaded however busy the node is, with a few per cent of a core.
@@ -46,10 +49,13 @@ ROUND_S_MIN = 86_400.0
 
 RATE_MIN = 100.0
 RATE_MAX = 500.0
-"""Rows per second of the scan. The maximum takes over 1 % of a core, and reads 40 million a day."""
+"""Rows per second of the scrubbing scan. The maximum is 40 million a day, at over 1 % of a core."""
 
 COALESCE_S = 0.05
-"""How long keys to recheck are gathered, as a full disk fails a thousand commits at once."""
+"""How long the scrubber collects keys whose hash tree entries need a recheck, before it begins.
+
+A full disk fails a thousand commits at once, and each of their keys must be rechecked.
+"""
 
 FETCH_S_MAX = 60.0
 

@@ -45,15 +45,24 @@ from dynamo.storage.trees import COMPLETE_MARK, MerkleTrees
 log = logging.getLogger(__name__)
 
 KEYS_MIN = 2**17
-"""A node begins a journal at this many keys. A smaller index is read in a second or two, and each
-of its pages takes many writes at once."""
+"""A node begins to journal its hash tree entries once it has this many keys.
+
+A smaller index needs no journal: it is read in a second or two at a start, and many writes share
+each of its disk pages.
+"""
 
 JOURNAL_BYTES = 24 * 2**20
-"""About 450,000 entries with short keys. With half as many, a round would write the whole index of
-four million keys twice as often, which costs each write 700 bytes more."""
+"""The size of the hash trees' journal: about 450,000 entries with short keys.
+
+All partitions are checkpointed once per this many bytes. At half the size, the whole index would be
+rewritten twice as often. With four million keys, that adds 700 bytes of disk traffic to each write.
+"""
 
 ROWS_AT_ONCE = 256
-"""Index rows per commit, times the number of partition groups due, to keep up with any writer."""
+"""The index rows that a checkpoint writes per commit.
+
+It is multiplied by the number of partition groups that are due, to keep up with any write rate.
+"""
 
 _TURNS_MAX: Final = 256
 _TURNS_AT_ONCE_MAX: Final = 32
@@ -62,7 +71,7 @@ _SHORT_ROWS_AT_ONCE: Final = 16
 _SHORT_PAGE_BYTES: Final = 2**16
 
 PAUSE_S: Final = 0.05
-"""The pause between checkpoints that only replace missing or invalid snapshots."""
+"""The pause between checkpoints that only replace missing or invalid snapshots of hash trees."""
 
 RETRY_S: Final = 1.0
 CLOSE_S_MAX: Final = 5.0
@@ -118,8 +127,11 @@ class TreeCheckpointer(Part):
         self.wake()
 
     async def close(self) -> None:
-        """Empty the journal if that is quick, for the next start and for `dynamo compact`."""
-        is_loaded = self._trees.key_count() is not None  # not if the start has failed
+        """Checkpoint all hash trees at a stop, within `CLOSE_S_MAX`, which empties their journal.
+
+        That helps the next start and `dynamo compact`.
+        """
+        is_loaded = self._trees.key_count() is not None  # false if the node failed to start
         if self._journal.is_on and is_loaded and self._objects.has_free_space:
             with suppress(DynamoError, TimeoutError):
                 async with asyncio.timeout(CLOSE_S_MAX):
@@ -171,7 +183,10 @@ class TreeCheckpointer(Part):
             await self._remove_rows(old)
 
     async def _drain(self) -> bool:
-        """Move the first rows of the journal to the index; returns whether it was a full page."""
+        """Move the journal's oldest rows to the index, to free disk space.
+
+        Returns True if it moved a full page of rows, so that more may be left.
+        """
         journal = self._journal
         journal.new_bytes = 0
         rows = await self._first_rows(row_key(journal.next_number), ROWS_AT_ONCE, _SHORT_PAGE_BYTES)
@@ -196,9 +211,10 @@ class TreeCheckpointer(Part):
         return [partition for partition in invalid if self._trees.trees_of(partition) is not None]
 
     def _incompleteness(self) -> list[Operation]:
-        """If the index is incomplete, an operation that makes the next start check it.
+        """The operations that mark an incomplete hash tree index on disk; none if it is complete.
 
-        The damaged journal row that showed this may be removed by then.
+        The mark makes the next start check the index. The damaged journal row that revealed the
+        problem may have been removed by then.
         """
         return [] if self._trees.complete else [DeleteRow(Table.META, COMPLETE_MARK)]
 
@@ -207,7 +223,8 @@ class TreeCheckpointer(Part):
         if start >= stop:
             return []
         rows = await engine.steps.run(engine.scan, Table.META, start, stop, limit, bytes_max)
-        # A damaged storage key may be out of order, and must not lead backwards.
+        # Skip rows before `start`: a damaged storage key may be out of order, and would move the
+        # cursor backwards.
         return [row for row in rows if row[0] >= start]
 
     async def _store_entries(self, entries: Batch) -> None:

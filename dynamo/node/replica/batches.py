@@ -17,7 +17,10 @@ from dynamo.rpc.server import Respond
 from dynamo.storage.objects import ObjectStore
 
 _BACKLOG_KEYS_MIN = 16
-"""A batch of this many hints suggests a backlog. A batch holds hints if it has no epoch."""
+"""A batch of this many handed-off hints suggests that a backlog is arriving.
+
+Such a batch is recognised by having no placement epoch.
+"""
 
 
 class BatchRequestHandler(Part):

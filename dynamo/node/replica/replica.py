@@ -49,10 +49,10 @@ class BallotChecker(Protocol):
     """
 
     def admits_read(self, key: bytes, condition: bytes, /) -> bool:
-        """Whether a read with this condition may be answered now."""
+        """Whether a read with the Paxos ballot `condition` may be answered now."""
 
     def check_write(self, key: bytes, condition: bytes, /) -> None:
-        """Raise unless this replica may acknowledge a write with this condition."""
+        """Raise unless this replica may acknowledge a write with the Paxos stamp `condition`."""
 
 
 class Replica(Part):
@@ -136,7 +136,7 @@ class Replica(Part):
             raise
 
     def check_ballot(self, key: bytes, condition: bytes) -> None:
-        """Raise if a write has a condition (its ordering stamp) that this replica must refuse."""
+        """Raise if this replica must refuse a write with the Paxos stamp `condition`, if any."""
         if condition:
             self._conditions.check_write(key, condition)
 
@@ -145,7 +145,9 @@ class Replica(Part):
         return not condition or self._conditions.admits_read(key, condition)
 
     def check_free_space(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
-        """Check that there is space for a hint now. If that needs the disk, `put` decides.
+        """Check that there is space for a hint now.
+
+        If the check would wait for the disk, it is skipped, and `put` refuses the hint later.
 
         Raises:
             HintsFull: there is no space.
@@ -171,7 +173,7 @@ class Replica(Part):
         return error
 
     def _count_failed_read(self, error: StorageError) -> None:
-        """Count and log a failed read. Scrubbing reports damaged records."""
+        """Count and log a failed disk read. Damaged records are left to the scrubber to report."""
         if isinstance(error, Corrupted):
             return
         failed = self._counters.disk_reads_failed
@@ -195,10 +197,10 @@ class Replica(Part):
         return CopyReply(data, not request.stands_in_for and self._may_lack(key))
 
     def own_copy(self, key: bytes, version_only: bool = False) -> bytes | None:
-        """The state or the clock of a key, or `MISSING`.
+        """This node's state of a key, or only its clock; `MISSING` if it holds none.
 
-        None if the key has to be asked for by `ReplicaGet`: the answer would not count for a read,
-        or would have to wait for the disk.
+        None if the caller must send a `ReplicaGet` instead: this node may have lost writes of the
+        key, or the read would wait for the disk or has failed.
         """
         if self._may_lack(key):
             return None
@@ -234,7 +236,7 @@ class Replica(Part):
         try:
             if hint_for is not None:
                 hint = self._hints.get(hint_for, key) or MISSING
-                if roots_of_encoded(hint):  # a large collection's hint lacks the chunks: not a copy
+                if roots_of_encoded(hint):  # a large collection's hint lacks the chunks, so hide it
                     return MISSING
                 return clock_of(hint) if version_only else hint
             data = self._objects.clock(key) if version_only else self._objects.get(key)
@@ -288,7 +290,10 @@ class Replica(Part):
     def _held_keys(
         self, request: ListKeys, policy: Conflicts, now_ms: int
     ) -> tuple[list[tuple[bytes, bytes]], bytes]:
-        """Keys with their states (b"" if damaged), and the last key if there may be more."""
+        """A page of keys with their states (b"" if damaged), and the cursor for the next page.
+
+        The cursor is the page's last key, or b"" if no more follow.
+        """
         partition, bucket = request.partition, request.bucket
         after, limit = request.after, request.limit
         objects = self._objects

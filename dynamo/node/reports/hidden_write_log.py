@@ -35,14 +35,17 @@ class HiddenWriteLog(Part):
         self._clock_s = clock_s
         self._cluster_ms = cluster_ms
         self._total = 0
-        self._buckets: dict[tuple[bytes, bytes], _BucketCount] = {}  # the latest last
+        self._buckets: dict[tuple[bytes, bytes], _BucketCount] = {}  # most recently affected last
 
     def metrics(self) -> Sequence[Metric]:
         meaning = "concurrent writes that a bucket without siblings hid; one node counts each"
         return [CounterMetric("hidden_writes", meaning, lambda: self._total)]
 
     def on_merge(self, encoded: bytes, held: Siblings, merged: Siblings) -> None:
-        """Count the writes that a merge has hidden, if this node is the key's first primary."""
+        """Count the concurrent writes that lost to last-write-wins when two states were merged.
+
+        Only the key's first primary counts them, so that each is counted once.
+        """
         with suppress(CodecError):  # reads report a malformed value
             if (
                 self._properties_if_hiding(decode_key(encoded)) is not None
@@ -51,13 +54,12 @@ class HiddenWriteLog(Part):
                 self.count(encoded, hidden_by_merge(held, merged, self._cluster_ms()))
 
     def count(self, encoded: bytes, hidden: Sequence[Value]) -> None:
-        """Count the hidden values and tombstones of an encoded key."""
+        """Count the values and tombstones of an encoded key that lost to last-write-wins."""
         key, now_s = decode_key(encoded), self._clock_s()
         if (properties := self._properties_if_hiding(key)) is None:
             return
-        evicts = (
-            properties.eviction is not EvictionPolicy.NONE
-        )  # with eviction, a tombstone may not come from a client
+        # With eviction a tombstone may not come from a client, so tombstones are not counted.
+        evicts = properties.eviction is not EvictionPolicy.NONE
         if not (writes := sum(not (evicts and value.deleted) for value in hidden)):
             return
         self._total += writes
@@ -69,7 +71,10 @@ class HiddenWriteLog(Part):
             del self._buckets[next(iter(self._buckets))]
 
     def report(self) -> list[NodeHiddenWrites]:
-        """The buckets that hid a write lately, except those whose conflict policy has changed."""
+        """The buckets in which a write recently lost to last-write-wins, with their counts.
+
+        Buckets whose conflict policy has changed since are left out.
+        """
         now_s = self._clock_s()
         return [
             NodeHiddenWrites(
@@ -80,7 +85,10 @@ class HiddenWriteLog(Part):
         ]
 
     def _properties_if_hiding(self, key: Key) -> Properties | None:
-        """The properties of a key's bucket if it has the default conflict policy; else None."""
+        """The properties of a key's bucket if it keeps only the newest of concurrent writes.
+
+        That is the default conflict policy. None for any other bucket.
+        """
         properties = self._view.properties.properties_of(key[:2])
         if properties is None or properties.consistent:
             return None

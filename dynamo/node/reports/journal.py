@@ -43,12 +43,12 @@ class EventJournal:
         view.on_change.append(self._on_fact)
 
     def _on_fact(self, fact: Fact) -> None:
-        if fact.name != ROLLBACK_COUNTERS:  # these change all the time
+        if fact.name != ROLLBACK_COUNTERS:  # they change constantly, and would fill `changes`
             text, now_ms = describe_change(fact), self._wall_ms()
             self.changes.append(LearnedChange(id=change_id(fact), text=text, learned_at_ms=now_ms))
 
     def on_gossip(self, fact: Fact, peer: NodeId) -> None:
-        """Note which peer has sent a fact that was just learned."""
+        """Record from which peer a new gossiped fact came, in its entry in `changes`."""
         sent = change_id(fact)
         for change in self.changes:
             if change.id == sent:

@@ -113,8 +113,9 @@ class KeySampler:
                 own = [
                     self._stores.objects.storage_key(key) for key in keys if key.startswith(prefix)
                 ]
-                # The sample by hash may miss this bucket among far larger ones. Then count the keys
-                # listed above, so that it does not seem empty.
+                # The partition alone has too many keys, so it was sampled in hash order. If that
+                # sample missed this database among far larger buckets, count the keys listed above
+                # instead, so that the database does not seem empty.
                 return (
                     self._sample_live_keys(own, done + share)
                     if own

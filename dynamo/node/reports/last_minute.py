@@ -12,7 +12,7 @@ MINUTE_S = 60
 
 
 class LastMinuteCounts:
-    """By how much counts have grown in the last minute."""
+    """Tracks by how much some counters have grown in the last minute."""
 
     def __init__(self, metrics: Iterable[Metric], names: frozenset[str]) -> None:
         """Take the first sample.

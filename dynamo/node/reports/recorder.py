@@ -17,7 +17,7 @@ _STEP_S_MIN: Final = 1.0
 """The shortest interval over which a rate is computed."""
 
 _MARK_S: Final = 2
-"""How often the counters are read between samples, for the counts of the last few seconds."""
+"""How often the counters are read between the half-minute samples, for `current_counts`."""
 
 _LATENCIES_FRESH_S: Final = 5.0
 """How long latency percentiles are cached: they take 1 ms on a busy node, and all peers may ask."""
@@ -81,7 +81,7 @@ class MetricsRecorder(Part):
         return self._mark()._replace(latencies=self.latencies(), cpu_s=self.read("cpu_seconds"))
 
     def current_counts(self) -> EventCounts:
-        """The counts of about the last `CURRENT_S` seconds."""
+        """The event counts, such as of requests and failures, in about the last `CURRENT_S`."""
         return self._mark().since(self._marks[0])
 
     def latencies(self) -> Latencies:
@@ -98,13 +98,16 @@ class MetricsRecorder(Part):
         return self._latencies[1]
 
     def counts_within(self, period_s: float) -> tuple[EventCounts, float]:
-        """The counts since the first sample within a period, and the seconds since then."""
+        """The event counts of about the last `period_s`, and the seconds that they really cover.
+
+        They are counted from the oldest sample within that period.
+        """
         now = self._sample()
         first = self._first_since(now.at_s - period_s)
         return now.since(first), max(now.at_s - first.at_s, _STEP_S_MIN)
 
     def cpu_cores(self, period_s: float) -> float | None:
-        """The CPU seconds per second over a period (`counts_within`); None without that metric."""
+        """The CPU cores used on average in about the last `period_s`; None without that metric."""
         if not self.has("cpu_seconds"):
             return None
         first = self._first_since(self._clock_s() - period_s)

@@ -63,7 +63,9 @@ class ReportCollector(Part):
     async def ask(
         self, name: str, shape: type[_T], key: bytes = b"", timeout_s: float = ANSWER_S_MAX
     ) -> dict[NodeId, _T | None]:
-        """The report of each member; None if it gave none in time, or one of another shape.
+        """Ask all members for the report `name`, and return their reports by node.
+
+        A node has None if it did not answer in time, or its report does not decode as `shape`.
 
         Raises:
             Overloaded: too many reports are being collected already.

@@ -37,7 +37,7 @@ Slow and failed requests are logged beyond that, as far as `RequestObservers` al
 """
 
 ANONYMOUS_PER_S_MAX: Final = 1
-"""How many slow requests without an id are logged per second, and how many failed ones."""
+"""The most slow requests without a request id logged per second; the same for failed ones."""
 
 _TELL_S_MAX: Final = 2.0
 
@@ -59,8 +59,8 @@ class RequestLog(Part):
         self._send = send
         self._clock_s = ctx.clock_s
         self._stopwatch_s = ctx.stopwatch_s
-        # Keyed by task. A context variable would leak into the jobs and timers that a request
-        # starts.
+        # The running requests, keyed by task. A context variable would be inherited by the jobs and
+        # timers that a request starts, and give them its request id.
         self._running: dict[object, _RunningRequest] = {}
         self._second = 0
         self._lines: dict[str, int] = {}

@@ -10,7 +10,7 @@ from dynamo.errors import DynamoError
 _T = TypeVar("_T")
 
 _FAILURE_S = 1.0
-"""How long a failure is cached. Otherwise each queued caller would wait for its own failure."""
+"""How long a failure is cached. Otherwise the queued callers would each try, and fail, in turn."""
 
 
 class SingleFlight(Generic[_T]):

@@ -107,7 +107,7 @@ class Statistics:
         }
 
     def _ownership(self) -> str:
-        """The number of partitions of each owner, as an Erlang term; computed once per ring."""
+        """Riak's `ring_ownership`: partitions per owner, as an Erlang term. Cached per ring."""
         ring = self._view.ring
         if self._cached_ownership is None or self._cached_ownership[0] is not ring:
             owned = sorted(Counter(ring.owners()).items())

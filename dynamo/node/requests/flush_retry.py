@@ -1,7 +1,7 @@
 """Retries a request if its bucket was flushed meanwhile (`core/objects/generations.py`).
 
-The flush has removed what the first attempt wrote, so no write applies twice. The second attempt
-is a key request of its own, because late replies to the first still use the first request's key and
+The flush has removed what the first attempt wrote, so no write applies twice. The second attempt is
+a new `KeyRequest`, because late replies to the first attempt still use the old request's key and
 state.
 """
 

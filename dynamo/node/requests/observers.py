@@ -58,7 +58,8 @@ class RequestObservers:
     """Records the statistics of key requests, on the fast and the slow path.
 
     Attributes:
-        on_notable: called with the first `NOTABLE_PER_S_MAX` slow and failed ones of each second.
+        on_notable: called with each slow or failed request, up to `NOTABLE_PER_S_MAX` of either
+            kind per second.
         on_sample: called with a sample of all requests. Neither callback may raise.
     """
 
@@ -118,7 +119,7 @@ class RequestObservers:
                 continue
             if isinstance(request, WriteRequest):
                 stats.puts_at_work -= 1
-                # With a trace, the time includes the wait for the receipt.
+                # Leave out traced writes: their time includes waiting for all replicas' answers.
                 if request.is_timed and request.trace is None:
                     puts_s.append(took_s)
                 continue

@@ -36,7 +36,7 @@ class PlainPhase(enum.Enum):
     ENDED = "it has its result or its error"
 
 
-# Every request tests these several times, and a global is quicker than a member of an enum.
+# Aliases, because each request tests its phase often and a global is faster than an enum member.
 QUEUED: Final = PlainPhase.QUEUED
 ROUTED: Final = PlainPhase.ROUTED
 HAS_READ: Final = PlainPhase.HAS_READ
@@ -45,7 +45,7 @@ ENDED: Final = PlainPhase.ENDED
 
 
 class ForwardedPhase(Struct, frozen=True):
-    """A batch has forwarded the write, and leaves the primary's reply to the slow path."""
+    """A batch has forwarded the write to a primary, and the slow path must handle the reply."""
 
     route: Route
     reply: WriteDone | DynamoError
@@ -71,7 +71,8 @@ class WriteAttempt(Struct, eq=False):
 
     Attributes:
         route: the replicas that were chosen.
-        sends_until_s: loop time after which its state must not be sent any more.
+        sends_until_s: loop time after which the new state must not be sent, because the key may
+            have been deleted and its tombstone collected since.
         read_condition: the Paxos ballot sent with the read, which replicas may refuse. Empty for a
             put.
         write_condition: the ordering stamp sent with the new state, which replicas may refuse.

@@ -9,12 +9,15 @@ from collections.abc import Callable
 from typing import Final
 
 QUIET_S: Final = 2.0
-"""A refill or a backlog of hints counts as ended after this long without a new page."""
+"""A bulk transfer to this node counts as ended after this long without new data.
+
+That is a refill after a lost disk, or a backlog of hints.
+"""
 
 HINTS_S_MAX: Final = 60.0
-"""Arriving hints suspend anti-entropy for at most this long, and then let it run as long.
+"""Arriving hints suspend anti-entropy for at most this long. It then runs for at least as long.
 
-While a link is cut, hints may never stop arriving.
+Without a limit it might never run: while a link is cut, hints may never stop arriving.
 """
 
 

@@ -19,7 +19,8 @@ from dynamo.storage.records import storage_key_of
 SLOTS: Final = 2**21
 """The size of the hash table of removal times: 8 MiB, of which only used pages take memory.
 
-At 3,000 deletes per second, 12 % of the keys share a slot within the grace period of 90 seconds.
+At 3,000 deletes per second, 12 % of the keys share a slot with another delete within the 90 seconds
+that a tombstone must wait, which delays their collection.
 """
 
 _SLOT_BYTES = 4
@@ -39,10 +40,12 @@ class ProcessTimestamp(NamedTuple):
 
 
 class RemovalTracker:
-    """Records when values were removed. A storage key is the partition and the encoded key.
+    """Records when values were removed from this node, so that tombstones are not purged too soon.
+
+    A *storage key* is the partition followed by the encoded key.
 
     Attributes:
-        process: the number of this process.
+        process: a random number that identifies this process.
     """
 
     def __init__(
@@ -71,7 +74,7 @@ class RemovalTracker:
         self._has_unknown_hints = False
 
     def now(self) -> ProcessTimestamp:
-        """The current moment."""
+        """The current time on this process's clock, with the number that identifies the process."""
         return ProcessTimestamp(self.process, int(self._clock_s() * 1000))
 
     # -- records ---------------------------------------------------------------------------------
@@ -87,7 +90,7 @@ class RemovalTracker:
         self.record_removal(self._storage_key(key))
 
     def record_hint_change(self, key: bytes, change: int) -> None:
-        """Record that a key's hint was stored (1), is about to be removed (0) or was removed (-1).
+        """Record a change of a key's hint: stored (`change` 1), about to go (0) or removed (-1).
 
         The key is b"" if it is unknown. A removal is recorded before it begins, because the hint
         may be gone from the disk before this node hears of it.

@@ -88,7 +88,7 @@ class Stores(Part):
             bytes_max=ctx.config.hints_bytes_max,
             siblings_max=ctx.config.siblings_max,
             siblings_bytes_max=ctx.config.siblings_bytes_max,
-            queued_bytes_max=ctx.config.queued_bytes_max // 2,  # the other half is not for hints
+            queued_bytes_max=ctx.config.queued_bytes_max // 2,  # leave half for ordinary writes
             on_change=self.watch.record_hint_change,
         )
         self.objects.fetcher.hint_rows = self.hints.storage_keys_of

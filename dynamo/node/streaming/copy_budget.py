@@ -26,7 +26,10 @@ PAGE_BYTES_MIN: Final = 64 * 1024
 """The page size at the pacer's lowest rates, and on a link that is too slow for large pages."""
 
 _HEADROOM: Final = 1.5
-"""Enlarges the pages for the minimum rate, since a copy also spends round trips on comparing."""
+"""The factor by which a page is larger than the minimum copy rate would need.
+
+A copy also spends round trips on comparing keys.
+"""
 
 
 class CopyBudget:
@@ -53,7 +56,7 @@ class CopyBudget:
         return int(min(max(size_bytes, needed_bytes if rate_min else 0), PAGE_BYTES_MAX))
 
     def min_rate_page_bytes(self, round_trip_s: float) -> float:
-        """The page size that reaches the minimum rate, if a page takes this long to be stored."""
+        """The page size with which copies reach their minimum rate, at `round_trip_s` per page."""
         return _HEADROOM * self._refill_rate_min * UNIT_BYTES * round_trip_s / PARTITIONS_AT_ONCE
 
     def charge_ms(self, partition: int, units: float) -> int:
@@ -61,12 +64,15 @@ class CopyBudget:
         return self._pacer.charge_copy_ms(units, self._rate_min(partition))
 
     async def pause(self, partition: int, units: float, asked_ms: int) -> None:
-        """Charge a received page to the pacer, and pause as long as it or the source asks."""
+        """Count a received page as background work, and sleep before the next one.
+
+        The pause is what this node's pacer asks for, or the source's `asked_ms` if that is longer.
+        """
         if pause_ms := max(self.charge_ms(partition, units), asked_ms):
             await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
 
     def transfer_kind_of(self, partition: int) -> TransferKind:
-        """The rate limit for copying this partition: for a lost replica, or for a planned move."""
+        """Which rate limit applies to copying this partition: that of a refill, or of a move."""
         return TransferKind.REFILL if self.lacks_replica(partition) else TransferKind.MOVE
 
     def _rate_min(self, partition: int) -> float:

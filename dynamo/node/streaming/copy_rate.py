@@ -12,7 +12,7 @@ from dynamo.storage.records import seal, unseal
 from dynamo.storage.tables import Table
 
 BYTES_MIN: Final = 16 * 2**20
-"""A smaller move is not measured, because votes and round trips take most of its time."""
+"""The speed of a move with fewer bytes is not measured: votes and round trips take most of it."""
 
 RATE_WINDOW_S: Final = 20
 """The rate of a refill is averaged over this many seconds."""
@@ -49,7 +49,7 @@ class MoveMeter:
         self._held_bytes = self._engine.size.held_bytes
 
     def record_stall(self) -> None:
-        """Exclude the time since the last copied partition, because the move was stuck."""
+        """Leave the time since the last copied partition out of the rate, as the move was stuck."""
         self._timed_s = self._clock_s()
 
     def record_partition_copied(self) -> None:
@@ -95,6 +95,6 @@ class RefillMeter:
         return 0
 
     def remaining_s(self, keys_done: int, keys_left: int) -> int:
-        """The time for the keys that are left; 0 if it is unknown."""
+        """Estimate the seconds that the refill needs for `keys_left` more keys; 0 if unknown."""
         left_bytes = (self._last_bytes - self._first_bytes) / keys_done * max(keys_left, 0)
         return math.ceil(left_bytes / rate) if (rate := self.bytes_per_s()) else 0

@@ -138,18 +138,18 @@ class IncomingMoves(Part):
         self._changed.set()
 
     def _sources(self, placement: Placement, partition: int) -> list[NodeId]:
-        """The nodes to compare with, in order of preference.
+        """The nodes to copy a moving partition from, in order of preference.
 
-        The first is a node that drops its copy after the move, so that it drops it while it is
-        still in the page cache. A node that leaves the cluster is not preferred, since it drops all
-        partitions of the move.
+        A node that drops its copy after the move comes first: reading the copy leaves it in the
+        page cache, which speeds up the drop. A node that leaves the cluster is not preferred, since
+        it drops all partitions of the move.
         """
         dropping = placement.staying_members.difference(placement.targets[partition])
         others = [node for node in copy_sources_of(placement, partition) if node != self._view.me]
         return sorted(others, key=lambda node: node not in dropping)
 
     async def copy_pending_partitions(self) -> None:
-        """Try each partition that is left once, those with the fewest live replicas first."""
+        """Try once to copy each unfinished partition, those with the fewest live replicas first."""
         self._changed.clear()
         left = [partition for partition, copy in self._incoming.items() if copy.sources]
         if not left:
@@ -187,7 +187,7 @@ class IncomingMoves(Part):
                 self._pace.record_partition_copied()
 
     def _in_order(self, copy: _IncomingPartition) -> list[NodeId]:
-        """The sources that can be reached. Nearly all data comes from the first.
+        """The reachable nodes to copy a partition from, in order. The first sends nearly all data.
 
         A source whose copy has already begun comes first, then the one with the fewest running
         copies. Otherwise all copies would end up waiting for the slowest source.

@@ -96,7 +96,7 @@ class OrphanCleaner(Part):
     def _on_root(self, request: ReadPartitionDigest, asked: IncomingCall) -> None:
         """Answer with a partition's root hash, once all writes in it are durable.
 
-        A root includes uncommitted changes. If their commit fails, the trees are unloaded.
+        The root hash includes uncommitted writes. If their commit fails, the answer has no hash.
         """
         trees, partition = self._trees, request.partition
         loaded = trees.trees_of(partition)
@@ -129,7 +129,7 @@ class OrphanCleaner(Part):
         ]
 
     async def drop_due_orphans(self) -> None:
-        """Look for orphans, and drop those whose primaries can be reached."""
+        """Drop the keys of which this node is no replica, once all their primaries confirm them."""
         await asyncio.sleep(CHECK_S)
         while self._recent_epochs and self._recent_epochs[0][0] <= self._clock_s():
             _, self._aged_epoch = self._recent_epochs.popleft()
@@ -151,7 +151,10 @@ class OrphanCleaner(Part):
             await self._drop_lost()
 
     async def _drop_lost(self) -> None:
-        """Drop the orphans whose records are lost: they cannot be sent, and nobody repairs them."""
+        """Drop lost records in partitions that have moved away.
+
+        They cannot be sent to their primaries, and nobody repairs them on a former replica.
+        """
         for partition in self._objects.partitions_with_lost_records():
             ring = self._view.ring
             if ring.placement is None or partition >= ring.partitions:
@@ -161,7 +164,7 @@ class OrphanCleaner(Part):
                 await await_commit(partial(self._objects.drop_lost_records, *bounds))
 
     def partitions_with_orphans(self) -> list[tuple[int, int]]:
-        """The pairs of partition and `n_val` in which this node may hold keys as a non-replica."""
+        """The (partition, `n_val`) pairs in which this node may hold keys that belong elsewhere."""
         ring = self._view.ring
         if ring.placement is None:
             return []
@@ -177,7 +180,10 @@ class OrphanCleaner(Part):
         ]
 
     def _n_vals_in(self, partition: int) -> list[int]:
-        """The `n_val`s of a partition's keys, plus the highest one for unknown bucket types."""
+        """The `n_val`s of the keys that this node holds in a partition.
+
+        If there are any, the placement's highest `n_val` is added, for unknown bucket types.
+        """
         ns = {n for n, tree in (self._trees.trees_of(partition) or {}).items() if tree.root}
         placement = self._view.ring.placement
         return sorted({*ns, placement.n_max}) if ns and placement else []
@@ -187,7 +193,7 @@ class OrphanCleaner(Part):
         return is_aged and bool(self._others(partition, n))
 
     def _others(self, partition: int, n: int) -> tuple[NodeId, ...]:
-        """The primaries of a partition for n; none if this node is one, or if they are changing."""
+        """A partition's primaries for `n_val` n; none if this node is one, or they are changing."""
         view = self._view
         if view.ring.is_moving(partition) or view.replica_count_overrides.is_changing:
             return ()
@@ -195,7 +201,10 @@ class OrphanCleaner(Part):
         return () if view.me in primaries else primaries
 
     def _reachable_primaries(self, partition: int, n: int) -> tuple[NodeId, ...]:
-        """The primaries that must confirm the orphans. Raises `NotReady` if one is unreachable."""
+        """The primaries that must confirm a partition's keys before this node drops them.
+
+        Raises `NotReady` if one of them cannot be reached.
+        """
         primaries = self._others(partition, n)
         if silent := [node for node in primaries if node not in self._view.reachable]:
             raise NotReady(f"no answer from {', '.join(silent)}")
@@ -232,7 +241,10 @@ class OrphanCleaner(Part):
             await self._pacer.admit(keys / UNIT_KEYS)
 
     async def _is_confirmed(self, partition: int, root: int, primaries: tuple[NodeId, ...]) -> bool:
-        """Whether each primary has all the keys whose digests make up this root."""
+        """Whether each primary has all keys of this node's partition, whose root hash is `root`.
+
+        A primary with another root hash is asked key by key, and is sent the keys that differ.
+        """
         differing = [node for node in primaries if not await self._has_root(node, partition, root)]
         after, unconfirmed = b"", root
         while differing:
@@ -263,7 +275,7 @@ class OrphanCleaner(Part):
             for start in range(0, len(keys), DROP_KEYS_MAX):
                 some = keys[start : start + DROP_KEYS_MAX]
                 await self._pacer.admit(len(some) / UNIT_KEYS)
-                # A removal needs free space too, and on a full disk only a small one may find it.
+                # A removal needs free space too. So on a full disk, drop one key per commit.
                 dropped = 0
                 for page in [some] if self._objects.has_free_space else [[key] for key in some]:
                     dropped += await self._objects.steps.run(
@@ -276,7 +288,10 @@ class OrphanCleaner(Part):
     def _drop(
         self, partition: int, stage: int, keys: list[bytes], confirmed: dict[bytes, int]
     ) -> int:
-        """Drop the keys that still have their confirmed digests. Failed drops are retried later."""
+        """Drop the keys that have not changed since their primaries confirmed them.
+
+        Returns their number. If the commit fails, a later round drops them.
+        """
         if self._view.ring.last_change_epoch(partition) != stage:
             return 0
         rows = zip(keys, self._trees.index.digests(keys), strict=True)
@@ -295,7 +310,10 @@ class OrphanCleaner(Part):
     async def _page(
         self, partition: int, after: bytes, primaries: tuple[NodeId, ...]
     ) -> tuple[dict[bytes, int], bytes]:
-        """A page of digests of keys with these primaries, and the next cursor (b"" at the end)."""
+        """Read a page of the keys that belong to `primaries`.
+
+        Returns their digests by key, and the cursor for the next page (b"" at the end).
+        """
         entries, more = await self._objects.steps.run(
             self._trees.index.page, partition, after, PAGE_KEYS_MAX, self._bytes_max
         )

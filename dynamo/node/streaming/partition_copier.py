@@ -102,13 +102,13 @@ class PartitionCopier:
                 return False
             on_keys(await self._copy_page(partition, source, cursor))
         # Adopt the source's Paxos promises too. They include the lowest stamp that it accepts (its
-        # *floor*), which takes the place of the stamps of keys that it has garbage-collected.
+        # *floor*), which still refuses old writes of keys whose tombstones it has purged.
         await self._fetch_promises(source, [partition])
         return True
 
     async def _copy_page(self, partition: int, source: NodeId, cursor: CopyCursor) -> int:
-        # Do not stream large pages to a full disk: after a failed commit, each key must be
-        # rechecked.
+        # Do not stream large pages to a nearly full disk: if the commit failed, the hash tree entry
+        # of every key in the page would have to be rechecked.
         if not self._objects.has_free_space:
             cursor.is_sampled, cursor.to_stream = True, None
         if cursor.to_stream is not None:
@@ -142,8 +142,8 @@ class PartitionCopier:
         if page.last and page.last <= after:
             raise ProtocolError("a page does not continue the one before")
         if trees and not after and not page.keys:
-            # The roots are equal, but ours includes uncommitted writes. Wait for their commit; if
-            # it fails, the trees are unloaded.
+            # The root hashes are equal, but ours includes uncommitted writes. Wait for their
+            # commit. If it fails, the hash trees are unloaded, and the comparison is repeated.
             await await_commit(self._trees.call_when_durable)
             if self._trees.trees_of(partition) is not trees:
                 raise NotReady("the hash trees are being loaded")

@@ -58,7 +58,8 @@ class PartitionInventory(Part):
         elif is_loaded and partition_root_digest(self._trees, request.partition) == request.root:
             asked.respond(PartitionPage([], [], b"", 0))
         else:
-            # Writes that were accepted before the move are in the trees, but not in the index yet.
+            # Wait for a commit first: writes accepted before the move may be in the hash trees but
+            # not yet in their index, from which the keys are listed.
             self._trees.call_when_durable(respond)
 
     def _page(self, request: ListPartition) -> PartitionPage:

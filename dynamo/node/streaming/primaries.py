@@ -23,7 +23,10 @@ def primaries_of(view: ClusterView, keys: Iterable[bytes]) -> Iterator[tuple[Nod
 
 
 def is_primary_per_key(view: ClusterView, keys: Sequence[bytes]) -> list[bool]:
-    """For each key, whether this node is a primary, or may be as the bucket type is unknown."""
+    """For each key, whether this node is one of its primaries.
+
+    Also True if the key's bucket type is unknown here, since this node may be one.
+    """
     if (
         len(keys) > 1
         and (first := min(keys))

@@ -51,9 +51,10 @@ A smaller difference is probably chance.
 
 
 def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> StorageKeyRange | None:
-    """The range in which missing keys most outnumber present ones; None if only by a few.
+    """The range of storage keys to copy in bulk, judged from a sample of a partition's keys.
 
-    That is the whole of a new partition, or the remainder of one whose stream was interrupted.
+    It is the range in which the keys missing here most outnumber those present; None if the lead is
+    small. That is all of a new partition, or the rest of one whose bulk copy was interrupted.
 
     Args:
         partition: the partition to copy.
@@ -133,7 +134,9 @@ class RangeStreamer(Part):
     async def fetch_page(
         self, source: NodeId, wanted: StorageKeyRange
     ) -> tuple[int, StorageKeyRange | None]:
-        """Store the first page of a range, durably. Returns its number of keys, and what is left.
+        """Fetch the first page of a range of keys from `source`, and store it durably.
+
+        Returns the number of keys stored, and the rest of the range; None if nothing is left.
 
         Raises:
             DynamoError: the source or the disk failed.
@@ -156,8 +159,8 @@ class RangeStreamer(Part):
             raise
         self._asked_bytes = min(2 * self._asked_bytes, PAGE_BYTES_MAX)
         if page.rest:
-            # Ask for at most twice this page's size. Small keys gain nothing from larger pages, as
-            # their time goes into merging rather than round trips.
+            # To keep the minimum rate, ask for larger pages, but at most twice this one's size.
+            # Small keys gain nothing from that: their time goes into merging, not round trips.
             needed_bytes = self._budget.min_rate_page_bytes(clock_s() - began_s)
             self._needed_bytes = min(needed_bytes, 2 * sum(map(len, page.states)))
         states, rest = [state for _, state in own], page.rest

@@ -42,7 +42,7 @@ class _PartitionRefill:
 
 
 class Refiller(Part):
-    """Copies lost data back from the nodes that `RefillTracker` lists, and reports each to it."""
+    """Copies data back after a lost disk, from each node that `RefillTracker` lists."""
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class Refiller(Part):
         ]
 
     def note_chunk_progress(self) -> None:
-        """Note that a page of chunks has arrived, which is progress if a refill is running."""
+        """Count a received page of a large collection's chunks as progress of a running refill."""
         if self._partitions:
             self._catch_up_tracker.note_bulk_page()
             self._meter.record_page()
@@ -133,7 +133,8 @@ class Refiller(Part):
             return source in self._view.reachable
 
         def count(keys: int) -> None:
-            # Note pages that fetched no keys too, as comparing a large partition takes seconds.
+            # Keep anti-entropy suspended even if the page fetched no keys, since comparing a large
+            # partition takes seconds.
             self._catch_up_tracker.note_bulk_page()
             if keys:
                 progress.keys += keys

@@ -31,18 +31,21 @@ PAGE_BYTES_MAX: Final = 64 * 1024
 UNIT_BYTES: Final = 16 * 1024
 """How many bytes count as one unit of background work for the pacer.
 
-It is small enough that the pacer's lowest rate does not slow requests down, because the pacer
-measures its baseline latency at that rate.
+It is small, so that work at the pacer's lowest rate does not slow requests down. The pacer measures
+its baseline latency at that rate.
 """
 
 PAUSE_S_MAX: Final = 10.0
-"""The longest pause that a peer can ask for."""
+"""The longest pause between two pages that the sending peer can ask for."""
 
 _States = list[tuple[bytes, bytes]]
 """Encoded keys with their states."""
 
 FetchChunksAndMerge = Callable[[NodeId, _States, float, TransferKind], Awaitable[None]]
-"""Fetches the chunks of states, then merges them. Arguments: peer, states, arrival time, pace."""
+"""Fetches the chunks of large collections' states, then merges the states.
+
+Arguments: the peer, the states, their arrival time, and which rate limit applies.
+"""
 
 
 class StatePuller(Part):
@@ -144,7 +147,8 @@ class StatePuller(Part):
     ) -> R:
         """Ask a peer, and return its reply once the states in it are merged and on disk.
 
-        Their chunks are fetched at `pace`. The caller charges the pacer for the states themselves.
+        Chunks of large collections are fetched under the rate limit `pace`. The caller must count
+        the states themselves as background work.
 
         Raises:
             DynamoError: the peer did not answer, a state does not decode, or the disk refused.
@@ -171,12 +175,13 @@ class StatePuller(Part):
             step = partial(merge, reply, states, arrived_s := clock_s())
             if arrived_s < until_s:
                 self._objects.steps.start(step, until_s)
-            else:  # a large state, which has had more time
+            else:  # a large state, whose transfer was allowed to exceed the usual timeout
                 step()
 
         def merge(reply: Any, states: _States, arrived_s: float) -> None:  # noqa: ANN401  an `R`
             try:
-                # Refuse a state that waited too long: its key may have been collected meanwhile.
+                # Refuse a state that waited too long: the key's tombstone may have been purged
+                # meanwhile, and merging the state would bring the value back.
                 if arrived_s < until_s <= clock_s():
                     raise DeadlineExceeded(definite=True)
                 self._objects.fetcher.require_cached([key for key, _ in states])

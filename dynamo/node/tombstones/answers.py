@@ -42,13 +42,16 @@ class TombstoneState(enum.IntEnum):
     """The state of a deleted key on one node. The numbers are sent between nodes."""
 
     SETTLED = 0
-    """The node removed no value recently, and holds just the tombstone or, if it may, nothing."""
+    """The node has removed no value of the key recently, and holds only the tombstone.
+
+    A node that is no replica, or is short of space, may hold nothing instead.
+    """
 
     SETTLING = 1
-    """Like `SETTLED`, but the node may have held a value recently, which may be in flight."""
+    """Like `SETTLED`, but the node may have held a value recently that is still in a message."""
 
     MISSING = 2
-    """The node is a replica, but holds nothing, although it has the space."""
+    """The node is a replica and has space for the tombstone, but holds nothing."""
 
     OTHER = 3
     """The node holds a different state from the one that is to be collected."""
@@ -67,7 +70,7 @@ _SETTLED = int(TombstoneState.SETTLED)
 
 
 def digest_of(state: bytes | None) -> bytes:
-    """Identifies a state by its clock, as equal clocks mean equal states; b"" without a state."""
+    """A 16-byte hash of a state's vector clock, which identifies the state; b"" without a state."""
     if not state:
         return b""
     digest = _new_digest()
@@ -194,7 +197,10 @@ class TombstoneRequestHandler(Part):
         return TombstoneStates(states)
 
     def _mismatch_state(self, key: bytes, wanted: bytes, state: bytes) -> TombstoneState:
-        """The answer for a key whose local state is not the dead state with the digest `wanted`."""
+        """This node's answer about a key for which it does not hold the collectable state `wanted`.
+
+        `wanted` is that state's digest, or b"" if this node is no replica and should hold nothing.
+        """
         check_encoded_key(key)
         if not state:
             # A nearly full node may be unable to store the tombstone, so it confirms without one.

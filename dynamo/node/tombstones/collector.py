@@ -115,16 +115,18 @@ PAUSE_S = 2.0
 """Pause between two checks of all tombstones."""
 
 CHECKS_PER_S = 25_000
-"""Tombstones checked per second, at 2 us each. Most of them must still wait."""
+"""The most tombstones checked per second. A check takes 2 us if the tombstone must still wait."""
 
 CHECKED_AT_ONCE = 500
 
 SKIPPED_PER_CHECK = 4
-"""Skipping this many entries of keys that have not expired costs as much as one check."""
+"""For the scan's rate limit, skipping this many unexpired keys counts as checking one key."""
 
 COUNTED_MAX = 5000
-"""Up to this number, tombstones are counted again for each report (5 ms). With more, the report
-shows the last check."""
+"""Up to this many tombstones are counted anew for each report, which takes 5 ms.
+
+If there are more, the report shows the count of the last scan.
+"""
 
 NOT_CHECKED = "not looked at yet"
 SWITCHED_OFF = "collection is switched off"
@@ -150,7 +152,8 @@ class SharedBucketCheck(Protocol):
 class _CollectionBatch(NamedTuple):
     """Deleted or expired keys that are ready to be confirmed by the other nodes via `questions`.
 
-    This node has removed no value of them since `settled`, the poll that began the grace period.
+    `settled` is the poll of all nodes' clocks that began the grace period. Since then, this node
+    has removed no value of these keys.
     """
 
     questions: TombstoneInquiry
@@ -286,9 +289,9 @@ class TombstoneCollector(Part):
         async for partition, page in self._paced(partitions):
             if not (listed := self._store.keys_in(page)):
                 continue
-            # A pass over millions of keys must switch to each newer clock poll whose grace period
-            # has passed. Compared with an old poll, writes of other keys or a restart make every
-            # key look recently changed (`stores/removal_tracker.py`).
+            # A scan over millions of keys takes long, so switch to each newer poll of the nodes'
+            # clocks whose grace period has passed. Measured from an old poll, every key would look
+            # recently changed, due to writes of other keys or a restart (`removal_tracker.py`).
             for proof, check in [*checks.items()]:
                 if check is None or check.settled is not (proof or self._rounds).settled:
                     await finish(proof)
@@ -296,8 +299,8 @@ class TombstoneCollector(Part):
             by_proof = defaultdict[SharedBucketCheck | None, dict[bytes, bytes]](dict)
             for storage_key, key in listed.items():
                 by_proof[self._proof_of(key)][storage_key] = key
-            # Fix the clock poll of each cross-region check before any await, so that the poll is
-            # not newer than the region config by which `_proof_of` chose the check.
+            # Start the new batches before any await. Otherwise a cross-region batch could get a
+            # clock poll that is newer than the region config by which `_proof_of` chose its keys.
             checks |= {one: self._begin(one, partitions) for one in by_proof if one not in checks}
             for proof, keys in by_proof.items():
                 left[proof] += len(keys)
@@ -350,7 +353,7 @@ class TombstoneCollector(Part):
                     checked = 0
 
     def _due_ms(self) -> int:
-        """Keys that expire after this instant are skipped."""
+        """The instant up to which the scan looks at dead keys; those that die later are skipped."""
         return NEVER_MS
 
     def _require(self, keys: Mapping[bytes, bytes], check: _CollectionBatch) -> None:
@@ -379,7 +382,7 @@ class TombstoneCollector(Part):
         quiet = [storage_key for storage_key in keys if storage_key not in settling]
         for storage_key, state in zip(quiet, self._objects.newest_states_at(quiet), strict=True):
             key, at_ms = keys[storage_key], death_ms(state) if state else None
-            # the key does not belong in this list
+            # The key is alive, or belongs in the other list (of deleted or of expiring keys).
             if at_ms is None or not self._store.is_list_for_death_time(at_ms):
                 found.owned -= 1
                 if state == (self._objects.get(key) or b""):

@@ -12,15 +12,15 @@ from dynamo.node.tombstones.collector import SWITCHED_OFF, TombstoneCollector
 PAUSE_S_MIN: Final = 5.0
 PAUSE_S_MAX: Final = 60.0
 ENTRIES_PER_PAUSE_S: Final = 20_000
-"""The pause between scans grows by a second per this many keys with a TTL, as a scan reads all."""
+"""Each this many keys with a TTL add a second to the pause between scans, which read them all."""
 
 COUNTED_ENTRIES: Final = 20_000
-"""With more keys that have a TTL, the expired ones are estimated from a sample of this size."""
+"""If more keys than this have a TTL, the number of expired ones is estimated from a sample."""
 
 SKIPS_MAX: Final = 12
-"""How many scans in a row may be skipped while no key has expired.
+"""How many scans in a row may be skipped because no key is known to have expired.
 
-The limit exists because a scan misses entries that are still being committed.
+The earliest known expiry can be wrong, since a scan misses entries that are still being committed.
 """
 
 

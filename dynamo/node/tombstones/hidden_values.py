@@ -22,7 +22,10 @@ from dynamo.storage.objects import ObjectStore
 async def drop_hidden_values(
     view: ClusterView, time: ClusterTime, objects: ObjectStore, key: bytes, encoded: bytes | None
 ) -> None:
-    """Mark a key's values as replaced if a delete hides them. Raises what a merge raises."""
+    """Mark a key's values as replaced if they have lost to a delete under last-write-wins.
+
+    Raises the errors of `ObjectStore.merge`.
+    """
     if not encoded or has_one_sibling(encoded):
         return
     with suppress(CodecError):  # reads report a malformed value

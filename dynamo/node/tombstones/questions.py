@@ -58,7 +58,10 @@ class _KeyGroup(NamedTuple):
 
 
 COLLECT_TRIES = 3
-"""How often a silent node is asked to remove tombstones. After that the grace period restarts."""
+"""How often a node that does not answer is asked to remove tombstones.
+
+If it keeps them, repair spreads them again, and their grace period starts over.
+"""
 
 
 class LocalTombstoneInquiry:

@@ -18,18 +18,25 @@ from dynamo.node.stores.removal_tracker import ProcessTimestamp
 from dynamo.rpc.messages.tombstones import TombstoneClock, TombstoneClockPoll
 
 ROUNDS_PER_WAIT: Final = 10
-"""How often all clocks are polled per `settle_s`. More polls notice its end sooner."""
+"""How often all nodes' clocks are polled per waiting period (`settle_s`) of tombstone collection.
+
+With more polls, the end of the period is noticed sooner.
+"""
 
 ROUNDS_MAX: Final = 100
-"""How many past polls of all clocks are kept: more than the grace period spans."""
+"""How many past polls of all nodes' clocks are kept. They span more than one grace period."""
 
 PEERS_PER_ROUND: Final = 32
-"""With more peers, the interval grows in proportion, so the rate of messages stays bounded."""
+"""For each this many peers, the pause between clock polls grows by its base length.
+
+That keeps the rate of messages bounded in a large cluster.
+"""
 
 TURNS: Final = 2
-"""The wait that follows a poll of all clocks is timed from the second poll after it.
+"""A waiting period is timed from the clocks in the second poll after the one that it follows.
 
-A paused process may report a stale clock in the first (step 4 of the proof in `collector.py`).
+In the first, a process that was paused may report a clock from before its pause (step 4 of the
+proof in `collector.py`).
 """
 
 
@@ -132,14 +139,14 @@ class ClockPoller(Part):
         self.settled = None if first is None else self._past[first]
 
     def _wait_before(self, end: int) -> int | None:
-        """The index of the newest round that lies a whole waiting period before round `end`."""
+        """The index of the newest clock poll that lies a whole waiting period before poll `end`."""
         for begin in range(end, TURNS - 1, -1):
             if self._is_apart(self._past[begin], self._past[end]):
                 return begin - TURNS
         return None
 
     def _is_apart(self, begin: ClockPoll, end: ClockPoll) -> bool:
-        """Whether every node's clock has advanced by `settle_s` between two rounds."""
+        """Whether every node's clock has advanced by at least `settle_s` between two polls."""
         return all(
             end.clocks[node].clock_ms - since.clock_ms >= self._settle_ms
             for node, since in begin.clocks.items()
@@ -147,7 +154,7 @@ class ClockPoller(Part):
 
 
 def _has_same_processes(before: ClockPoll, after: ClockPoll) -> bool:
-    """Whether the same processes answered both rounds, with the same members."""
+    """Whether the same processes answered both clock polls, and knew the same members."""
     return before.members == after.members and all(
         after.clocks[node].process == since.process for node, since in before.clocks.items()
     )

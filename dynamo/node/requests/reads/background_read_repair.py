@@ -27,10 +27,10 @@ from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesReply, ReplicaGets
 
 DELAY_S = 0.02
-"""The longest time that a check waits to be batched with other checks."""
+"""The longest time that a read-repair check of a key waits to share a message with others."""
 
 _Expected = dict[bytes, tuple[bytes, int]]
-"""By encoded key, the clock that a read returned, and its N."""
+"""By encoded key, the vector clock that a read returned, and the key's number of replicas."""
 
 
 def is_valid_batch_reply(reply: Reply | DynamoError, keys: int) -> TypeGuard[CopiesReply]:
@@ -59,7 +59,7 @@ class BackgroundReadRepair:
         self._keys_in_repair: set[bytes] = set()
 
     def schedule_check(self, node: NodeId, key: bytes, clock: bytes, n: int) -> None:
-        """Check soon that a primary holds the state of a key with this clock."""
+        """Soon ask a primary for a key's vector clock, and repair the key unless it is `clock`."""
         expected = self._open.get(node)
         if expected is None:
             expected = self._open[node] = {}

@@ -86,7 +86,7 @@ class Reader:
             try:
                 # 3. Wait for R answers, and keep the versions that no other supersedes (4.4).
                 # 4. Answer. The `SlowPathRead` goes on, and repairs the primaries that are behind
-                # (5).
+                #    (section 5 of the Dynamo paper).
                 request.state, request.phase = await read.done, HAS_READ
                 request.primaries = read.answered_primary_count()
                 request.holders = request.primaries if read.is_unanimous() else 0

@@ -20,7 +20,7 @@ TIMER_S_MIN: Final = 0.001
 
 
 class HedgedCall:
-    """A `ReplicaGets` to one peer, with its timers."""
+    """One batched read request to a peer, with timers for a late answer and for the deadline."""
 
     def __init__(
         self,

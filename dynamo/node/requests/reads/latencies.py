@@ -13,10 +13,16 @@ from dynamo.core.cluster.ring import Slot
 from dynamo.core.ids import NodeId
 
 SAMPLES = 64
-"""Latencies kept per peer. Four slow answers raise its 95th percentile, 61 quick ones undo that."""
+"""Latencies kept per peer.
+
+With this many, four slow answers raise its 95th percentile, and 61 quick ones lower it again.
+"""
 
 UNKNOWN_S = 0.001
-"""The assumed latency of a new peer. It is low, so the peer is tried soon and hedged early."""
+"""The assumed latency of a peer that has not answered yet.
+
+It is low, so that reads try the peer soon, and quickly ask another replica if it is slow.
+"""
 
 OTHER_ZONE_FACTOR = 2
 """A peer in another zone must be this many times as quick to be preferred."""
@@ -101,7 +107,10 @@ class PeerLatencies:
     def choose_among(
         self, slots: tuple[Slot, ...], needed: int, counting: Set[NodeId]
     ) -> ReplicaChoice | None:
-        """As `choose`, with a quorum of the nodes in `counting`; None if that needs a slow peer."""
+        """As `choose`, but only the answers of the nodes in `counting` count towards `needed`.
+
+        None also if one of the nodes needed is a slow peer.
+        """
         if (free := self.choose(slots, needed)) is None:
             return None
         ranked = [free.source, *free.witnesses, *free.spares]

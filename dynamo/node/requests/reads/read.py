@@ -47,14 +47,14 @@ from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaGet
 log = logging.getLogger(__name__)
 
 OBJECT_WAIT_S = 0.02
-"""How long a read with its quorum waits for the object before it asks another replica for it."""
+"""How long a read that has its quorum of clocks waits for the value before it asks elsewhere."""
 
 
 class CopyRemoved(Exception):
     """A node reported a clock, but held nothing when it was asked for the object.
 
     The node has collected a tombstone or delivered a hint. It has not failed, but its copy may have
-    moved to a node that had answered before.
+    moved to a node that had already answered, so the read must be retried.
     """
 
 
@@ -162,7 +162,7 @@ class SlowPathRead:
         self._advance()
 
     def ask_replica(self, node: NodeId) -> None:
-        """Ask a replica for the whole object if it is a chosen source, otherwise for its clock."""
+        """Ask a replica for the whole object if it was chosen to send it, else for its clock."""
         self._send(node, self.on_reply, whole=node in self._object_from)
 
     def _send(self, node: NodeId, on_reply: OnReply[Any], *, whole: bool) -> None:
@@ -241,7 +241,7 @@ class SlowPathRead:
     def _count_refilling_nodes(self) -> QuorumVerdict:
         """The quorum verdict if nodes that are rebuilding a lost disk count as stand-ins.
 
-        They are the last resort, so the verdict is pending until all nodes have answered.
+        They are the last resort, so the verdict is `PENDING` until all nodes have answered.
         """
         if not self._tally.all_replied:
             return QuorumVerdict.PENDING
@@ -265,7 +265,10 @@ class SlowPathRead:
         self.done.set_exception(QuorumError(what, needed=needed, got=got, definite=True))
 
     def _merged_state(self) -> Siblings | None:
-        """The merged state of all nodes that answered; None if an object must come first."""
+        """The merged state of all nodes that answered.
+
+        None while a value is missing of which only the clock is known. That value is then fetched.
+        """
         merged = self._copies.merge_copies()
         if isinstance(merged, Siblings):
             return merged

@@ -71,7 +71,7 @@ class _BatchedRead(Struct, eq=False):
     fallback_read: SlowPathRead | None = None
 
     def reply_trace(self) -> QuorumTrace:
-        """The answers so far, for a receipt. All of them have the same clock."""
+        """The replicas' answers so far, for a receipt. All show the first answer's vector clock."""
         source, witnesses, spares = self.choice
         slots = [(node, None) for node in (source, *witnesses, *spares[: self.hedges])]
         replies: Replies = {node: (self.clock or b"", at) for node, (_, at) in self.answers.items()}
@@ -119,7 +119,7 @@ class ReadBatches:
         me, reads = self._ctx.me, []
         for request in requests:
             quorum, write = request.read, request.write
-            route = request.attempt.route  # only the read before a write has one yet
+            route = request.attempt.route  # set only if this read is the first half of a write
             if route is None or quorum.n != write.n or quorum.sloppy != write.sloppy:
                 route = self._view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
             if route.preference.sets:
@@ -135,7 +135,10 @@ class ReadBatches:
         return reads
 
     def _choose_during_move(self, request: AnyKeyRequest, route: Route) -> ReplicaChoice | None:
-        """Primaries that are a quorum of both the old and the new replicas, if there are any."""
+        """Choose primaries that are a quorum of both a moving partition's old and new replicas.
+
+        None if there are no such primaries, so that the read needs the slow path.
+        """
         slots, preference = route.slots, route.preference
         acks = min_acks(requirements_of(request.read, slots, preference.sets, preference.machines))
         if acks is None:
@@ -309,9 +312,9 @@ class ReadBatches:
         self._ask_peers(spare_questions)
 
     def hedge(self, read: _BatchedRead, late: NodeId, questions: list[_Question]) -> None:
-        """Append a request to a spare primary to `questions`, as the node `late` is overdue.
+        """Add a request to one more primary to `questions`, because the node `late` is overdue.
 
-        While the partition moves, a spare's answer may not count, so the slow path takes over.
+        While the partition moves, that primary's answer may not count, so the slow path takes over.
         """
         spares = read.choice.spares[read.hedges :]
         self._ctx.counters.reads_hedged += bool(spares) and not read.hedges
@@ -326,7 +329,10 @@ class ReadBatches:
         questions.append(_Question(spares[0], read, wants_object=is_source))
 
     def _on_deadline(self, questions: list[_Question]) -> None:
-        """At the earliest deadline, move all reads to the slow path, which times each key."""
+        """At the batch's earliest deadline, move its open reads to the slow path.
+
+        There each read has its own deadline.
+        """
         for question in questions:
             if question.read.is_open:
                 self.hand_over_to_slow_path(question.read, FallbackReason.LATE, needs_object=False)
@@ -356,6 +362,6 @@ class ReadBatches:
         self._fall_back(read, why)
 
     def _fall_back(self, read: _BatchedRead, why: FallbackReason) -> None:
-        """Move a read to the slow path, which begins anew unless it has a `SlowPathRead`."""
+        """Move a read to the slow path, which starts over unless `read.fallback_read` is set."""
         read.is_open = False
         self._to_slow_path(read.request, why)

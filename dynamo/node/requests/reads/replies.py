@@ -45,9 +45,9 @@ class ReadReplies:
         return [node for node, clock in self.clocks.items() if clock in wanted]
 
     def merge_copies(self) -> Siblings | list[NodeId]:
-        """The merge of all copies, or the nodes whose states are needed for it.
+        """The merged state of all replicas, or else the nodes whose values must be fetched first.
 
-        Values that a clock shows to be gone are removed without the state.
+        A replica's clock alone is enough to drop the values that it shows as replaced.
         """
         if self._states and not self.differ:
             return next(iter(self._states.values()))

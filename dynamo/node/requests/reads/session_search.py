@@ -139,7 +139,8 @@ class SessionSearch(Part):
         within_s = min(until_s - self._clock_s(), SEARCH_S_MAX)
         try:
             async with asyncio.timeout(within_s):
-                # Half of the time at most, so that a slow primary leaves time for the other nodes.
+                # Wait for each node at most half of the time, so that a slow primary leaves time
+                # to ask the other nodes.
                 at_home = search.run(self._view, min(within_s / 2, self._replica_timeout_s))
                 await (search.search_regions_in_parallel(at_home, abroad) if abroad else at_home)
         except TimeoutError:
@@ -165,7 +166,7 @@ class _Search:
         self._entry = entry
 
     async def run(self, view: ClusterView, timeout_s: float) -> None:
-        """Ask until all dots of the session entry are found, or certainly exist nowhere."""
+        """Ask nodes until all writes that the session has seen are found, or cannot exist."""
         key, all_answered = self._key, False
         while True:
             ring, primaries = view.ring, set(view.primaries(key))
@@ -213,7 +214,10 @@ class _Search:
         return self.known.clock().has_seen(self._entry.context)
 
     async def _ask(self, nodes: set[NodeId], epoch: int, timeout_s: float) -> set[NodeId]:
-        """Merge what some nodes hold. Returns the nodes whose answers are certainly complete."""
+        """Merge these nodes' copies and hints of the key into `known`.
+
+        Returns the nodes whose answers are certainly complete.
+        """
         requests = dict.fromkeys(sorted(nodes), FindCopies(self._key, epoch))
         complete = set()
         for node, reply in (await call_all(self._send, requests, timeout_s)).items():

@@ -49,7 +49,7 @@ from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet
 
 
 class ContextExpander:
-    """Expands a client's `ShortContext` by the older dots that its values had replaced."""
+    """Expands a client's shortened causal context with the older writes that it implies."""
 
     def __init__(self, me: NodeId, known: Callable[[bytes], Siblings], send: Send) -> None:
         """Keep the functions that look up a key's clock, locally and on other nodes.
@@ -66,7 +66,7 @@ class ContextExpander:
     async def expand(
         self, key: bytes, heads: ShortContext, slots: Iterable[Slot], timeout_s: float
     ) -> Context:
-        """Expand a client's shortened context to all dots, live or replaced, that it has seen.
+        """Return a client's shortened context with all writes (dots), live or replaced, it implies.
 
         Args:
             key: encoded.

@@ -33,7 +33,7 @@ class _DetachedWrites(NamedTuple):
     """The writes of one key that this node has coordinated without holding a copy of it.
 
     Attributes:
-        actor: the actor of their dots.
+        actor: the writer's id under which they appear in the key's vector clock.
         state: encoded.
         is_sent_again: a later write changed nothing, and so has sent this same state again.
     """
@@ -88,10 +88,10 @@ class DetachedActors:
 
         Args:
             key: encoded.
-            state: the encoded result of `write`.
+            state: the encoded state that `write` returned.
 
         Returns:
-            False if a node may have stored it, because other detached writes of the key followed.
+            False if other writes of the key followed, with which a node may have stored this one.
         """
         detached = self._writes.get(key)
         if detached is None or detached.is_sent_again or detached.state != state:
@@ -100,12 +100,12 @@ class DetachedActors:
         return True
 
     def forget(self, key: bytes) -> None:
-        """Drop the writes of a key, because a primary coordinates it again."""
+        """Forget the remembered writes of a key, as when a primary coordinates it again."""
         if key in self._writes:
             self._bytes -= _size(key, self._writes.pop(key))
 
     def forget_all(self) -> None:
-        """Drop all writes, because a node returned that may be a primary of their keys."""
+        """Forget all remembered writes, because a node is back that may be their keys' primary."""
         self._writes.clear()
         self._bytes = 0
 

@@ -63,7 +63,7 @@ class ForwardedWrites(Part):
         except DynamoError as error:
             if request.trace is not None:
                 request.trace.attach_to(error)
-            asked.respond(error.with_traceback(None))  # breaks a cycle that holds the value
+            asked.respond(error.with_traceback(None))  # the traceback would keep the value alive
         except Exception:
             asked.respond(OutcomeUnknown(f"{self._ctx.me} failed to coordinate the write"))
             raise

@@ -58,7 +58,7 @@ class WriteForwarder:
         self._fall_back = fall_back
 
     def begin(self, request: AnyWriteRequest, route: Route, node: NodeId) -> None:
-        """Forward a write of a batch to the first node of `coordinators_before`."""
+        """Forward a batched write to `node`, the first primary that can coordinate it."""
         ctx = self._ctx
         if (remaining_s := request.deadline_s - ctx.loop.time()) <= 0 or request.on_done is None:
             self._fall_back(request, FallbackReason.LATE)
@@ -79,8 +79,8 @@ class WriteForwarder:
                 if request.steps.apply_forwarded_reply(request, node, reply):
                     self._accept([request])
                     return
-        # A write that was certainly not sent is sent by the slow path, which waits for a
-        # connection.
+        # If the write was certainly not sent, the slow path sends it, waiting for a connection.
+        # Otherwise the slow path continues with this reply.
         if not (isinstance(reply, PeerError) and reply.definite):
             request.phase = ForwardedPhase(route, reply)
         self._fall_back(request, FallbackReason.FAILED)
@@ -96,7 +96,7 @@ class WriteForwarder:
         return None if is_for_here else route
 
     async def forward(self, request: AnyWriteRequest, route: Route) -> bool:
-        """Offer a write to the primaries that come before this node, in their order.
+        """Offer a write to the primaries that precede this node in the route, one after the other.
 
         Returns False if certainly no primary has tried the write, so that this node has to
         coordinate it.
@@ -139,8 +139,8 @@ class WriteForwarder:
 
         Raises:
             StaleEpoch: the key has other primaries by now; nothing was stored.
-            Overloaded: the primaries have too much to do. A strict write is offered to only two,
-                since its quorum needs one of them anyway. Definite: the write was not tried.
+            Overloaded: the primaries have too much to do, and certainly have not tried the write.
+                With a strict quorum only two are asked, since it needs one of those anyway.
             QuorumError: every primary that can be reached reaches too few replicas.
             DynamoError: the write failed at the primary, or its outcome is unknown.
         """
@@ -220,7 +220,7 @@ class WriteForwarder:
 
 
 def coordinators_before(me: NodeId, route: Route) -> list[NodeId]:
-    """The primaries before `me` in the route that can coordinate from their own copies."""
+    """The primaries that precede `me` in the route, except those still copying the partition."""
     newcomers = route.preference.newcomers
     nodes = [node for node, primary in route.slots if primary is None and node not in newcomers]
     return [*takewhile(me.__ne__, nodes)]

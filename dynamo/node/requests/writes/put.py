@@ -79,7 +79,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         #    can be reached, this node coordinates, so that the key is always writeable.
         if request.forwarded is None and await self._forward(request):
             return
-        if request.error is not None:  # a batch with only this request has failed; raise its error
+        if request.error is not None:  # it has already failed, alone in its batch; raise that error
             request.result()
         if not isinstance(request.phase, WritingPhase):  # otherwise a batch has done steps 2 and 3
             put = request.change
@@ -164,7 +164,10 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
     async def expand_context(
         self, key: bytes, context: Context, quorum: WriteQuorum, deadline_s: float
     ) -> Context:
-        """Add the dots that a client's `ShortContext` leaves out. Other contexts stay the same."""
+        """Expand a client's `ShortContext` with the replaced writes that it leaves out.
+
+        Any other context is returned unchanged.
+        """
         if not isinstance(context, ShortContext):
             return context
         ctx = self._ctx

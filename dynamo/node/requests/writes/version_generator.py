@@ -51,7 +51,7 @@ and each replica sends all of it."""
 EXPIRED_KEPT_MAX = 8
 """Below this many siblings, a write keeps the expired ones whose TTL may have been extended.
 
-The extension may be on a node that cannot be reached.
+The write that extended the TTL may be on a node that cannot be reached.
 """
 
 PAUSE_S_MIN = 1.0
@@ -82,7 +82,10 @@ class PutChange(Struct):
 
     @property
     def replaces_all_values(self) -> bool:
-        """Whether it replaces all values that its coordinator holds by one that never expires."""
+        """Whether this write replaces all values that its coordinator holds.
+
+        False in a bucket with siblings, for a delete, a data type, and a value that may expire.
+        """
         may_die = is_tombstone(self.value) or has_expiry_or_datatype(self.value)
         return self.conflicts is not Conflicts.SIBLINGS and not may_die
 
@@ -164,10 +167,10 @@ class VersionGenerator:
     def change_own_copies(
         self, writes: Sequence[tuple[bytes, MakeState]], on_stored: OnCommit
     ) -> list[bytes]:
-        """Change a batch of encoded keys. Returns the encoded states to send to the other replicas.
+        """Apply a batch of writes to this node's copies. Returns the encoded states to replicate.
 
-        Fewer states are returned if the keys are large. The list is empty if the local copies
-        cannot be written now; `on_stored` is not called then.
+        If the values are large, only the first writes are applied, and the list is shorter. It is
+        empty if the local copies cannot be written now; `on_stored` is not called then.
 
         Raises:
             Overloaded: too many writes wait for a disk that works. No key has changed then. The
@@ -234,7 +237,8 @@ class VersionGenerator:
     ) -> bytes:
         """As `state_without_local_copy`, for any change of the `known` state of an encoded key.
 
-        Unless `replaces_for_good` is set, the result stays in memory as the next change's base.
+        Unless `replaces_for_good` is set, the new state is kept in memory, and the next such change
+        of the key starts from it.
         """
         for listener in self.on_detached:
             listener(key)
@@ -252,7 +256,9 @@ class VersionGenerator:
         return encoded
 
     def discard_unsent(self, key: bytes, state: bytes) -> bool:
-        """Drop a detached write that no node stored. Returns False if a node may have stored it.
+        """Forget a write that was made without a local copy, and that no node has stored.
+
+        Returns False if a node may have stored it after all, as part of a later write.
 
         Args:
             key: encoded.
@@ -261,7 +267,7 @@ class VersionGenerator:
         return self._detached_actors.discard_unsent(key, state)
 
     def forget(self, key: bytes) -> None:
-        """Drop the detached writes of this key, because they may have been replaced elsewhere."""
+        """Forget a key's writes made without a local copy, which may be outdated by now."""
         self._detached_actors.forget(key)
 
     def has_writes_without_local_copy(self) -> bool:
@@ -269,7 +275,7 @@ class VersionGenerator:
         return len(self._detached_actors) > 0
 
     def on_return(self) -> None:
-        """Forget all detached writes, because a node that may be their primary is back."""
+        """Forget all writes made without a local copy, because a possible primary is back."""
         self._detached_actors.forget_all()
 
     def _check_size(self, put: PutChange, state: Siblings, after: Siblings) -> None:
@@ -291,7 +297,10 @@ class VersionGenerator:
             )
 
     def _check_siblings(self, state: Siblings, siblings: int, size: int) -> None:
-        """Refuse writes that exceed the limits, unless they reduce what already exceeds them."""
+        """Refuse a write that exceeds the limit on the number or size of a key's siblings.
+
+        If the key is above a limit already, a write that does not add to the excess is allowed.
+        """
         if siblings > max(self._siblings_max, len(state)):
             raise BadRequest(
                 f"the key has {len(state)} siblings, the most is {self._siblings_max};"

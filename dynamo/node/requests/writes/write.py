@@ -85,13 +85,16 @@ class WriteHooks(Protocol):
         """Whether a primary refused the write for lack of data that is now being copied to it."""
 
     def on_refused(self, key: bytes, condition: bytes, refusal: DynamoError) -> RequestError | None:
-        """Record a refusal. May return the error that the client gets if the quorum is not met."""
+        """Record a replica's refusal of a write.
+
+        May return the error that the client gets if the quorum is then not met.
+        """
 
     def is_collection_root(self, state: bytes) -> bool:
         """Whether an encoded state is a large collection's root record, without its chunks."""
 
     def paxos_term_of(self, condition: bytes) -> int | None:
-        """The Paxos term number to show in the receipt of a write with this condition, if any."""
+        """The Paxos term in a write's stamp (`condition`), for its receipt; None without one."""
 
 
 class SlowPathWrite:
@@ -196,7 +199,7 @@ class SlowPathWrite:
         return self._tally.all_replied and not self._hints_awaited
 
     def check_stand_in_space(self, state: bytes) -> None:
-        """Before the start: if this node is a stand-in without space for the hint, replace it.
+        """Before sending: if this node is a stand-in without space for the hint, choose another.
 
         Raises:
             QuorumError: there is no other stand-in, and the other nodes are too few. The request
@@ -220,7 +223,10 @@ class SlowPathWrite:
                 raise self._with_cause(refusal, {me: error}) from error
 
     def start(self, state: bytes, *, stored_by: NodeId | None, condition: bytes = b"") -> None:
-        """Ask all nodes except `stored_by`, which stores the write itself and calls `on_reply`."""
+        """Send the write to all its nodes except `stored_by`.
+
+        That is this node if it commits the write itself, and reports the result to `on_reply`.
+        """
         self._state, self._condition = state, condition
         self._counts_own_copy = stored_by is not None
         if self._trace_recorder is not None:
@@ -237,7 +243,7 @@ class SlowPathWrite:
     def continue_from_batch(
         self, state: bytes, began_s: float, stored: Replies, condition: bytes = b""
     ) -> None:
-        """Instead of `start`: continue a write that a batch has sent, with its acks so far."""
+        """Instead of `start`: take over a write that a batch has sent, and its acks (`stored`)."""
         self._state, self._condition, self._began_s = state, condition, began_s
         self._counts_own_copy = True
         for node in self._waiting.keys() & stored.keys():
@@ -351,7 +357,10 @@ class SlowPathWrite:
         )
 
     def _may_wait_for_queue(self, stand_in: NodeId) -> bool:
-        """Whether to ask an overloaded stand-in again. Hints get only half of its disk's queue."""
+        """Whether to ask an overloaded stand-in again after a pause.
+
+        A short burst can overload it, because hints may fill only half of its disk's write queue.
+        """
         return (
             self._overloads.get(stand_in, 0) < _QUEUE_RETRIES_MAX
             and self._ctx.loop.time() + _QUEUE_PAUSE_S <= self._replaces_until_s
@@ -361,8 +370,8 @@ class SlowPathWrite:
     def _retry_on_new_epoch(self, node: NodeId) -> None:
         """Handle a refusal because the key's replicas have changed: the write is sent again."""
         if self.done.done():
-            # Enough old replicas have the write, and the new ones copy it from them. `node` may be
-            # in both sets and copy nothing, so it is sent the write again.
+            # The quorum is met: enough old replicas have the write, and the new ones copy it from
+            # them. `node` may be both an old and a new replica and copy nothing, so send it again.
             if self._ctx.loop.time() <= self._replaces_until_s:
                 request = ReplicaPut(self._key, self._state, "")
                 self._send(node, request, self._ctx.config.replica_timeout_s, _ignore)
@@ -436,7 +445,7 @@ class SlowPathWrite:
             if machines := self._preference.machines:  # a later placement may have more members
                 reachable = [node for node in reachable if node in machines]
             self._stand_ins_left = [node for node in reachable if node not in self._waiting]
-        # Each replica slot is filled by the node that was asked last for it.
+        # For each primary, the node that was last asked to store its copy: itself or a stand-in.
         places = {stands_in_for or node: node for node, stands_in_for in self._waiting.items()}
         busy = [node for node in places.values() if node != failed]
         stand_in = self._preference.best_stand_in(self._stand_ins_left, busy)
@@ -445,7 +454,7 @@ class SlowPathWrite:
         return stand_in
 
     def _keep_hint(self, primary: NodeId) -> None:
-        """Keep a hint here. If this fails, anti-entropy repairs the primary."""
+        """Keep a hint for `primary` on this node. If that fails, anti-entropy does the repair."""
         if self._hooks.is_collection_root(self._state):
             self._primaries_to_hint += (primary,)
             return
