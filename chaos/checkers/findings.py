@@ -40,7 +40,7 @@ class Measurement(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
 
 
 class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
-    """The percentage of requests that were answered in one mode, on one side, during a fault.
+    """The percentage of requests answered during a fault, in one mode and on one side of a split.
 
     Attributes:
         action: `read` or `write`.
@@ -62,7 +62,10 @@ class Availability(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES
 
     @property
     def is_as_predicted(self) -> bool:
-        """Whether it is as predicted. A busy machine may fail a request or two more."""
+        """Whether the measured percentage is within the tolerance of the predicted one.
+
+        Up to `EXTRA_FAILURES_MAX` additional failures always pass: a busy machine may cause them.
+        """
         if self.predicted is None:
             return True
         missing = max(self.tolerance, 100 * EXTRA_FAILURES_MAX / self.requests)
@@ -96,7 +99,7 @@ class RequestDiagram(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAM
     Attributes:
         description: how to read it, step by step.
         operations: indexes into the trial's history.
-        highlight: those that prove the point.
+        highlight: the indexes of the operations that prove the point.
     """
 
     trial: str
@@ -209,7 +212,7 @@ class Observation(msgspec.Struct, frozen=True):
 
 
 class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
-    """What an experiment concludes from a recording; `observations` sum it up."""
+    """What an experiment concludes from a recording. `observations` summarise it in words."""
 
     observations: tuple[Observation, ...] = ()
     rules: tuple[RuleOutcome, ...] = ()
@@ -231,11 +234,11 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
 _FIELDS = {get_args(field.type)[0]: field.name for field in msgspec.structs.fields(Findings)}
 
 Finding = msgspec.Struct
-"""An item of any field of `Findings`, or other `Findings`."""
+"""One result, such as a `Measurement`, `Table` or `RuleOutcome`, or a whole `Findings`."""
 
 
 def collect_findings(found: Iterable[Finding], trial: str = "") -> Findings:
-    """Sort findings by their type, and mark measurements as those of `trial`.
+    """Group findings by type into one `Findings`. Measurements without a trial get `trial`.
 
     An observation's template can also use the measurements before it that have no `group`.
     """
@@ -255,7 +258,7 @@ def collect_findings(found: Iterable[Finding], trial: str = "") -> Findings:
 
 
 def make_measurements(group: str = "", /, **numbers: float | None) -> list[Measurement]:
-    """Measurements without a prediction, by name."""
+    """A `Measurement` without a prediction for each keyword argument."""
     return [Measurement(name, number, group=group) for name, number in numbers.items()]
 
 
@@ -272,7 +275,7 @@ class Anomalies(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunJudgement(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
-    """All that a report says of a run. The texts are those of the `Experiment`."""
+    """The content of a run's report: its verdict, its findings, and the `Experiment`'s texts."""
 
     experiment: str
     title: str

@@ -1,6 +1,6 @@
 """Rules, their outcomes, and the verdict that these give together.
 
-An outcome has fields and no sentence; `report/sentences.py` makes that.
+An outcome is only data. `report/sentences.py` puts it into words.
 """
 
 import enum
@@ -27,7 +27,7 @@ class Verdict(enum.StrEnum):
 
 
 def worst_verdict(verdicts: Iterable[Verdict]) -> Verdict:
-    """FAIL if anything did, else INVALID if anything is, else PASS."""
+    """FAIL if any verdict is FAIL, else INVALID if any is INVALID, else PASS."""
     found = set(verdicts)
     return next((v for v in (Verdict.FAIL, Verdict.INVALID) if v in found), Verdict.PASS)
 
@@ -40,7 +40,8 @@ class Breach(msgspec.Struct, frozen=True, omit_defaults=True, rename={"descripti
         operations: indexes of the requests that show it.
         place: bucket and key; those of the last request if not given.
         node: the node on which it was found, if no answer to a client shows it.
-        read: the read that shows it. Not an index, since `Trial.last_reads` have their own.
+        read: the read that shows the breach. It is the operation and not its index, because
+            `Trial.last_reads` are numbered separately from the other operations.
         at_s: when it was found, if neither a recorded request nor the final state shows it.
         kind: tells apart the ways in which one rule can be broken.
     """
@@ -83,7 +84,10 @@ class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "t
 
 
 class Rule(NamedTuple):
-    """A claim about each `subject`, e.g. each read. With `needs_cases`, none at all is INVALID."""
+    """A property that must hold for each `subject` of a trial, such as each read.
+
+    With `needs_cases`, the outcome is INVALID if the trial had no such subject to check.
+    """
 
     name: str
     subject: str = ""
@@ -129,7 +133,7 @@ class Rule(NamedTuple):
 
 
 def deciding_outcomes(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]:
-    """The outcomes that decide a run, safety rules first; none for a PASS.
+    """The outcomes that make a run FAIL or INVALID, safety rules first. Empty if it passes.
 
     A busy machine or a broken lab spoils predictions and latencies. So in a trial with an INVALID
     outcome, only a safety rule can FAIL.

@@ -21,14 +21,14 @@ Expectation = Callable[[Sequence[Trial]], Findings]
 
 
 def conclude_each_trial(conclude: Callable[[Trial], Iterable[Finding]]) -> Expectation:
-    """An expectation that concludes from each trial, and marks measurements with its name."""
+    """Make an `Expectation` that calls `conclude` for each trial, and labels its measurements."""
     return lambda trials: collect_findings(collect_findings(conclude(t), t.name) for t in trials)
 
 
 def conclude_from_all_trials(
     conclude: Callable[[Sequence[Trial]], Iterable[Finding]],
 ) -> Expectation:
-    """An expectation that concludes from all trials together."""
+    """Make an `Expectation` that calls `conclude` once, with all trials."""
     return lambda trials: collect_findings(conclude(trials))
 
 
@@ -72,7 +72,7 @@ class Experiment(ABC):
 
     @property
     def command(self) -> str:
-        """What runs it, without seed and options."""
+        """The shell command that runs this experiment, without seed and options."""
         return f"dynamo chaos run {self.name}"
 
     @abstractmethod
@@ -88,7 +88,7 @@ class Experiment(ABC):
         await run_plan(stage)
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
-        """What is checked in each trial: what holds for any single cluster, and `safety`."""
+        """Check one trial against the standard rules for a single cluster, and against `safety`."""
         may_expire = trial.head.settings.get("hinted_handoff") is False
         return (
             *check_standard_rules(trial, hints_may_expire=may_expire),
@@ -96,5 +96,5 @@ class Experiment(ABC):
         )
 
     def conclude(self, recording: Recording) -> Findings:
-        """What follows from a recording, beyond the rules that hold for every experiment."""
+        """Derive this experiment's own findings from a recording, by the functions in `expect`."""
         return collect_findings(expectation(recording.trials) for expectation in self.expect)

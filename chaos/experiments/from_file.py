@@ -71,7 +71,7 @@ OLD_DISK: Final = Rule("a node does not run on an old disk")
 
 
 class FileExperiment(Experiment):
-    """A trial with the faults and quorums of a file, or one for each way to cut links.
+    """An experiment from a TOML file. It has one trial, or one for each way to cut links.
 
     If all faults begin and end together, and are splits, cuts, kills or pauses, their duration
     counts from when the nodes have noticed them.

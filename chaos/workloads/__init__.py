@@ -1,1 +1,1 @@
-"""What clients do to find out what a cluster does: one file for each pattern of use."""
+"""The request patterns that the lab's clients send, one file for each."""

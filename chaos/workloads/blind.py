@@ -1,7 +1,7 @@
 """Writes without a context: each is concurrent with all others, and must stay beside them.
 
-The store limits siblings. So each side resolves its keys now and then: a client reads a key, and
-writes it with that context.
+The store limits the number of siblings. So the clients on each side of a split resolve them now and
+then: one reads a key, and writes it with that context.
 """
 
 from random import Random
@@ -13,11 +13,12 @@ from chaos.workloads.sizes import draw_filler_bytes
 from chaos.workloads.workload import Workload
 
 UNSETTLED_MAX: Final = 8
-"""A side resolves a key after this many blind writes, so three sides make under 30 siblings."""
+"""Each side of a split resolves a key's siblings after this many writes without a context, so
+three sides make under 30 siblings."""
 
 
 class BlindWrites(Workload):
-    """Blind writes of few keys."""
+    """Writes a few keys without a context, so that each write becomes a sibling."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int = 4, name: str = "blind") -> None:
         super().__init__(name, mode, keys=keys)
@@ -26,7 +27,7 @@ class BlindWrites(Workload):
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key = rng.choice(self.keys)
         whose = (client.side, key)
-        # Counted when it is sent, because a write that fails may be stored anyway.
+        # Count a write when it is sent, because one that fails may be stored anyway.
         unsettled = self._unsettled.get(whose, 0)
         if unsettled < UNSETTLED_MAX:
             self._unsettled[whose] = unsettled + 1

@@ -1,7 +1,7 @@
 """Some thousand small writes before the first fault, to find a store that loses one in 500.
 
-Reading every object in the end costs most. So a few hundred keys take many blind writes each. All
-must remain as siblings, which one read of a replica shows.
+The final read of every key is the most expensive part. So a few hundred keys each take many writes
+without a context. All of these must remain as siblings, so one read of a replica checks them all.
 """
 
 from collections.abc import Mapping
@@ -13,7 +13,7 @@ from chaos.workloads.workload import Workload, assign_writers
 
 
 class BulkWrites(Workload):
-    """Each step reads a key, and half of the steps then replace all its siblings by one value."""
+    """Preloads keys with many siblings. The load reads a key, and half the time resolves it."""
 
     is_sequential = True
 

@@ -18,7 +18,7 @@ ITEMS_MAX: Final = 20
 
 
 class ShoppingCarts(Workload):
-    """Each step reads a cart, and adds or removes an item. Items are numbers, each added once."""
+    """Clients read a cart, and add or remove an item. Items are numbers, each added once."""
 
     is_sequential = True
 

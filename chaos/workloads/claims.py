@@ -16,7 +16,7 @@ _RELEASE_FRACTION: Final = 0.3
 
 
 class NameClaims(Workload):
-    """A step claims a name, or reads who has it and releases it."""
+    """Clients claim a name with a conditional write, or read who has it and release it."""
 
     is_sequential = True
 

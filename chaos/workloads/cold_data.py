@@ -11,10 +11,10 @@ from chaos.workloads.registers import Registers
 
 
 class ColdData(Registers):
-    """A step replaces a value."""
+    """Preloads many keys with incompressible values. The load only overwrites them."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int = 600, value_bytes: int = 1000) -> None:
-        """Each value has `value_bytes` besides its name."""
+        """Each value has a payload of `value_bytes`, in addition to its identifying fields."""
         super().__init__(mode, keys=keys, name="archive")
         self._payload = make_incompressible_text(value_bytes)
 
@@ -25,7 +25,7 @@ class ColdData(Registers):
         """Replace the values of these keys, one after the other.
 
         Raises:
-            ClusterError: one cannot be.
+            ClusterError: one of the writes failed.
         """
         for key in keys:
             if not (await self._overwrite(client, key, client.draw_node(rng))).is_ok:

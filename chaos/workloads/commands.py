@@ -26,7 +26,7 @@ _MIX: Final = (*RedisCommand, RedisCommand.GET, RedisCommand.GET)
 
 
 class NumberCommands(Workload):
-    """A step sends one of `verbs` for any key, through any node of the client's side."""
+    """Clients send random commands from `verbs` for random keys, through any node of their side."""
 
     def __init__(
         self,

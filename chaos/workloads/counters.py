@@ -8,7 +8,7 @@ from chaos.workloads.workload import Workload
 
 
 class DataTypeUpdates(Workload):
-    """Each step adds 1 to a counter, or a new member to a set, without a retry."""
+    """Clients add 1 to a counter, or a new member to a set, without retries."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int) -> None:
         super().__init__("tallies", mode, keys=keys)

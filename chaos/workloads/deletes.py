@@ -15,7 +15,7 @@ _DELETE_FRACTION: Final = 0.6
 
 
 class Deletes(Workload):
-    """A step reads a key. It deletes or replaces a value, and writes one if there is none."""
+    """Clients read a key, then delete or replace its value, or write one if there is none."""
 
     is_sequential = True
 

@@ -51,7 +51,10 @@ class SetChange:
 
 
 def find_changes(operations: Iterable[Operation]) -> Iterator[SetChange]:
-    """What each write changed. `operations` are all of one object, by `index`."""
+    """Yield the elements that each write added and removed.
+
+    `operations` must be all operations on one key, sorted by `index`.
+    """
     shown: dict[int, frozenset[str]] = {}
     for operation in operations:
         if operation.shown is not None:
@@ -105,7 +108,7 @@ class SetOutcome:
 
     @property
     def present_unacknowledged(self) -> frozenset[str]:
-        """Present in the end, although the write was not acknowledged."""
+        """The elements that are present in the end, although their write was not acknowledged."""
         return self.survivors - self.acknowledged
 
     @property
@@ -115,7 +118,7 @@ class SetOutcome:
 
 
 def set_outcome(operations: Iterable[Operation], values: Iterable[str]) -> SetOutcome:
-    """The outcome for one set, from all its operations by `index` and its final `values`."""
+    """Find the lost elements of a set, from its operations (sorted by index) and final `values`."""
     history = list(operations)
     adds = {element: change.write for change in find_changes(history) for element in change.added}
     acknowledged = {e for e, write in adds.items() if write.outcome is Outcome.OK}
@@ -155,7 +158,7 @@ def _losses(operations: list[Operation], lost: dict[str, Operation]) -> Iterator
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CartOutcome:
-    """What became of a cart: items are added, and others removed by writing the rest.
+    """Which items of a cart were added, removed, lost, or came back after their removal.
 
     Attributes:
         added: items whose adding was acknowledged.
@@ -172,7 +175,7 @@ class CartOutcome:
 
 
 def cart_outcome(operations: Iterable[Operation], values: Iterable[str]) -> CartOutcome:
-    """The outcome for one cart, from all its operations by `index` and its final `values`."""
+    """Find a cart's lost and returned items, from its operations (by index) and final `values`."""
     added, removed, perhaps_removed = set[str](), set[str](), set[str]()
     for change in find_changes(operations):
         if change.write.outcome is Outcome.OK:

@@ -1,4 +1,4 @@
-"""Workloads whose keys expire. Each key is used by one step."""
+"""Workloads whose keys expire. Each key goes through its sequence of requests only once."""
 
 import asyncio
 import math
@@ -18,7 +18,7 @@ _QUERY_INTERVAL_S: Final = 1.0
 
 
 class _KeyAfterKey(Workload):
-    """Each step uses a new key. None begins after `lasts_s`, so short TTLs end during the load."""
+    """A workload that uses each key once. It stops after `lasts_s`, so TTLs end during the load."""
 
     def __init__(self, name: str, mode: ConsistencyMode, keys: int, lasts_s: float) -> None:
         super().__init__(name, mode, keys=keys)
@@ -33,7 +33,7 @@ class _KeyAfterKey(Workload):
 
 
 class ConcurrentTtls(_KeyAfterKey):
-    """A step gives the next counter a long TTL, and then a short one through another node.
+    """Clients give each counter a long TTL, and then a short one through another node.
 
     The two are concurrent if a fault hides the first update from the second node. The sum that the
     second update returns shows whether it did.
@@ -57,13 +57,13 @@ class ConcurrentTtls(_KeyAfterKey):
 
 
 class ExpiringValues(_KeyAfterKey):
-    """Each step gives the next key a value with a TTL, and reads it before and after its expiry.
+    """Clients give each key a value with a TTL, and read it before and after its expiry.
 
-    Every second step prolongs the value by a touch, and reads it after its first expiry too. Some
-    query the index of the bucket in the end, before the expired value can be collected.
+    Half of the values get a longer TTL by a touch, and are also read after their original expiry.
+    Some are followed by an index query, before the expired value can be collected.
 
-    In the history an expiry is a delete that nobody sends. So the rules for deletes judge it:
-    nothing that it covers may be shown or listed afterwards, or be held in the end.
+    An expiry is recorded as a delete, although no request is sent. So the rules for deletes check
+    it: no value that it covers may be read or listed afterwards, or be held in the end.
     """
 
     is_indexed = True

@@ -11,11 +11,11 @@ from chaos.workloads.redis_clients import send_command
 from chaos.workloads.workload import Workload
 
 _OPEN_MIN: Final = 20
-"""This many sessions stay open, so the one that is ended is old enough to be in every region."""
+"""The fewest open sessions before a logout, so that the oldest has reached every region by then."""
 
 
 class Logins(Workload):
-    """A step begins a session, or ends the oldest, through the node that the Sentinels name."""
+    """Clients create a web session or delete the oldest, at the master that Sentinels name."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int, logout_fraction: float = 0.0) -> None:
         super().__init__("logins", mode, keys=keys)

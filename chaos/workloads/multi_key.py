@@ -19,7 +19,7 @@ _BATCH_KEYS: Final = 5
 
 
 class KeyLists(Deletes):
-    """One step in five lists the bucket, or queries an index of all its keys. Others change it."""
+    """Like `Deletes`, but one time in five a client lists the keys, directly or by an index."""
 
     is_indexed = True
 
@@ -48,7 +48,7 @@ class LongKeyLists(KeyLists):
 
 
 class BulkReadsAndWrites(Deletes):
-    """Each step makes three bulk requests: it reads several keys, writes some and deletes some."""
+    """Like `Deletes`, but in three bulk requests: read several keys, write some, delete some."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int, name: str = "batches") -> None:
         super().__init__(mode, keys=keys, name=name)

@@ -15,14 +15,14 @@ from chaos.workloads.redis_clients import send_command
 from chaos.workloads.workload import Workload
 
 BACKLOG: Final = 30
-"""Jobs that wait from the start, so that both sides of a cut have some to hand out."""
+"""Jobs pushed before the load, so that both sides of a network split have some to hand out."""
 
 _BLOCKS_S: Final = "0.2"
 _FAILURES_MAX: Final = 10
 
 
 class JobQueue(Workload):
-    """A step pushes a new job, or pops one. Neither is ever sent again."""
+    """Clients push a new job or pop one, without retries."""
 
     def __init__(self, mode: ConsistencyMode) -> None:
         super().__init__(QUEUE, mode, keys=1)

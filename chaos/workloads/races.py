@@ -25,14 +25,14 @@ READS_MAX: Final = 20
 
 
 class ReadWriteRaces(Workload):
-    """Each step is one race between a write and the readers. Only one race runs at a time."""
+    """Races one write against several readers, for one key at a time."""
 
     is_sequential = True
 
     def __init__(
         self, mode: ConsistencyMode, *, readers: Sequence[str], written_at: str, keys: int
     ) -> None:
-        """`readers` are clients. Writes go to `written_at`, for keys that it is a primary of."""
+        """`readers` name clients. Writes go to the node `written_at`, a primary of their keys."""
         super().__init__("races", mode, keys=keys)
         self._written_at = written_at
         self._reader_names = tuple(readers)

@@ -23,7 +23,7 @@ _DATABASES: Final = {"sessions": 0, "counters": 1, "locks": 2, "leases": 3}
 """The database number of each workload. With sloppy quorums, it uses that number plus four."""
 
 _POLL_S: Final = 0.1
-"""Clients ask for a lease at the same instants, so that their claims race."""
+"""Clients ask for a lease at multiples of this interval, so that their requests race."""
 
 _LOCKS_PER_S: Final = 4
 """All clients compete for the same lock, and turn to a new one this many times a second."""
@@ -38,7 +38,9 @@ _RATE_LIMIT: Final = (
 
 
 class RedisClients(Workload):
-    """`sessions`: SET or GET. `counters`: INCR or GET. `locks`: SET NX. `leases`: SET NX PX.
+    """Typical uses of Redis. The workload's `name` chooses the commands.
+
+    `sessions`: SET or GET. `counters`: INCR or GET. `locks`: SET NX. `leases`: SET NX PX.
 
     Half of the increments and of the attempts to lock are scripts, as libraries send them.
     """
@@ -46,7 +48,7 @@ class RedisClients(Workload):
     def __init__(
         self, mode: ConsistencyMode, *, name: str, keys: int, by_sentinel: bool = False
     ) -> None:
-        """`by_sentinel`: a client asks the node that the Sentinels name, not any of its side."""
+        """With `by_sentinel`, clients ask the master that Sentinels name, and not a random node."""
         super().__init__(name, mode, keys=keys)
         self.bucket = str(_DATABASES[name] + len(_DATABASES) * mode.sloppy)
         self._by_sentinel = by_sentinel

@@ -67,7 +67,7 @@ class Registers(Workload):
         filler_bytes: int = 0,
         on_receipt: OnReceipt | None = None,
     ) -> Reply:
-        """Replace what a client was last shown of a key."""
+        """Write a key, replacing the values in this client's last reply for that key."""
         reply = await client.put(
             self.target(key, node),
             based_on=self._last.get((client.base, key)) or self._preloaded.get(key),

@@ -33,7 +33,7 @@ class KeyGroup(enum.StrEnum):
 
 
 class ScriptedDeletes(Workload):
-    """A step reads a key. The script does the writes and deletes."""
+    """Clients only read random keys. The experiment's script does the writes and deletes."""
 
     def __init__(self, mode: ConsistencyMode, *, each: int = 10, name: str = "doomed") -> None:
         """There are `each` keys in each `KeyGroup`."""
@@ -91,7 +91,7 @@ class ScriptedDeletes(Workload):
         await asyncio.gather(*(at(client.copy_for_lane(number), node) for number, node in lanes))
 
     async def _each(self, client: LabClient, keys: Collection[str], change: Change) -> None:
-        """Change each key, several at a time, and again where that fails."""
+        """Apply `change` to each key, several keys at a time, and retry where it fails."""
 
         async def some(lane: LabClient, its_keys: Collection[str]) -> None:
             for key in its_keys:

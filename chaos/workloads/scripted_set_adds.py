@@ -13,7 +13,7 @@ from chaos.workloads.set_add import SetAdd
 
 
 class ScriptedSetAdds(SetAdd):
-    """A step adds an element to the next set of its client; where none is left, it does nothing.
+    """Each client adds an element to each of the sets that `begin_round` has assigned to it.
 
     Each client has one step in flight at a time, and each round has a load of its own. So a write
     begins only after all writes of earlier rounds have their answers.

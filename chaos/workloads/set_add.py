@@ -17,7 +17,7 @@ from chaos.workloads.workload import Workload
 
 
 class SetAdd(Workload):
-    """Each step adds a new number to a set by a read and a write, without a retry."""
+    """Clients add a new number to a set by a read and a write, without retries."""
 
     is_sequential = True
 

@@ -11,7 +11,7 @@ _SCALE_BYTES: Final = 800
 
 
 def draw_filler_bytes(rng: Random) -> int:
-    """How much filler a value has.
+    """Draw the number of padding bytes for a value.
 
     Four of five have none. One in 20 is longer than 16 KiB, one in 250 than 200 KiB; the average is
     4.5 KB.

@@ -1,7 +1,7 @@
 """Reads at fixed delays after each acknowledged write, to measure staleness.
 
 Each write is read once at each delay, by that delay's reader and through a random other node. So
-the reads at one delay are independent of each other, and their share of hits is an average.
+the reads at one delay are independent samples of the chance that a read shows the write.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from chaos.workloads.registers import Registers
 
 
 class TimedReads(Registers):
-    """Each step writes the next key, and then has it read once at each of the delays.
+    """Writes key after key, and has each write read once at each of the readers' delays.
 
     A key has one writer, who asks the same primary every time; so its versions have one order.
     Steps may overlap: a key is skipped until the reads of its last write have ended.

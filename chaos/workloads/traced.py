@@ -1,4 +1,4 @@
-"""Traced requests: reads and writes that ask for a receipt, which tells what each replica took.
+"""Traced requests: reads and writes whose receipt tells how long each replica took.
 
 They measure the delays of a network as requests meet them, beside whatever else is going on.
 """
@@ -18,10 +18,10 @@ _TOOK: Final = "took_ms"
 
 
 class TracedRequests(Registers):
-    """A step reads a key through any node, or writes it through any of its primaries, in turn."""
+    """Writes each key through one of its primaries, reads each through any node, and repeats."""
 
     def __init__(self, mode: ConsistencyMode, *, keys: int = 40) -> None:
-        """Of the mode, only `conflicts` matters."""
+        """The mode's R and W do not matter, because a traced request waits for all replicas."""
         super().__init__(mode, keys=keys, name="traced")
         self._primaries: dict[str, tuple[str, ...]] = {}
         self._turns = cycle((key, writes) for writes in (True, False) for key in self.keys)

@@ -57,7 +57,7 @@ class Workload(ABC):
         return LabRequestTarget(self.mode, self.name, self.bucket, key, node)
 
     def hash_of(self, key: str) -> int:
-        """Where a key is on the ring."""
+        """The hash of one of its keys, which is the key's position on the ring."""
         names = self.mode.bucket_type, self.bucket, key
         return hash_of(encode_key(Key(*map(str.encode, names))))
 
@@ -78,7 +78,10 @@ class Workload(ABC):
 
     @abstractmethod
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        """Do one step. Its first request is due at `intended_s`. All choices come from `rng`."""
+        """Send the workload's next request, or its next few dependent ones: one *step*.
+
+        The first request was scheduled for `intended_s`. All random choices come from `rng`.
+        """
 
     async def _get(
         self, client: LabClient, key: str, rng: Random, intended_s: float | None = None

@@ -10,7 +10,7 @@ from chaos.workloads.workload import Workload, assign_writers
 
 
 class WriteOnce(Workload):
-    """A step writes the next keys, through one node. When none is left, it reads one.
+    """Clients write each key once, `burst` keys at a time. When all are written, they read them.
 
     Attributes:
         acknowledged: the keys whose write was acknowledged, in the order of the acknowledgements.

@@ -31,7 +31,7 @@ class JsonEntry(NamedTuple):
 
 
 def _parse_number(text: str) -> int | float:
-    """A whole number exactly, however it is spelt (`12.0`, `1.2e1`); others as 64-bit floats."""
+    """Parse a JSON number: a whole one (`12.0`, `1.2e1`) to an exact int, others to a float."""
     nearest = float(text)
     if not nearest:
         return 0

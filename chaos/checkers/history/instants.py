@@ -16,7 +16,7 @@ _ISO_8601: Final = re.compile(
 
 
 class ClockKind(enum.StrEnum):
-    """What a time counts from."""
+    """The form of a time in a history file. Times of different forms cannot be compared."""
 
     NUMBER = "a number"
     LOCAL = "a date without a time zone"
@@ -41,12 +41,15 @@ def parse_instant(value: object) -> Instant | None:
             return None
     if isinstance(value, bool) or not isinstance(value, int | float):
         return None
-    # An int may be too large for a float, and NaN is not below anything.
+    # Check the range before `float()`, which overflows on a huge int. This rejects NaN too.
     return Instant(float(value), ClockKind.NUMBER) if abs(value) < _SECONDS_MAX else None
 
 
 def _date(found: re.Match[str]) -> Instant | None:
-    """Parsed by hand: checkers may not import `datetime`, which can read the clock."""
+    """Convert a matched ISO 8601 date to an `Instant`; None if there is no such date or time.
+
+    It is parsed by hand, because checkers may not import `datetime`, which can read the clock.
+    """
     year, month, day, hour, minute, second = (int(part or 0) for part in found.groups()[:6])
     fraction, utc, sign, hours, minutes = found.groups()[6:]
     if not (year and 1 <= month <= 12 and 1 <= day <= calendar.monthrange(year, month)[1]):
@@ -55,6 +58,6 @@ def _date(found: re.Match[str]) -> Instant | None:
     if (hour, minute, second, fraction_s) > (24, 0, 0, 0):
         return None
     ahead_s = 60 * (60 * int(hours or 0) + int(minutes or 0)) * (1 if sign == "+" else -1)
-    # The fraction comes last, so that it is rounded alike in every time zone.
+    # Add the fraction last, so that one instant gives the same float in every time zone.
     at_s = calendar.timegm((year, month, day, hour, minute, second)) - ahead_s + fraction_s
     return Instant(at_s, ClockKind.WORLD if utc or sign else ClockKind.LOCAL)

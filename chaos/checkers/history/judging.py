@@ -55,14 +55,14 @@ _NOT_READ: Final = "no read that counts followed an acknowledged write to its ke
 
 
 class HistoryOutcomes(NamedTuple):
-    """The outcome of each rule, INVALID if undecided, and a remark on what was left out."""
+    """The outcome of each rule (INVALID if undecided), and a remark on reads that were left out."""
 
     rules: tuple[RuleOutcome, ...]
     remark: str = ""
 
 
 def judge_history(history: History) -> HistoryOutcomes:
-    """Check every rule."""
+    """Check a history against every `HistoryRule`."""
     count = sum(map(is_answered_read, history.operations))
     if not count:
         return HistoryOutcomes(_undecided(HistoryRule, "no read was answered"))

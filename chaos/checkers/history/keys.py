@@ -1,4 +1,4 @@
-"""Splits a history by key, and sets aside reads whose write is ambiguous."""
+"""Splits a history by key, and sets aside the reads of values that were written several times."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -27,7 +27,7 @@ class KeyHistory(NamedTuple):
 
 
 def split_by_key(history: History) -> Iterator[KeyHistory]:
-    """Each key of a history."""
+    """Yield the operations of each key of a history."""
     for own in group_by_key((*history.operations, *history.contexts)).values():
         effective = [op for op in own if not (op.is_write and op.outcome is Outcome.FAIL)]
         writes = Counter(op.written for op in effective if op.action is Action.PUT)

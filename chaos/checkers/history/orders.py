@@ -30,7 +30,11 @@ class LinearizabilityResults:
 
 
 def check_keys_linearizable(history: History, suspects: Iterable[Breach]) -> LinearizabilityResults:
-    """Search each key for an order. `suspects` are reads that missed a write, with that write."""
+    """Check each key of a history for linearizability.
+
+    `suspects` are breaches of other rules, such as stale reads. The operations on their values are
+    checked first, because these often prove quickly that the key is not linearizable.
+    """
     keys = group_by_key(history.operations)
     proofs: dict[str, tuple[int, ...]] = {}
     for suspect in suspects:
@@ -59,7 +63,7 @@ def _on_these_values(
 ) -> list[Operation]:
     """The operations on the values that `few` write or read, and all deletes and empty reads.
 
-    If these have no order, the whole history has none.
+    If these operations are not linearizable, neither is the whole history.
     """
     texts: set[str | None] = set()
     for operation in map(history.operation, few):

@@ -10,7 +10,7 @@ from chaos.checkers.support.missed_writes import is_answered_read
 
 
 def find_phantom_values(history: History) -> Iterator[Breach]:
-    """Each value in a read that no write can have put there."""
+    """Yield a breach for each value that a read showed and that no write can have stored."""
     first: dict[tuple[str, str | None], Operation] = {}
     failed: dict[tuple[str, str | None], Operation] = {}
     for operation in history.operations:

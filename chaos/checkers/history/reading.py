@@ -27,7 +27,7 @@ OF_A_KEY_MAX: Final = 10_000
 """The most operations on one key. Each read is compared with each write, which is quadratic."""
 
 ONE_VALUE: Final = ConsistencyMode(r=1, w=1, n=1, sloppy=False, conflicts=Conflicts.LWW)
-"""Stands for any store that has one value for a key; checkers look only at `conflicts`."""
+"""The mode for any store that keeps one value for a key. Only its `conflicts` field matters."""
 
 _ACTIONS: Final = {"read": Action.GET, "write": Action.PUT, "delete": Action.DELETE}
 _OUTCOMES: Final = {"ok": Outcome.OK, "fail": Outcome.FAIL, "unknown": Outcome.INFO}
@@ -48,7 +48,7 @@ class History:
         positions: where each is found in the file: `line 7`.
         contexts: for each write with a `saw` field, an artificial read of those values, on which
             the write is based. Empty if the store keeps only one value for a key.
-        keeps_siblings: reads show `values`, so the store keeps all that nobody replaced.
+        keeps_siblings: reads have the field `values`, so the store keeps concurrent values.
     """
 
     operations: tuple[Operation, ...]
@@ -58,7 +58,7 @@ class History:
 
     @property
     def modes(self) -> tuple[ConsistencyMode, ...]:
-        """The modes to give the checkers; without one, they assume siblings."""
+        """The consistency modes to pass to the checkers; empty if the store keeps siblings."""
         return () if self.keeps_siblings else (ONE_VALUE,)
 
     def operation(self, index: int) -> Operation:
@@ -89,7 +89,7 @@ class _Reader:
     Attributes:
         ids: where each `id` was found.
         of_keys: how many operations each key has.
-        clock: what the first time counts from, and where it was found.
+        clock: the form of the file's first time, and its position. All times must have that form.
     """
 
     spellings: SpellingNormalizer
@@ -194,7 +194,7 @@ class _Reader:
         return () if entry.fields["value"] is None else (self._text(entry, "value"),)
 
     def _based(self, entry: JsonEntry, operation: Operation) -> Operation:
-        """Base a write that has `saw` on an artificial read of these values."""
+        """If a write has the field `saw`, base it on an artificial read of those values."""
         if not operation.is_write or entry.fields.get("saw") is None:
             return operation
         context = msgspec.structs.replace(
@@ -244,7 +244,7 @@ def _word(entry: JsonEntry, name: str, words: Mapping[str, _T]) -> _T:
 
 
 def _one_at_a_time(operations: Iterable[Operation], positions: Sequence[str]) -> None:
-    """Refuse clients that did two things at a time: their sessions have no order."""
+    """Raise `RecordingError` if two operations of one client overlap: their order is unknown."""
     clients: dict[str, list[Operation]] = defaultdict(list)
     for operation in operations:
         clients[operation.client].append(operation)
@@ -260,7 +260,7 @@ def _one_at_a_time(operations: Iterable[Operation], positions: Sequence[str]) ->
 
 
 def _zero_s(operations: Iterable[Operation]) -> float:
-    """The origin of displayed times: the first operation, if the file counts from long ago."""
+    """The time to display as zero: that of the first operation if over a day from 0, else 0."""
     first_s = min((operation.invoked_s for operation in operations), default=0.0)
     return first_s if abs(first_s) > _DAY_S else 0.0
 

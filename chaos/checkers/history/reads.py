@@ -25,7 +25,7 @@ class StaleAndLostResults:
         behind_s_max: the longest time from an acknowledgement to a read that missed that write.
         looked_for: how many acknowledged writes were followed by a read of their key.
         lost: those that the last read of their key missed, `SETTLED_S` after all writes to it.
-        unsettled: those that an earlier last read missed, when they may still have been in flight.
+        unsettled: those that it missed sooner than that, when they may still have been in flight.
     """
 
     def __init__(self, history: History) -> None:

@@ -11,7 +11,7 @@ from chaos.checkers.rules.sessions import Guarantee, Violation, find_violations
 
 
 class SessionResults:
-    """The session guarantees of all clients.
+    """The results of checking read-your-writes and monotonic reads for all clients.
 
     Attributes:
         reads: for each guarantee, the reads whose client had used the key before.

@@ -1,4 +1,4 @@
-"""One text for all spellings of a client, key, id or value in a history file.
+"""Normalizes the clients, keys, ids and values of a history file, so that 7 and "7" are equal.
 
 Stores that hold only strings return 7 as "7". So a string counts as the number, list or object that
 it spells, if the file has that in the same field. Other strings differ, such as "1.1" and "1.10".
@@ -12,7 +12,10 @@ from chaos.checkers.history.entries import DECODER, JsonEntry
 
 
 class SpellingNormalizer:
-    """The non-string values of each field of a file. Items of `values` and `saw` are `value`s."""
+    """Maps a JSON value to one text, the same for 7 and "7" if the file has 7 in that field.
+
+    The items of the lists `values` and `saw` count as the field `value`.
+    """
 
     def __init__(self, entries: Iterable[JsonEntry]) -> None:
         self._typed = {name: set[str]() for name in ("client", "key", "id", "value")}

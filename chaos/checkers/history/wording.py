@@ -1,4 +1,4 @@
-"""How evidence names the operations of a history: by their lines and values."""
+"""Describes the operations of a history for messages, by their lines and values."""
 
 from typing import Final
 

@@ -26,17 +26,17 @@ class ShrinkPredicate:
 
 
 def shrink_calls(calls: list[RegisterCall], is_refuted: ShrinkPredicate) -> list[RegisterCall]:
-    """Leave out what is not needed to see that there is no order.
+    """Shrink calls that are not linearizable to a few that are still not linearizable.
 
-    A history that has an order still has one without some of its reads, or without a value that
-    nobody reads. So nothing else is left out: a value goes with all its reads, or a read alone.
+    Only a single read, or a value with all its calls, is removed. That cannot make a linearizable
+    history non-linearizable, so what remains is still a valid proof.
     """
     few = _shortest_prefix(calls, is_refuted)
     before = len(calls) + 1
     while len(few) < before:
         before = len(few)
         few = _without_single(_without_values(few, is_refuted), is_refuted)
-    # A value may have been read before it was written; who wrote it belongs to the proof.
+    # If only reads of a value are left, add its writes back: the proof may be that they came later.
     kept = set(register.call_indexes(few))
     orphans = {call.state for call in few} - {call.state for call in few if call.is_write}
     return [
@@ -87,7 +87,7 @@ def _without_values(calls: list[RegisterCall], is_refuted: ShrinkPredicate) -> l
 
 
 def _without_single(calls: list[RegisterCall], is_refuted: ShrinkPredicate) -> list[RegisterCall]:
-    """Leave out reads, then writes that nobody reads, one by one."""
+    """Remove, one by one, the reads and then the unread writes that the proof does not need."""
     for call in sorted(calls, key=lambda call: call.is_write):
         rest = [other for other in calls if other is not call]
         is_read = any(not other.is_write and other.state == call.state for other in rest)

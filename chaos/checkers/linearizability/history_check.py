@@ -28,7 +28,7 @@ from chaos.checkers.recordings.recording import Operation
 from chaos.checkers.support.objects import group_by_key
 
 STEPS_MAX: Final = 500_000
-"""The most steps of one search, which take about 3 s and 100 MB. A longer search is given up."""
+"""The limit on the steps of one search for an order. That many take about 3 s and 100 MB."""
 
 SHRINKING_SHARE: Final = 4
 """Shrinking a counterexample may take this many times the steps of one search, in total."""
@@ -43,10 +43,11 @@ class Linearizable:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NotLinearizable:
-    """There is no order, and a few operations prove it.
+    """The result for a history that is not linearizable, with a few operations that prove it.
 
     Attributes:
-        operations: their indexes, by invocation. Without any one read or value they have an order.
+        operations: their indexes, sorted by invocation. The proof is minimal: without any one read
+            or value, they are linearizable.
         longest_order: the indexes of the largest subset of them that has an order, in that order.
         description: why there is no order, step by step.
     """
@@ -69,7 +70,7 @@ Result = Linearizable | NotLinearizable | SearchGivenUp
 def check_linearizable(
     operations: Iterable[Operation], initial: str | None = None, *, steps_max: int = STEPS_MAX
 ) -> Result:
-    """Search for an order of all operations on one key, whose first value is `initial`."""
+    """Check whether the operations on one key, whose first value is `initial`, are linearizable."""
     calls = make_register_calls(operations)
     at_first = NOTHING if initial is None else (initial,)
     found = RegisterSearch(calls, at_first).run(steps_max)

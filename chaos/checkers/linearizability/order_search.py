@@ -67,7 +67,10 @@ class OrderSearch(ABC, Generic[_Call, _State]):
 
     @abstractmethod
     def possible_moves(self, state: _State, ready: list[int]) -> Iterable[Move[_State]]:
-        """The steps to try, best first. `ready` has the calls that may be next, oldest first."""
+        """The moves to try from `state`, best first.
+
+        `ready` has the numbers of the calls that may take effect next, oldest first.
+        """
 
     def run(self, steps_max: int) -> SearchResult[_Call] | None:
         """Search for an order of all calls. Returns None if that takes more than `steps_max`."""
@@ -104,7 +107,7 @@ class OrderSearch(ABC, Generic[_Call, _State]):
         return None
 
     def place_next(self, numbers: Sequence[int]) -> None:
-        """Append calls to the order."""
+        """Append the calls with these numbers to the order that the search is building."""
         for number in numbers:
             self.placed ^= 1 << number
             for event in (number, number + len(self.calls)):

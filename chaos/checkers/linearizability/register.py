@@ -71,7 +71,7 @@ def _call(one: Operation) -> RegisterCall | None:
 
 
 def call_indexes(calls: Iterable[RegisterCall]) -> tuple[int, ...]:
-    """The indexes of their operations."""
+    """The index in the history of each call's operation."""
     return tuple(call.operation for call in calls)
 
 
@@ -86,8 +86,8 @@ class RegisterSearch(OrderSearch[RegisterCall, State]):
     ) -> None:
         """`calls` must be sorted by invocation time.
 
-        With `looks_ahead`, the search never replaces a value that has yet to be read. Without it,
-        the longest order found is the longest there is.
+        With `looks_ahead`, the search saves steps by never overwriting a value that has yet to be
+        read. Without it, a failed search returns the longest partial order that exists.
         """
         super().__init__(calls, initial, attrgetter("from_s", "until_s"))
         self._looks_ahead = looks_ahead

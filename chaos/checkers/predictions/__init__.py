@@ -1,1 +1,1 @@
-"""What should be measured, worked out beforehand from the ring and from the links' delays."""
+"""Predicts availability, latency and staleness, from the ring and from the links' delays."""

@@ -103,13 +103,13 @@ def _slots(
 
 
 def reachability_except(cut: Collection[tuple[str, str]]) -> Reaches:
-    """All nodes reach each other, except for these pairs of coordinator and node."""
+    """A `Reaches` in which all nodes reach each other, except these (coordinator, node) pairs."""
     broken = frozenset(cut)
     return lambda coordinator, node: (coordinator, node) not in broken
 
 
 def reachability_without_nodes(nodes: Collection[str]) -> Reaches:
-    """These nodes are dead; all others reach each other."""
+    """A `Reaches` in which these nodes are dead, and all others reach each other."""
     return lambda coordinator, node: coordinator not in nodes and node not in nodes
 
 
@@ -130,7 +130,7 @@ def reachability_in_trial(trial: Trial) -> Reaches:
 
 
 def count_targets(operations: Iterable[Operation], action: str) -> Counter[RequestTarget]:
-    """Counts the requests that were sent, so that the prediction is for exactly these."""
+    """Count the reads or writes (`action`) by key and asked node, to weight the prediction."""
     return Counter(
         RequestTarget(operation.bucket_and_key, operation.node)
         for operation in operations

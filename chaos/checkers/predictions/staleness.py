@@ -37,7 +37,7 @@ NO_TIME: Final[Seconds] = np.zeros(1)
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class WriteDelays:
-    """The delays W (`outward_s`) and A (`return_s`) of each replica, and from quorum to client."""
+    """A write's delays: to each replica (W in the WARS model), back (A), and on to the client."""
 
     outward_s: Sequence[Seconds]
     return_s: Sequence[Seconds]
@@ -47,7 +47,7 @@ class WriteDelays:
 
 @dataclass(frozen=True, slots=True, kw_only=True, eq=False)
 class ReadDelays:
-    """The delays R (`outward_s`) and S (`return_s`) by replica, and from client to coordinator."""
+    """A read's delays: from the client, to each replica (R in the WARS model), and back (S)."""
 
     outward_s: Sequence[Seconds]
     return_s: Sequence[Seconds]
@@ -76,7 +76,7 @@ def simulate_visibility(
 ) -> VisibilityCurve:
     """Simulate writes and reads with delays drawn from the samples.
 
-    20,000 trials are within 0.4 percentage points.
+    With 20,000 trials, the sampling error is within 0.4 percentage points.
     """
     there_s = _drawn(writing.outward_s, rng, trials)
     acknowledged_s = np.sort(there_s + _drawn(writing.return_s, rng, trials), axis=0)
@@ -98,6 +98,6 @@ def _drawn(samples: Sequence[Seconds], rng: np.random.Generator, trials: int) ->
 
 
 def _earliest(needed_s: Seconds, answers: NDArray[np.bool_]) -> Seconds:
-    """When the first replica that answers has the write."""
+    """For each simulated write, the least `needed_s` among the replicas that answer the read."""
     earliest_s: Seconds = np.where(answers, needed_s, np.inf).min(axis=0)
     return earliest_s

@@ -1,1 +1,1 @@
-"""What a run leaves behind, as plain data."""
+"""The data that is recorded during a run of an experiment."""

@@ -1,4 +1,4 @@
-"""Redis commands on numbers, as the history has them. An operation's note names its command.
+"""How Redis commands on integer keys are recorded. An operation's `note` names its command.
 
 Each assignment writes its own multiple of `STRIDE`, so a number tells which assignment and how many
 increments have made it. `shown` is the reply: the new number after an increment, and otherwise the
@@ -12,7 +12,7 @@ STRIDE: Final = 1_000_000
 
 
 class RedisCommand(enum.StrEnum):
-    """What a command does."""
+    """The Redis commands and scripts that the lab sends for integer keys."""
 
     GET = "GET"
     SET = "SET"

@@ -13,7 +13,7 @@ WRITTEN: Final = "with a TTL"
 EARLY: Final = "before the expiry"
 LATE: Final = "after the expiry"
 TOUCH: Final = "touch"
-"""A touch writes no value, so the history has it as a GET that shows nothing."""
+"""The note of a request that only changes a TTL. It is recorded as a GET that shows nothing."""
 
 RIVAL_TTLS: Final = "rival-ttls"
 """The workload in which a counter gets a long TTL, and then a short one."""
@@ -21,4 +21,5 @@ RIVAL_TTLS: Final = "rival-ttls"
 LONG: Final = "with a long TTL"
 SHORT: Final = "with a short TTL"
 LONG_ADDS: Final = 10
-"""The increment with the long TTL. All others together add less, so a sum shows if it is in it."""
+"""The amount of the increment that sets the long TTL. All other increments together add less, so
+a counter's value shows whether it includes this one."""

@@ -1,4 +1,4 @@
-"""Modes: what a client may choose for each request, and what a bucket does with conflicts.
+"""Consistency modes: the quorums of a request, and what its bucket does with conflicts.
 
 CAP is not one choice of a system. N is set when the data is laid out; R, W and whether stand-ins
 count come with each request; whether conflicts are kept or settled by clocks belongs to the bucket.
@@ -18,10 +18,10 @@ class Conflicts(enum.StrEnum):
     """All are kept until a client settles them."""
 
     LWW = "lww"
-    """The last by the clocks of the nodes stays, the others are dropped."""
+    """The write with the latest timestamp, by the nodes' clocks, stays. The others are dropped."""
 
     CONSISTENT = "consistent"
-    """There are none: a write must name the current value, and the key is linearizable."""
+    """There are no conflicts: a write must name the current value, and the key is linearizable."""
 
     COUNTER = "counter"
     SET = "set"
@@ -42,7 +42,8 @@ BUCKET_TYPES: Final[dict[str, dict[str, object]]] = {
     Conflicts.COUNTER.value: {"datatype": "counter"},
     Conflicts.SET.value: {"datatype": "set"},
 }
-"""A key listing has its bucket type's quorum, here a strict R=2. Other requests name their own."""
+"""The properties of the lab's bucket types. Only key listings use a type's quorum, which is a
+strict R=2 for `siblings`. Other requests name their own."""
 
 N: Final = 3
 
@@ -77,7 +78,7 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def name(self) -> str:
-        """As tables and charts show it, e.g. `strict 2/2` (R/W), `sloppy 1/1 lww`."""
+        """The mode's label in tables and charts, e.g. `strict 2/2` (R/W), `sloppy 1/1 lww`."""
         if self.linearizable or self.conflicts is Conflicts.CONSISTENT:
             return LINEARIZABLE_NAME
         quorum = f"{'sloppy' if self.sloppy else 'strict'} {self.r}/{self.w}"
@@ -94,7 +95,7 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def database_properties(self) -> dict[str, bool | int]:
-        """What a Redis database needs for this mode, since its commands name no quorum."""
+        """The properties that give a Redis database this mode. A command cannot name a quorum."""
         if self.conflicts is Conflicts.REDIS and self.sloppy:
             return {"sloppy_quorum": True, "r": self.r, "w": self.w, "dw": self.w}
         return {"linearizable_reads": True} if self.linearizable else {}

@@ -1,13 +1,13 @@
-"""What a run leaves behind: plain data, from which everything else can be computed again.
+"""The recording of a run: plain data, from which verdicts and reports can be computed again.
 
 A *run* is one experiment (or a matrix, or a soak) with one seed; it has one or more *trials*, each
 with a cluster of its own. All instants are seconds since the trial began, by one monotonic clock.
 In files a trial is called `take`, so that older recordings open and programs keep reading them.
 
-    RUN/run.json                 Run
-    RUN/TRIAL/take.json          TrialHead: named events, faults, placements, probes
+    RUN/run.json                 RunMetadata
+    RUN/TRIAL/take.json          TrialMetadata: named events, faults, placements, probes
     RUN/TRIAL/history.jsonl      Operation, a line each, in the order in which they returned
-    RUN/TRIAL/samples.jsonl      Sample, a line each
+    RUN/TRIAL/samples.jsonl      ClusterSample, a line each
     RUN/TRIAL/final.jsonl        ReplicaState, a line each: what every node held in the end
     RUN/TRIAL/reads.jsonl        Operation, a line each: what every node then showed of every key
     RUN/TRIAL/lists.jsonl        KeyList, a line each
@@ -27,15 +27,15 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.errors import RecordingError
 
 LATE = "sent late, at most, s"
-"""The key in `TrialMetadata.figures` for the most that the lab lagged behind its schedule."""
+"""The key in `TrialMetadata.figures` for the longest delay in sending a scheduled request."""
 
 
 CONDITION_FAILED = 412
-"""The status of a conditional write that was refused, as it had to be."""
+"""The HTTP status of a conditional write that was refused because its condition did not hold."""
 
 
 class Outcome(enum.StrEnum):
-    """What a client may conclude from what came back."""
+    """Whether a request took effect, as far as its client can tell."""
 
     OK = "ok"
     FAIL = "fail"
@@ -92,10 +92,10 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         status: HTTP status; None if none came.
         error: in words, if the outcome is not `ok`.
         acks: replicas known to hold a write that failed or is unknown.
-        written: the whole text stored by a PUT; for a DELETE, a name of its own that no value has.
+        written: the text that a PUT stored; for a DELETE, a unique label that equals no value.
         based_on: index of the operation whose context was sent along; None for a blind write.
-        shown: values shown by a successful GET, or by a PUT or DELETE that shows what is there
-            after it; None if it showed nothing (that is not the same as "nothing there": `()`).
+        shown: the values that a successful request returned; a PUT or DELETE may return the values
+            after it. `()` if the key had none, and None if the answer does not tell.
         shown_deleted: the answer's context covers a delete, because the key had a tombstone.
         note: an experiment's own remark, e.g. `preload`, `final`, `lag_ms=5`.
     """
@@ -140,7 +140,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def is_write(self) -> bool:
-        """Whether it may change what is stored."""
+        """Whether it is a PUT or a DELETE."""
         return self.action is not Action.GET
 
     @property
@@ -150,7 +150,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def latency_s(self) -> float:
-        """From the intended beginning to the return."""
+        """The time from when the request was scheduled to be sent until it returned."""
         return self.returned_s - self.intended_s
 
 
@@ -217,9 +217,9 @@ class RecordedFault(msgspec.Struct, frozen=True, kw_only=True, rename={"descript
 class TrialEvent(msgspec.Struct, frozen=True, kw_only=True):
     """A named moment of a trial, also called a mark.
 
-    The names are `warm` (the load begins), `broken`, `settled` (the nodes have detected the fault),
-    `healed`, `quiet` (the load has ended), `converged`, `ordered` (a membership change is
-    requested) and `moved` (its rebalancing has ended).
+    The usual names are `warm` (the load begins), `broken` (a fault has begun), `settled` (the nodes
+    have detected it), `healed` (all faults have ended), `quiet` (the load has ended), `converged`,
+    `ordered` (a membership change is requested) and `moved` (its rebalancing has ended).
     """
 
     name: str
@@ -247,7 +247,7 @@ class ClusterSample(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Placement(msgspec.Struct, frozen=True, kw_only=True):
-    """Where an object belongs, by the ring of the cluster that served.
+    """The nodes that are responsible for one key, according to the ring of the cluster under test.
 
     Attributes:
         primaries: its N primaries, in order.
@@ -409,7 +409,7 @@ def save_run(directory: Path, run: RunMetadata) -> None:
 
 
 def save_trial(directory: Path, trial: Trial) -> None:
-    """Write a trial into its run's directory. `take.json` comes last, as a sign of completion."""
+    """Write a trial into its run's directory. `take.json` is written last, to mark it complete."""
     own = directory / trial.name
     write_file(
         own / "history.jsonl", _lines(sorted(trial.operations, key=attrgetter("returned_s")))

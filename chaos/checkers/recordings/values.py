@@ -2,8 +2,9 @@
 
 So a reader can check that a value is intact and belongs to its key, and which write stored it.
 
-A long value is its name and a filler. The filler follows from the name, so recordings keep the name
-alone: `verified_value_name` gives it for exactly the bytes that were written.
+A value's *name* is these fields and a checksum. A long value is its name followed by filler bytes,
+which are derived from the name. So recordings keep only the name, which `verified_value_name`
+returns only if every byte is as it was written.
 """
 
 import zlib
@@ -28,7 +29,7 @@ _UNKNOWN_BYTES_MAX: Final = 200
 
 @dataclass(frozen=True, slots=True)
 class TaggedValue:
-    """One written value; as `str` its name, which has the filler's length but not the filler.
+    """A value that the lab writes. `str()` gives its name: its fields and a checksum, no filler.
 
     Attributes:
         key: where it was written.
@@ -53,17 +54,17 @@ class TaggedValue:
 
     @property
     def content_type(self) -> str:
-        """Follows from the name, like the metadata, so that a reader can check both."""
+        """The Content-Type to store. It is derived from `number`, so that a reader can check it."""
         return _CONTENT_TYPES[self.number % len(_CONTENT_TYPES)]
 
     @property
     def meta(self) -> Metadata:
-        """The user's metadata."""
+        """The user metadata to store with the value. It names the writing client."""
         return (("by", self.client),)
 
     @property
     def body(self) -> bytes:
-        """What is stored."""
+        """The bytes to store: the value's name, and then its filler."""
         name = str(self).encode()
         if not self.filler_bytes:
             return name
@@ -91,7 +92,7 @@ def parse_value_name(text: str) -> TaggedValue | None:
 def verified_value_name(
     body: bytes, content_type: str | None = None, meta: Metadata | None = None
 ) -> str:
-    """A stored value as recordings have it. Content type and metadata are checked if given.
+    """Verify the bytes of a stored value, and its content type and metadata if they are given.
 
     Returns:
         The value's name if every byte is as it was written. Otherwise a description of the damage,
@@ -125,7 +126,8 @@ def _noise() -> bytes:
 def _filler(name: bytes, size: int) -> bytes:
     """A slice of the fixed pseudo-random bytes, from an offset that the name determines.
 
-    Every write and every check of a value needs it. Copying 200 KiB takes 0.1 ms, hashing them 0.7.
+    It runs for every write and every check of a value, so it copies bytes and does not hash: for
+    200 KiB, that takes 0.1 ms instead of 0.7.
     """
     begin = zlib.crc32(name) % _NOISE_BYTES
     repeated = _noise() * ((begin + size) // _NOISE_BYTES + 1)

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from chaos.checkers.recordings.recording import Operation, Trial
 
 TAIL_S: Final = 0.3
-"""The end of a fault is left out: a request that begins there may be answered after it."""
+"""Requests sent this shortly before a fault ends are not counted: they may be answered after it."""
 
 
 class Window(NamedTuple):
@@ -44,7 +44,7 @@ def detected_window(trial: Trial) -> Window | None:
 
 
 def steady_window(trial: Trial, tail_s: float = TAIL_S) -> Window | None:
-    """The detected window without its very end."""
+    """The time from when all nodes had noticed the fault until `tail_s` before its end."""
     window = detected_window(trial)
     return window and Window(window.from_s, window.until_s - tail_s)
 
@@ -56,7 +56,7 @@ def undetected_window(trial: Trial) -> Window | None:
 
 
 def fault_free_window(trial: Trial) -> Window:
-    """Before the first fault; all of a trial without any."""
+    """The time before the first fault, or the whole trial if it has no fault."""
     begun_s = (fault.began.from_s for fault in trial.head.faults)
     return Window(0.0, min(begun_s, default=trial.head.duration_s))
 

@@ -53,7 +53,10 @@ class UnexplainedReply(NamedTuple):
 
 
 def check(trial: Trial, modes: Sequence[str] = ()) -> RuleOutcome:
-    """Search an order for each key of these modes; by default, of the linearizable ones."""
+    """Check that the commands on each key are linearizable.
+
+    Only keys of `modes` are checked; by default, those of the modes that promise linearizability.
+    """
     keys = commands_by_key(
         trial, modes or [mode.name for mode in trial.head.modes if mode.linearizable]
     )
@@ -85,9 +88,12 @@ def commands_by_key(trial: Trial, modes: Sequence[str]) -> dict[Place, list[Oper
 
 
 def search_order(history: Sequence[Operation]) -> UnexplainedReply | SearchGivenUp | None:
-    """None if the commands on one key, which is missing at first, have an order."""
+    """Search for a linearizable order of the commands on one initially missing key.
+
+    Returns None if there is such an order, and otherwise why none was found.
+    """
     result = _search(history, STEPS_MAX, looks_ahead=True)
-    if isinstance(result, UnexplainedReply):  # looking ahead stops before the reply that is wrong
+    if isinstance(result, UnexplainedReply):  # retry unpruned, to get to the wrong reply itself
         clearer = _search(history, STEPS_MAX // 10, looks_ahead=False)
         return clearer if isinstance(clearer, UnexplainedReply) else result
     return result
@@ -156,7 +162,10 @@ def _finders(
 
 
 def _reads_first(options: dict[int, Operation], held: int) -> dict[int, Operation]:
-    """Keep only one command that just reads `held`, if there is one: it can obstruct no other."""
+    """If a command only reads the current value `held`, return it alone; else all `options`.
+
+    Such a read changes nothing, so placing it first rules out no order.
+    """
     reads = (call for call, one in options.items() if _effect(one, held) == (held, held))
     return {call: options[call] for call in islice(reads, 1)} or options
 

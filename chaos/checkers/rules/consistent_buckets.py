@@ -24,7 +24,7 @@ _Shown = tuple[str, ...]
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Check all keys of a trial, with their last reads."""
+    """Check that each key's requests, including the final reads, are linearizable."""
     last_reads, keys = group_by_key(trial.last_reads), group_by_key(trial.operations)
     breaches, unknown = list[Breach](), list[str]()
     for place, own in keys.items():

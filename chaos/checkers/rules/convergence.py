@@ -18,7 +18,7 @@ RULE: Final = Rule("replicas converge once the load has stopped", "key")
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Compare the replicas of every key, and the time that it took with its limit."""
+    """Check that the replicas of every key were equal in the end, and became so in time."""
     placed, states = objects.placements_by_key(trial), objects.states_by_key(trial)
     n = max((mode.n for mode in trial.head.modes), default=1)
     asked = {operation.bucket_and_key for operation in trial.operations}
@@ -74,7 +74,7 @@ def _apart(place: Place, end: FinalState, states: Sequence[ReplicaState]) -> Ite
 
 
 def _reads_meanwhile(trial: Trial) -> list[Operation]:
-    """Reads between the end of faults and load, and the convergence."""
+    """The reads sent after the faults and the load had ended, but before the replicas converged."""
     began_s = max(trial.head.event_time_s(name) or 0.0 for name in ("healed", "quiet"))
     if trial.head.event_time_s("quiet") is None or trial.head.converged_after_s is None:
         return []

@@ -1,4 +1,4 @@
-"""Rules on how many nodes have a key, from counts of keys that are written once (`CopyCount`).
+"""Rules on the number of nodes that store a key. They use the `CopyCount`s of write-once keys.
 
 A node that does not answer, or has lost a disk, counts as having the key, to avoid false alarms.
 """

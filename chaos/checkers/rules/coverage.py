@@ -27,7 +27,7 @@ _MET: Final[Mapping[str, Callable[[Trial], bool]]] = {
 
 
 def check(trials: Sequence[Trial], meets: Collection[str]) -> RuleOutcome:
-    """Look for each situation in `meets` in all trials, and count the trials that had it."""
+    """Count the trials that reached each situation in `meets`. INVALID if one never occurred."""
     numbers = {what: sum(map(_MET[what], trials)) for what in meets}
     unknown = [
         f"no trial had the situation “{name}”" for name, count in numbers.items() if not count

@@ -19,7 +19,7 @@ RULE: Final = Rule(
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Compare what each node shows in the end with the updates."""
+    """Check each node's final read of each counter and set against the updates that were sent."""
     kinds = {mode.name: mode.conflicts for mode in trial.head.modes}
     updates = effective_writes(trial)
     reads = [read for read in trial.last_reads if read.outcome is Outcome.OK]

@@ -1,7 +1,8 @@
 """A write that was reported as certainly failed is never seen.
 
-Its client may try again another way. So no read shows it, no disk holds it, and its error reports
-no replica that has it. Increments have no names, so the rules for counters count them instead.
+Its client may rely on that, and retry another way. So no read may show the write, no disk may hold
+it, and its error may not report a replica that stored it. Increments cannot be told apart, so the
+rules for counters check their number instead.
 """
 
 from collections import defaultdict
@@ -19,7 +20,7 @@ def check(trial: Trial) -> RuleOutcome:
     """Look for refused writes in answers, and in what the replicas held in the end.
 
     A value that another request also wrote proves nothing. Tombstones do not name their delete, so
-    a refused delete is found only if the key had no other.
+    a refused delete is detected only if no other delete of its key may have taken effect.
     """
     failed = _failed(trial)
     writes = sum(o.is_write and o.outcome is Outcome.FAIL for o in trial.operations)
@@ -55,7 +56,7 @@ def _shown(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) -
         for text in texts:
             if write := failed.get((operation.bucket_and_key, text)):
                 words = f"{write.label} was refused, and {operation.label} showed it"
-                is_last = operation in trial.last_reads  # these are numbered apart
+                is_last = operation in trial.last_reads  # final reads have their own indexes
                 evidence = (write.index,) if is_last else (write.index, operation.index)
                 yield Breach(words, evidence, read=operation if is_last else None)
 

@@ -1,6 +1,6 @@
 """Values and leases live as long as their TTL says. Requests after a disk was lost are left out.
 
-A TTL runs from some instant between a request and its answer.
+A TTL starts at an unknown instant between the sending of its request and the answer.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,13 +20,13 @@ ON_TIME: Final = Rule(
 ONE_HOLDER: Final = Rule("a lease has one holder until it ends", "lease", is_safety=True)
 LONGEST: Final = Rule("of concurrent TTLs the longest counts", "counter", is_safety=True)
 
-_LEASE_S_MIN: Final = expiry.LEASE_S - 0.02  # nodes round to milliseconds; no clock is wrong
+_LEASE_S_MIN: Final = expiry.LEASE_S - 0.02  # allows for rounding, but not for a wrong clock
 
 
 def check_ttls(trial: Trial) -> RuleOutcome:
-    """Whether reads and touches before the expiry found a value, and reads after it none.
+    """Check that reads and touches find a value before its expiry, and reads find none after it.
 
-    A touch that was refused must not prolong a value, so a read comes after its first expiry.
+    A refused touch must not extend the TTL, so the workload then reads after the original expiry.
     """
     answered = [
         op for op in requests_before_disk_loss(trial, trial.operations) if op.outcome is Outcome.OK
@@ -80,7 +80,7 @@ def _sum(operation: Operation) -> int:
 
 
 def check_leases(trial: Trial) -> RuleOutcome:
-    """Check that the leases granted on a key fit, without overlap, into their requests' times."""
+    """Check that no two leases of a key overlapped, as far as their requests' times can prove."""
     won = [
         op
         for op in requests_before_disk_loss(trial, trial.operations)
@@ -92,7 +92,10 @@ def check_leases(trial: Trial) -> RuleOutcome:
 
 
 def _crowds(winners: Sequence[Operation]) -> Iterator[Breach]:
-    """From the first request to the last answer of k winners, k - 1 leases must have ended."""
+    """Yield a breach if k clients won a lease of one key in less time than k - 1 leases last.
+
+    That time runs from the first of their requests to the last of their answers.
+    """
     in_turn = sorted(winners, key=attrgetter("returned_s"))
     for first in winners:
         later = [op for op in in_turn if op.invoked_s >= first.invoked_s]

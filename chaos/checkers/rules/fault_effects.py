@@ -3,7 +3,8 @@
 A cut that cuts nothing lets every store pass. So the nodes' metrics and the requests during a fault
 are compared with fault-free ("calm") times, and must show a sign that is typical of its kind.
 
-Overlapping faults share their signs. Signs of a process, clock or disk must be at that node.
+One sign may count for several overlapping faults. For a fault of a process, clock or disk, the sign
+must be at the affected node.
 """
 
 import math
@@ -66,7 +67,10 @@ _MENDING: Final = (
 
 
 class _Scene:
-    """A trial and its fault-free (`calm`) requests. A fault that lasts throughout is ignored."""
+    """A trial, and the requests sent while no fault was in force (`calm`), as a baseline.
+
+    A fault that lasts for the whole trial counts as part of the baseline.
+    """
 
     def __init__(self, trial: Trial) -> None:
         self.trial = trial
@@ -83,11 +87,11 @@ class _Scene:
         return not later or self._broken[later - 1].until_s + LAG_S < from_s
 
     def is_all(self, span: Window) -> bool:
-        """Whether every request was sent in that time."""
+        """Whether the trial has at least `_REQUESTS_MIN` requests, all sent in `span`."""
         return len(self.asked(span)) == len(self._operations) >= _REQUESTS_MIN
 
     def asked(self, span: Window) -> Sequence[Operation]:
-        """The requests that were sent meanwhile."""
+        """The requests that were sent in `span`."""
         first = bisect_left(self._invoked_s, span.from_s)
         return self._operations[first : bisect_right(self._invoked_s, span.until_s)]
 
@@ -108,7 +112,7 @@ class _Window:
 
     @cached_property
     def asked(self) -> Sequence[Operation]:
-        """The requests that were sent meanwhile."""
+        """The requests that were sent during the fault."""
         return self.scene.asked(self.span)
 
     @property
@@ -133,7 +137,7 @@ class _Window:
 
     @property
     def observers(self) -> frozenset[str]:
-        """Who would notice: the nodes at the broken links, or all but the node that is hit."""
+        """The nodes that should notice the fault: the ends of its links, or the nodes not hit."""
         is_of_links = any(len(_ends(target)) > 1 for target in self.fault.targets)
         return self.nodes if is_of_links else self.members - self.nodes
 
@@ -143,12 +147,12 @@ _Sign = Callable[[_Window], Numbers]
 
 
 def check_fault_injection(trial: Trial) -> tuple[RuleOutcome, RuleOutcome]:
-    """Both checks of the lab on itself, which hold for any store."""
+    """Check that the lab's tools passed their self-tests, and that every fault had an effect."""
     return check_probes(trial), check(trial)
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Look for a trace of every fault."""
+    """Check that each fault shows in the metrics or requests. The outcome is INVALID if not."""
     scene = _Scene(trial)
     felt, unfelt = dict[str, float | None](), []
     for fault in trial.head.faults:
@@ -166,7 +170,7 @@ def check(trial: Trial) -> RuleOutcome:
 
 
 def check_probes(trial: Trial) -> RuleOutcome:
-    """Check the results of the lab's probes of its own tools."""
+    """Check that the self-tests (probes) of the lab's fault injection passed; INVALID if not."""
     probes = trial.head.probes
     failed = [f"the probe of {p.name} failed: {p.description}" for p in probes if not p.passed]
     if not probes and any(fault.kind in _OF_THE_NETWORK for fault in trial.head.faults):
@@ -195,14 +199,14 @@ def _disconnected(window: _Window) -> Numbers:
 
 
 def _lagged(window: _Window) -> Numbers:
-    """A region fell behind by at least half of the fault's time."""
+    """A region's replication lag exceeded half of the fault's duration, and `LAG_S`."""
     told = [of.get("region_lag_seconds", 0.0) for s in window.samples for of in s.nodes.values()]
     is_sign = max(told, default=0.0) > max(LAG_S, (window.span.until_s - window.span.from_s) / 2)
     return {"region_lag_s": max(told)} if is_sign else {}
 
 
 def _lowest(window: _Window, figure: str) -> tuple[float, str]:
-    """The lowest value of a metric among the observers, and its node."""
+    """The lowest value of a metric on the nodes that should notice the fault, and that node."""
     told = [
         (figures[figure], node)
         for sample in window.samples
@@ -213,12 +217,12 @@ def _lowest(window: _Window, figure: str) -> tuple[float, str]:
 
 
 def _in_trouble(window: _Window) -> Numbers:
-    """Requests between nodes failed more often than in calm times."""
+    """Requests between nodes failed more often than without faults."""
     return _rose(window.scene, window.span, _TROUBLE, "failed_requests_between_nodes")
 
 
 def _rose(scene: _Scene, span: Window, names: Sequence[str], sign: str) -> Numbers:
-    """A sign if the counters rose faster than in calm times; `sign` names what they count."""
+    """Return `{sign: rise}` if the counters `names` rose faster in `span` than without faults."""
     rise, seconds, calm_rise, calm_seconds = 0.0, 0.0, 0.0, 0.0
     for life in scene.lives:
         for from_s, until_s, growth in processes.counter_growth(life, names):
@@ -233,7 +237,7 @@ def _rose(scene: _Scene, span: Window, names: Sequence[str], sign: str) -> Numbe
 
 
 def _failed_more(window: _Window) -> Numbers:
-    """A larger share of requests failed than in calm times."""
+    """A larger share of the clients' requests failed than without faults."""
     calm, asked = window.scene.calm, window.asked
     failed = sum(not operation.is_answered for operation in asked)
     failed_calm = sum(not operation.is_answered for operation in calm)
@@ -262,14 +266,17 @@ def _concerns(operation: Operation, end: str) -> bool:
 
 
 def _probed(window: _Window) -> Numbers:
-    """A fault that lasts throughout leaves nothing to compare with, so its self-test counts."""
+    """Accept a passed self-test as evidence of a fault that lasts for the whole trial.
+
+    Such a fault leaves no fault-free time to compare with.
+    """
     kind, probes = window.fault.kind, window.scene.trial.head.probes
     passed = sum(probe.passed and kind in probe.name.lower() for probe in probes)
     return {f"probes_of_{kind}": passed} if passed and window.scene.is_all(window.span) else {}
 
 
 def _silent_links(trial: Trial) -> Iterator[str]:
-    """Broken links that never carried a byte, not even a heartbeat: traffic bypasses them."""
+    """Describe each faulted link that never carried a byte, which means that it is bypassed."""
     known = [sample.link_bytes for sample in trial.samples if sample.link_bytes]
     nodes = frozenset(trial.head.nodes)
     targets = {_ends(target) for fault in trial.head.faults for target in fault.targets}
@@ -301,7 +308,7 @@ def _started_anew(window: _Window) -> Numbers:
 
 
 def _kept_waiting(window: _Window) -> Numbers:
-    """The node answered none of the requests of the first half of its pause before that ended."""
+    """All requests sent to the node in the first half of its pause waited until the pause ended."""
     from_s, until_s = certain_fault_span(window.fault, window.span.until_s)
     early = window.scene.asked(Window(from_s, (from_s + until_s) / 2))
     waits = [one.returned_s >= until_s for one in early if one.node in window.nodes]
@@ -313,7 +320,7 @@ def _refused(window: _Window) -> Numbers:
 
 
 def _flushed_slower(window: _Window) -> Numbers:
-    """The node's flushes took longer. A quorum can hide that from all clients."""
+    """The node's disk commits took longer. A quorum can hide that from all clients."""
     scene = window.scene
     calm = [sample for sample in scene.trial.samples if scene.is_calm(sample.at_s, sample.at_s)]
     slow = [sample for sample in window.samples if sample.at_s <= window.span.until_s]
@@ -393,7 +400,10 @@ def _clock_differs(window: _Window) -> Numbers:
 
 
 def _stamps(trial: Trial) -> Iterator[_Stamp]:
-    """The timestamps of acknowledged values; only of buckets with siblings, if there are any."""
+    """The timestamps of the acknowledged values that replicas held in the end.
+
+    If some are in buckets with siblings, only those are used.
+    """
     held = {
         ((state.bucket, state.key), value.text): value.modified_at_ms
         for state in trial.final
@@ -421,7 +431,7 @@ def _stamps(trial: Trial) -> Iterator[_Stamp]:
 
 _OF_THE_NETWORK: Final = frozenset({"cut", "latency", "bandwidth", "torn", "reset"})
 
-# Slower requests do not count for a cut: a busy machine would often show them without one.
+# Higher latency is no evidence of a cut: a busy machine often causes it without one.
 _SIGNS: Final[Mapping[str, Sequence[_Sign]]] = {
     "cut": (_taken_for_down, _disconnected, _lagged, _failed_more, _in_trouble),
     "latency": (_slower, _in_trouble, _probed),

@@ -28,7 +28,7 @@ def check(trial: Trial) -> RuleOutcome:
 
 
 def describe_overload(trial: Trial) -> str:
-    """Describe the overload of the machine that excuses a node which never finished its start.
+    """Describe a node that never finished starting, if an overloaded machine explains that.
 
     Returns "" unless there is such a node, nothing crashed, and the lab itself was behind schedule.
     """

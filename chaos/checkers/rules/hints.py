@@ -11,10 +11,10 @@ _NAMES: Final = ("stored", "delivered", "superseded", "expired", "held")
 
 
 def check(trial: Trial, *, exact: bool = True, may_expire: bool = False) -> RuleOutcome:
-    """Add up what became of hints.
+    """Check that the hints stored equal those delivered, merged or expired, and that none is left.
 
     Args:
-        trial: with its sums over all nodes.
+        trial: its metadata has the hint counters, summed over all nodes.
         exact: no counts were lost. If a disk was wiped, hints may seem to vanish.
         may_expire: the experiment lets hints expire on purpose.
     """

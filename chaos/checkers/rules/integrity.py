@@ -81,7 +81,10 @@ def _breach(operation: Operation, fault: _Flaw, writer: tuple[int, ...] = ()) ->
 
 
 def _writer(trial: Trial, place: Place, text: str) -> tuple[int, ...]:
-    """The write of a value, also of a damaged one whose name is intact, at the end of `text`."""
+    """The index of the write that stored a value, as a tuple of one; empty if there is none.
+
+    For a damaged value, `text` describes the damage and may end with the value's intact name.
+    """
     name = text.rpartition(": ")[2]
     return tuple(
         o.index for o in trial.operations if o.written == name and o.bucket_and_key == place

@@ -33,7 +33,11 @@ def count_jobs(trial: Trial) -> JobCounts | None:
 
 
 def check(trial: Trial, jobs: JobCounts, *, is_promised: bool) -> RuleOutcome:
-    """Whether the counts can be trusted and, if that `is_promised`, are what `RULE` allows."""
+    """Check that the queue was filled and emptied, so that the job counts are valid.
+
+    If the store promises it (`is_promised`), also check that no job ran twice, and that no more
+    jobs were lost than pops had an unknown outcome.
+    """
     numbers = {"lost": jobs.lost, "run_twice": jobs.run_twice, "unknown_pops": jobs.unknown_pops}
     is_broken = jobs.run_twice or (jobs.is_drained and jobs.lost > jobs.unknown_pops)
     unknown = "" if jobs.pushed and jobs.is_drained else "the queue was not filled and emptied"

@@ -29,7 +29,7 @@ class LostUpdates:
     """Acknowledged writes that were overwritten by a client that had not seen them.
 
     Attributes:
-        by_mode: acknowledged and lost, by the name of the mode.
+        by_mode: the numbers of acknowledged and of lost writes, by the name of the mode.
         lost_by_key: indexes of the lost ones, for each key that lost any.
     """
 
@@ -40,7 +40,7 @@ class LostUpdates:
 
     @property
     def lost_percent(self) -> float:
-        """Percent of the acknowledged writes."""
+        """The lost writes, as a percentage of the acknowledged ones."""
         return 100 * self.lost / self.acked if self.acked else 0.0
 
 
@@ -66,7 +66,7 @@ def find_lost_updates(trial: Trial) -> LostUpdates:
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Check the keys of buckets without siblings."""
+    """Check that each last-write-wins key kept one value, the one with the latest timestamp."""
     objects = key_histories(trial, Conflicts.LWW)
     updates = find_lost_updates(trial)
     stamps = _stamps(trial)

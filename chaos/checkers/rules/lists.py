@@ -1,7 +1,8 @@
-"""A list or query of keys is judged as a read of every key, with strict quorums and R + W > N.
+"""Checks key listings and index queries, each as a strict read of every key with R + W > N.
 
-It must have a key if an acknowledged write of it may not have been deleted. It must not have one
-whose values were all certainly replaced or deleted. Lists after a disk was lost are left out.
+A listing must include a key that has an acknowledged write which no delete can have removed. It
+must omit a key whose values were all certainly replaced or deleted. Listings after a disk was lost
+are not checked.
 """
 
 from collections import Counter
@@ -18,7 +19,7 @@ RULE: Final = Rule("a list has every key that exists, once, and no other", "list
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Compare each list with the writes and deletes around it."""
+    """Check each key listing against the writes and deletes before and during it."""
     judged = requests_before_disk_loss(trial, trial.lists)
     objects = key_histories(trial, Conflicts.SIBLINGS)
     longest = max((len(one.keys) for one in judged), default=0)

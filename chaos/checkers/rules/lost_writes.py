@@ -21,7 +21,7 @@ _HOW_LOST: Final = {
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Compare what is left of each key with siblings to its acknowledged writes.
+    """Look for lost writes in the final state of each key of the buckets that keep siblings.
 
     Keys with undelivered hints are left to the rule of convergence.
     """

@@ -20,7 +20,10 @@ RULE: Final = Rule(
 
 
 def intersecting_modes(trial: Trial) -> frozenset[str]:
-    """Names of the modes whose quorums have a node in common."""
+    """The names of the modes in which every read quorum overlaps every write quorum.
+
+    If a clock was wrong in the trial, only the modes that keep siblings are included.
+    """
     has_wrong_clock = any(fault.kind == "clock" for fault in trial.head.faults)
     return frozenset(
         mode.name
@@ -31,7 +34,7 @@ def intersecting_modes(trial: Trial) -> frozenset[str]:
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Compare each read in such a mode with the writes acknowledged before it."""
+    """Check that no read with overlapping quorums missed a write acknowledged before it began."""
     modes = intersecting_modes(trial)
     own = [operation for operation in trial.operations if operation.mode in modes]
     last = trial.samples[-1].states if trial.samples else {}

@@ -22,7 +22,7 @@ _DESCRIPTION: Final = (
 
 
 def tabulate_stale_reads(trials: Sequence[Trial]) -> Table | None:
-    """A row for each trial and mode that was read in; None if none was."""
+    """A table of stale reads, with a row for each trial and mode; None if nothing was read."""
     rows = [row for trial in trials for row in _rows(trial)]
     return Table(TITLE, _DESCRIPTION, rows) if rows else None
 

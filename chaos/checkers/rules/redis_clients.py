@@ -1,7 +1,7 @@
 """What Redis clients are promised: no stale read, no lost write or increment, never two winners.
 
-The last reads count as reads, so whatever is lost shows as a stale one. So does the reply
-to an INCR. After a disk was lost, only the last reads are judged.
+The final reads of each key are checked like other reads, so a lost write appears as a stale read.
+The reply to an INCR counts as a read too. After a disk was lost, only the final reads are checked.
 """
 
 from collections.abc import Iterator, Sequence
@@ -22,7 +22,7 @@ RULE: Final = Rule(
 
 
 def select_redis_keys(trial: Trial) -> Trial:
-    """The part of a trial that this rule is about: `commands.py` and `jobs.py` judge the rest."""
+    """The trial with only its Redis keys, except those that `commands.py` and `jobs.py` check."""
     others = {op.bucket for op in trial.operations if op.note in COMMANDS or op.workload == QUEUE}
     return objects.drop_buckets(objects.select_by_conflict_mode(trial, Conflicts.REDIS), others)
 
@@ -65,7 +65,7 @@ def check_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]
         return
     if not shown and writes and writes[0].workload == "leases":
         return
-    for write in done:  # one with an unknown outcome may take effect at any later time
+    for write in done:  # if `source` has an unknown outcome, it may take effect after these
         if source is None or (source.outcome is Outcome.OK and source.returned_s < write.invoked_s):
             yield Breach(f"{where} is {shown} after {write.label}", (write.index,), read=read)
             return

@@ -17,10 +17,14 @@ RULE: Final = Rule("no deleted or replaced value comes back", "replaced value", 
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Look for such values in each key with siblings whose replicas are equal."""
+    """Look for deleted or replaced values in the final state of the buckets that keep siblings.
+
+    Keys whose replicas had not converged are left out.
+    """
     objects = key_histories(trial, Conflicts.SIBLINGS)
     judged = [one for one in objects if one.final.is_settled]
-    # A read may have shown a write that only a wiped disk had. Then the older value stays.
+    # After a wipe, a read does not prove that an older value is gone: the newer value that it
+    # showed may have been only on the wiped disk.
     is_shown_kept = not any(fault.kind == "wipe" for fault in trial.head.faults)
     gone = {one.place: _gone(one, is_shown_kept=is_shown_kept) for one in judged}
     numbers = {"keys": len(judged), "keys_left_out": len(objects) - len(judged)}

@@ -29,14 +29,14 @@ RULE: Final = Rule(
 
 
 class Guarantee(enum.StrEnum):
-    """What a client may expect."""
+    """The session guarantees that are checked."""
 
     READ_YOUR_WRITES = "read your writes"
     MONOTONIC_READS = "monotonic reads"
 
 
 class Violation(NamedTuple):
-    """A read, and the writes that its client had made or seen and that it missed; by index."""
+    """A read that missed writes which its client had made or seen. Both are given as indexes."""
 
     guarantee: Guarantee
     mode: str
@@ -58,7 +58,7 @@ class SessionViolations:
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Look for violations in the modes with tokens, until a disk is lost."""
+    """Check the session guarantees in the modes that use session tokens, until a disk is lost."""
     modes = {mode.name for mode in trial.head.modes if mode.token}
     own = [op for op in trial.operations if op.mode in modes]
     reads = {
@@ -76,7 +76,7 @@ def check(trial: Trial) -> RuleOutcome:
 def find_violations(
     operations: Iterable[Operation], modes: Sequence[ConsistencyMode]
 ) -> SessionViolations:
-    """Follow each client on each key. `modes` say which keys keep siblings."""
+    """Find the reads that violate a session guarantee. `modes` tell which keys keep siblings."""
     reads: Counter[str] = Counter()
     violations: list[Violation] = []
     for own in group_by_key(operations).values():
@@ -165,7 +165,10 @@ class _Past:
         )
 
     def add(self, operation: Operation, *, went_back: bool) -> None:
-        """Remember what was shown. A read that went back does not change the newest value."""
+        """Record the values that an operation showed.
+
+        If it violated monotonic reads (`went_back`), its value does not become the newest one.
+        """
         if operation.outcome is not Outcome.OK:
             return
         for text in operation.shown or ():

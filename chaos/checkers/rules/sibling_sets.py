@@ -3,8 +3,9 @@
 No current write is missing, and no replaced, refused or invented one is kept. A write with an
 unknown outcome counts if it is stored.
 
-Tombstones do not name their delete, and are collected. So there must only be no more of them than
-deletes, and what all deletes replaced must be gone.
+A tombstone does not tell which delete made it, and may have been collected. So the rule demands
+only that a key has no more tombstones than deletes, and, if it has a tombstone, that the writes
+which every one of its deletes replaced are gone.
 """
 
 from collections.abc import Iterator
@@ -21,7 +22,7 @@ RULE: Final = Rule("siblings are exactly the writes that nobody replaced", "key"
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Compare each key with siblings to its history, if its replicas are equal."""
+    """Check each key's final siblings against its history, if its replicas had converged."""
     objects = key_histories(trial, Conflicts.SIBLINGS)
     judged = [one for one in objects if one.final.is_settled]
     most = max((len(one.final.texts) for one in judged), default=0)

@@ -28,7 +28,7 @@ class ReadStaleness(NamedTuple):
         at_s: when it was sent.
         newest_write: index of the write that was acknowledged last before; None if none was.
         since_newest_s: the time from that acknowledgement to the read; 0 if there was none.
-        missed: indexes of the acknowledged writes it missed, by acknowledgement.
+        missed: indexes of the acknowledged writes that it missed, oldest acknowledgement first.
         behind_s: the time from the first of their acknowledgements to the read; 0 if none.
     """
 
@@ -57,7 +57,8 @@ def check_reads_for_staleness(
 ) -> tuple[ReadStaleness, ...]:
     """Check each successful read for missed writes. The results are in the order of sending.
 
-    With `alike`, keys with siblings are judged like last-write-wins keys, so that modes compare.
+    With `alike`, keys with siblings are judged like last-write-wins keys, so that the results of
+    all modes are comparable.
     """
     found: list[ReadStaleness] = []
     for own in group_by_key(operations).values():
@@ -111,7 +112,7 @@ class MedianAndMax(NamedTuple):
 
 
 def median_and_max(numbers: Iterable[float]) -> MedianAndMax:
-    """The median is one of the numbers (the nearest rank)."""
+    """The median and the maximum. Of two middle numbers, the median is the lower."""
     ordered = sorted(numbers) or [0.0]
     return MedianAndMax(median_low(ordered), ordered[-1])
 
@@ -132,7 +133,7 @@ class Staleness:
 
 
 def sum_staleness(seen: Iterable[ReadStaleness]) -> Staleness:
-    """Summarise some reads."""
+    """Count the reads and the stale ones, and summarise how far behind the stale ones were."""
     looked = tuple(seen)
     stale = [read_check for read_check in looked if read_check.is_stale]
     return Staleness(

@@ -54,7 +54,7 @@ def check_standard_rules(
     computed = drop_buckets(select_by_conflict_mode(trial, Conflicts.COUNTER, Conflicts.SET), timed)
     intersecting = quorum_intersection.intersecting_modes(plain)
     rules = (
-        # First, because later rules take a damaged value for a lost write.
+        # Integrity comes first, because later rules would report a damaged value as a lost write.
         (integrity.check, plain, plain.operations or not asked),
         (copies.check_w_copies, plain, trial.copies),
         (copies.check_copies_in_move, plain, trial.copies and trial.head.event_time_s("ordered")),

@@ -1,4 +1,4 @@
-"""In the end, a session that was begun is there, and one that was ended is gone."""
+"""In the end, each web session that was logged in exists, and each that was logged out is gone."""
 
 from typing import Final
 
@@ -19,7 +19,7 @@ def acknowledged_requests(trial: Trial, action: Action) -> list[Operation]:
 
 
 def find_lost_logins(trial: Trial) -> list[Operation]:
-    """The acknowledged logins that no logout may have ended, and that a node lacks in the end."""
+    """The acknowledged logins that a final read did not find, and that no logout explains."""
     logouts = (one for one in trial.operations if one.action is Action.DELETE)
     ended = {one.bucket_and_key for one in logouts if one.outcome is not Outcome.FAIL}
     missing = {read.bucket_and_key for read in trial.last_reads if read.shown == ()} - ended
@@ -29,7 +29,7 @@ def find_lost_logins(trial: Trial) -> list[Operation]:
 
 
 def check(trial: Trial) -> RuleOutcome:
-    """Compare the last reads with the logins and logouts."""
+    """Check in the final reads that no login is lost, and that no logged-out session is back."""
     logins, logouts = (
         acknowledged_requests(trial, action) for action in (Action.PUT, Action.DELETE)
     )

@@ -1,4 +1,4 @@
-"""When requests are due, in an open loop: by a plan drawn before, whatever the cluster does. Pure.
+"""Schedules requests for an open-loop load: their times do not depend on the answers. Pure.
 
 A client that sends its next request when the last one is answered hides an outage: while it waits
 it asks nothing, so a minute without an answer counts as one failure (Tene's "coordinated
@@ -19,7 +19,7 @@ LATE_S_MAX = 2.0
 
 
 def even_arrivals(rate_hz: float, rng: Random) -> Iterator[float]:
-    """Evenly spaced times, in seconds. A random offset keeps streams of one rate apart."""
+    """Evenly spaced times, in seconds. A random offset staggers streams that have the same rate."""
     phase = rng.random()
     return ((phase + number) / rate_hz for number in count())
 

@@ -6,8 +6,8 @@ vectors, which are under test.
 
 Three things leave doubt: "deleted" does not say by which delete; a DELETE without a context covers
 whatever the server saw; and two requests may write the same value. So there is a *certain* order
-and a *possible* one. A rule demands that a write is replaced only by the certain order, and accepts
-that it is replaced by the possible one.
+and a *possible* one. To avoid false alarms, a rule requires a write to be gone only if it certainly
+precedes another, and allows it to be gone if it possibly does.
 """
 
 from bisect import bisect_right
@@ -24,7 +24,7 @@ _FOREVER: Final = float("inf")
 
 
 class _Known(NamedTuple):
-    """Two sets of writes as bit masks, so that a union of thousands is one `or`."""
+    """The writes that are certainly, and possibly, in a causal past; bit masks, for fast unions."""
 
     certain: int
     possible: int
@@ -37,10 +37,10 @@ _NOTHING: Final = _Known(0, 0)
 
 
 class Causality:
-    """The order of one key's `writes`, of any outcome. Methods name them by their index."""
+    """The causal order of one key's writes, including failed ones. Methods use their indexes."""
 
     def __init__(self, operations: Iterable[Operation]) -> None:
-        """Take the operations in any order. Inconsistent ones only make the order weaker."""
+        """The operations may be in any order. Inconsistent ones leave more writes unordered."""
         by_index = {op.index: op for op in sorted(operations, key=attrgetter("index"))}
         self.writes = tuple(op for op in by_index.values() if op.is_write)
         self._operations = by_index
@@ -64,7 +64,7 @@ class Causality:
             self._work_out(operation)
 
     def writers_of(self, text: str) -> tuple[int, ...]:
-        """The writes that tried to store a text; one in the normal case."""
+        """The indexes of the writes that tried to store this value; normally there is one."""
         return tuple(write.index for write in self._writers.get(text, ()))
 
     def certain_ancestors(self, write: int) -> frozenset[int]:
@@ -84,7 +84,7 @@ class Causality:
         return self._set(self._joined_pasts(writes).possible)
 
     def certainly_before_all(self, writes: Iterable[int]) -> frozenset[int]:
-        """The writes that certainly precede all of these; none if there are none."""
+        """The writes that certainly precede every one of `writes`; empty if `writes` is empty."""
         pasts = [self._past(self._operations[write]).certain for write in writes]
         return self._set(reduce(and_, pasts)) if pasts else frozenset()
 
@@ -165,7 +165,7 @@ class Causality:
         if write.based_on is not None:
             return self._shown.get(write.based_on, _NOTHING)
         if write.action is Action.DELETE:
-            # The server read for it, at some time before it answered.
+            # A DELETE without a context covers what the server read, at some time before answering.
             read_by_s = write.returned_s if write.outcome is Outcome.OK else _FOREVER
             invoked = self._invoked_until[bisect_right(self._invoked_s, read_by_s)]
             return _Known(0, invoked & ~self._bits[write.index])

@@ -27,9 +27,10 @@ def counter_increase(
     *,
     nodes: Iterable[str] | None = None,
 ) -> float:
-    """How much the counters `names` grew between the last samples before the two instants.
+    """How much the counters `names` grew from `from_s` to `until_s`, summed over the nodes.
 
-    What a process counted after its last sample, if it was then killed, is unknown.
+    Each of the two times uses the last sample before it. What a killed process counted after its
+    last sample is missing.
     """
     whose = set(trial.head.nodes if nodes is None else nodes)
     return sum(

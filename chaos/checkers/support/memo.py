@@ -30,7 +30,7 @@ class _Same(Generic[_Of]):
 def cache_by_identity(
     function: Callable[Concatenate[_Of, _Options], _Result],
 ) -> Callable[Concatenate[_Of, _Options], _Result]:
-    """Cache the results for the last few objects and options."""
+    """Cache a function's last few results, comparing its first argument by identity."""
 
     @lru_cache(maxsize=_KEPT)
     def computed(same: _Same[_Of], *args: Hashable, **options: Hashable) -> _Result:

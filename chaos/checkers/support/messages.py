@@ -1,4 +1,4 @@
-"""How the description of a breach names keys and lists."""
+"""Formats keys and lists of names for the messages about broken rules."""
 
 from collections.abc import Sequence
 

@@ -36,7 +36,10 @@ class MissedWriteFinder(Protocol):
 def choose_finder(
     operations: Sequence[Operation], modes: Iterable[ConsistencyMode]
 ) -> MissedWriteFinder:
-    """The finder for the key of these operations. Without a known mode, it assumes siblings."""
+    """The `MissedWriteFinder` for one key's operations, by how their mode resolves conflicts.
+
+    If their mode is not among `modes`, the key is assumed to keep siblings.
+    """
     conflicts = {mode.name: mode.conflicts for mode in modes}
     keep_one = Conflicts.LWW, Conflicts.REDIS, Conflicts.CONSISTENT
     if any(conflicts.get(op.mode) in keep_one for op in operations):
@@ -112,7 +115,7 @@ class LastWriteWinsFinder:
     def find_missed_writes(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
         texts = [text for text in read.shown or () if text in self._texts]
         if read.shown and not texts:
-            return []  # an invented value has no time; `integrity` finds it
+            return []  # nobody wrote this value, which `rules/integrity.py` reports
         if texts:
             known_s = max(self._known_s.get(text, math.inf) for text in texts)
             return [w for w in expected if w.written not in texts and known_s < w.invoked_s]
@@ -143,5 +146,5 @@ def _is_before(write: Operation, other: Operation) -> bool:
 
 
 def _is_deletion(operation: Operation) -> bool:
-    """Whether it may have deleted something."""
+    """Whether the operation is a DELETE that may have taken effect."""
     return operation.action is Action.DELETE and operation.outcome is not Outcome.FAIL

@@ -33,7 +33,8 @@ class FinalState:
         values: those of all primaries together.
         tombstones: the most that one primary held.
         why_incomplete: which primaries could not be read, in words; "" if all could.
-        is_equal: they all held the same. A tombstone counts as no copy, as it is being collected.
+        is_equal: all primaries held the same state. Holding only tombstones counts as holding
+            nothing, because tombstones are being collected.
         is_hinted: some node still held a hint of the key.
     """
 
@@ -55,7 +56,7 @@ class FinalState:
 
     @property
     def latest_value(self) -> tuple[HeldValue, ...]:
-        """What last write wins shows: any one of the values with the latest timestamp."""
+        """The values with the latest timestamp. With last write wins, a read shows one of them."""
         latest_ms = max((value.modified_at_ms for value in self.values), default=0)
         return tuple(value for value in self.values if value.modified_at_ms == latest_ms)
 
@@ -100,7 +101,7 @@ class KeyRecord:
 
 @cache_by_identity
 def key_histories(trial: Trial, conflicts: Conflicts) -> Sequence[KeyRecord]:
-    """The keys of a trial that handle conflicts in this way, sorted by bucket and key.
+    """The `KeyRecord` of each key whose mode resolves conflicts this way, by bucket and key.
 
     Raises:
         RecordingError: an operation has a mode that the trial does not know.
@@ -126,7 +127,7 @@ def key_histories(trial: Trial, conflicts: Conflicts) -> Sequence[KeyRecord]:
 
 @cache_by_identity
 def select_by_conflict_mode(trial: Trial, *kinds: Conflicts) -> Trial:
-    """A trial without the buckets that handle conflicts in other ways."""
+    """A copy of the trial with only the buckets that resolve conflicts in one of these ways."""
     others = {mode.name for mode in trial.head.modes if mode.conflicts not in kinds}
     left_out = {op.bucket for op in (*trial.operations, *trial.last_reads) if op.mode in others}
     return drop_buckets(trial, left_out)
@@ -167,7 +168,7 @@ def describe_unread_keys(trial: Trial, places: Iterable[Place]) -> list[str]:
 
 @cache_by_identity
 def placements_by_key(trial: Trial) -> Mapping[Place, Placement]:
-    """Where each key belongs."""
+    """The primaries and stand-ins of each key."""
     return {(one.bucket, one.key): one for one in trial.head.placements}
 
 

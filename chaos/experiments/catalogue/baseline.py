@@ -1,4 +1,4 @@
-"""E0: nothing is broken; what the lab itself costs."""
+"""E0: no fault is injected, to measure the overhead of the lab's proxies."""
 
 from collections.abc import Iterator, Sequence
 
@@ -19,7 +19,7 @@ MESH, DIRECT = "mesh", "direct"
 
 @conclude_from_all_trials
 def measure_proxy_costs(trials: Sequence[Trial]) -> Iterator[Finding]:
-    """What was answered, and how soon, with the proxies and without them."""
+    """Measure the share of answered requests and their latency, with the proxies and without."""
     answered = {trial.name: percent_answered(trial.operations) for trial in trials}
     for name, share in answered.items():
         yield Measurement("requests_answered_percent", share, 100.0, 0.5, name)
@@ -73,7 +73,7 @@ class Baseline(Experiment):
             *load_per_mode([SLOPPY], SetAdd, 10, keys=5),
             *load_per_mode([SLOPPY], NameClaims, 20),
         )
-        # A store that loses one write in some hundred is found only with thousands of writes.
+        # Detecting a store that loses one write in several hundred takes thousands of writes.
         bulk = load_per_mode([SLOPPY], BulkWrites, 5)
         return tuple(
             TrialPlan(

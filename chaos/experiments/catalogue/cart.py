@@ -24,7 +24,7 @@ from chaos.workloads.elements import cart_outcome
 LAST: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)
 
 RATE_HZ: Final = 40.0
-"""Workload steps a second, of all clients together, for each mode."""
+"""Cart updates (a read and a write) per second, of all clients together, for each mode."""
 
 
 KEPT: Final = Rule("with siblings no item that was put in is lost", "added item", needs_cases=True)
@@ -40,7 +40,7 @@ _OBSERVED: Final = (
 
 
 class CartTotals(NamedTuple):
-    """All carts of one mode.
+    """The added, lost, removed and returned items of all carts of one mode.
 
     Attributes:
         added: items whose addition was acknowledged; `lost` are gone though nobody removed them.
@@ -60,7 +60,10 @@ Found = Mapping[ConsistencyMode, CartTotals]
 
 @conclude_each_trial
 def check_cart_items(trial: Trial) -> Iterator[Finding]:
-    """Items that were lost, and items that came back."""
+    """Count the lost and the returned cart items, and check that siblings lost none.
+
+    With siblings, each removed item that came back must come from a concurrent write.
+    """
     found = {mode: _carts(trial, mode) for mode in trial.head.modes}
     kept = [carts for mode, carts in found.items() if mode.conflicts is Conflicts.SIBLINGS]
     lost = [breach for carts in kept for breach in carts.lost]
@@ -138,7 +141,7 @@ def _carts(trial: Trial, mode: ConsistencyMode) -> CartTotals:
 
 
 def _is_across(trial: Trial, one: ReturnedItem) -> bool:
-    """Whether it was removed on one side of the split and kept on the other."""
+    """Whether the item was removed on one side of the split and kept on the other."""
     is_apart = one.concurrent_write is not None and one.concurrent_write.side != one.removal.side
     return is_apart and _is_in_split(trial, one.removal)
 

@@ -29,13 +29,13 @@ COLLECTED: Final = ("tombstones_collected_total",)
 
 STRAGGLERS_S_MAX: Final = 0.6
 SETTLING_S: Final = 2 * 1.1 * (3 * STRAGGLERS_S_MAX + 1.0)
-"""The tombstone collector's two waits, each a tenth longer than a message can be under way
-(`dynamo/node/tombstones/collector.py`)."""
+"""The sum of the two waits before a tombstone is collected. Each is 10 % longer than a message can
+be in flight (`dynamo/node/tombstones/collector.py`)."""
 
 
 @conclude_each_trial
 def check_deleted_keys(trial: Trial) -> Iterator[Finding]:
-    """What reads of deleted keys showed, and when the tombstones were collected."""
+    """Check that no deleted value was read again, and measure when tombstones were collected."""
     after_s, expected = (
         tombstones.collected_after_s(trial),
         len(tombstones.keys_without_value(trial)),

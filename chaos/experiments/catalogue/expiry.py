@@ -33,7 +33,7 @@ def check_wrong_clock_was_read(trial: Trial) -> Iterator[Finding]:
 
 
 class Expiry(Experiment):
-    """The node that was down still holds older values without a TTL."""
+    """Values expire while a node is down, and that node returns with older values without a TTL."""
 
     id = "E31"
     name = "expiry"

@@ -30,14 +30,14 @@ AFTER_S = 6.0
 _CHANGE_S: Final = 0.4  # the time that the proxies need to make a cut and to heal it
 
 _DIALLED_S: Final = 1.0
-"""The longest pause between dials. Until then a node may be up and yet not connected."""
+"""The longest pause between connection attempts. A node may be up but unconnected for so long."""
 
 DIALS_HZ_MAX: Final = 5.0
-"""The most dials a second for each broken link. The pause between dials doubles from 50 ms to 1 s,
-so a cut of one or two seconds is dialled six or seven times; without pauses, thousands of times."""
+"""The limit on connection attempts (dials) per second for each broken link. The backoff doubles
+from 50 ms to 1 s, so a cut of one or two seconds causes six or seven; without it, thousands."""
 
 CHANGES_MAX: Final = 4.0
-"""The most up/down changes for each broken link and cut: two, and two more for a busy machine."""
+"""The limit on up/down changes per broken link and cut: two, plus two for a busy machine."""
 
 HINTS_MAX: Final = 3.0
 """The most hints for each write: one for each of its primaries. Retries must not add to them."""

@@ -42,7 +42,10 @@ TAKEN_IN: Final = Rule("a node that resumes is seen as up again")
 
 @conclude_each_trial
 def measure_before_suspicion(trial: Trial) -> Iterator[Finding]:
-    """Before the node is suspected, only requests that do not need it are answered."""
+    """Measure the share of requests that the other nodes answered in the pause's first second.
+
+    The paused node is not yet suspected then, so only requests that do not need it are answered.
+    """
     [pause] = trial.head.faults
     first = Window(pause.began.until_s, pause.began.until_s + FORGIVEN_S)
     reads, writes = (_waiting(trial, pause, first, action) for action in availability.ACTIONS)
@@ -55,7 +58,7 @@ def measure_before_suspicion(trial: Trial) -> Iterator[Finding]:
 
 @conclude_each_trial
 def measure_late_writes(trial: Trial) -> Iterator[Finding]:
-    """Writes that got no answer during the pause, and appeared only after it."""
+    """Count the writes that got no answer during the pause, and those first seen after it."""
     [pause] = trial.head.faults
     paused = Window(pause.began.from_s, certain_fault_span(pause).until_s)
     unheard = [op for op in paused.select(trial) if op.is_write and op.outcome is Outcome.INFO]
@@ -75,7 +78,7 @@ def measure_late_writes(trial: Trial) -> Iterator[Finding]:
 
 @conclude_each_trial
 def check_seen_up_again(trial: Trial) -> Iterator[Finding]:
-    """All nodes see each other as up soon after the pause."""
+    """Check that all nodes see each other as up soon after the paused node resumes."""
     [pause] = trial.head.faults
     resumed_s = certain_fault_span(pause).until_s
     up_s = availability.all_nodes_up_since_s(trial, resumed_s)
@@ -88,7 +91,10 @@ def check_seen_up_again(trial: Trial) -> Iterator[Finding]:
 
 
 def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) -> Measurement:
-    """What the other nodes answered before they could suspect it, and what was possible."""
+    """The percentage of requests that nodes other than the paused one answered in `window`.
+
+    The prediction is the percentage that did not need the paused node.
+    """
     [frozen], modes = pause.targets, {mode.name: mode for mode in trial.head.modes}
     asked = [
         op
@@ -116,7 +122,10 @@ def can_read_without(frozen: str, where: Placement, mode: ConsistencyMode) -> bo
 
 
 def can_write_without(frozen: str, where: Placement, mode: ConsistencyMode, node: str) -> bool:
-    """Whether a write meets W then. Its coordinator replaces a silent primary if it is sloppy."""
+    """Whether a write through `node` meets W while one node is frozen and not yet suspected.
+
+    With a sloppy quorum, the coordinator replaces the frozen primary by a stand-in.
+    """
     coordinator = node if node in where.primaries else where.primaries[0]
     if coordinator == frozen:
         return False

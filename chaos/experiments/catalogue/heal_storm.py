@@ -33,7 +33,7 @@ from chaos.workloads.registers import Registers
 from chaos.workloads.workload import PRELOAD
 
 RATE_HZ: Final = 250
-"""Clients, nodes and proxies share two cores, and recovery needs some of them."""
+"""Requests per second. Clients, nodes and proxies share two cores, and repair needs CPU too."""
 
 CUT_S: Final = 8.0
 """How long the split lasts after its detection, which takes two seconds."""
@@ -55,7 +55,10 @@ DRAINED: Final = Rule("hints are delivered under load", "hint", needs_cases=True
 
 @conclude_each_trial
 def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
-    """What clients saw in the first seconds after the split, compared with the time before."""
+    """Check that requests are answered just after the split heals, and compare their p99 latency.
+
+    The comparison is with the time before the split.
+    """
     healed_s = trial.head.event_time_s("healed") or 0.0
     storm = [*Window(healed_s, min(healed_s + STORM_S, load_end_s(trial) - TAIL_S)).select(trial)]
     calm = [op for op in fault_free_window(trial).select(trial) if op.note != PRELOAD]
@@ -77,7 +80,7 @@ def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
 
 @conclude_each_trial
 def check_hints_drain(trial: Trial) -> Iterator[Finding]:
-    """How fast hints and anti-entropy repaired the replicas while clients went on."""
+    """Check that hints are delivered under load after the split heals, and measure how fast."""
     healed_s, end_s = trial.head.event_time_s("healed") or 0.0, load_end_s(trial)
     whole = [one for one in trial.samples if len(one.nodes) == len(trial.head.nodes)]
 

@@ -23,7 +23,7 @@ from chaos.faults.fault import Fault
 from chaos.workloads.registers import Registers
 
 HANGS_S: Final = 1.5
-"""How long the primary is paused: too short to be suspected, so it is sent requests and hints."""
+"""How long the primary is paused: too short to be suspected, so nodes keep sending to it."""
 
 AWAY_S: Final = 4.0
 DELIVERED_S_MAX: Final = 15.0
@@ -38,7 +38,7 @@ AT_ONCE: Final = Rule("a node delivers its hints while another holder is down")
 
 @conclude_each_trial
 def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
-    """What became of the hints for the dead primary, and of those on the node that crashed."""
+    """Check that hints alone repaired the dead primary, and survived their holder's crash."""
     hang, primary, crash = trial.head.faults
     [dead], [holder] = primary.targets, crash.targets
     before = [sample for sample in trial.samples if sample.at_s <= crash.began.from_s]
@@ -79,7 +79,7 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
 class HintedHandoff(Experiment):
     """Tests hinted handoff alone. Nodes are killed only while no request is under way.
 
-    Only anti-entropy, which is off here, finds a write whose coordinator died in the middle.
+    If a coordinator dies in the middle of a write, only anti-entropy repairs it, and that is off.
     """
 
     id = "E10"

@@ -55,7 +55,7 @@ def _with_numpy() -> tuple[Experiment, ...]:
 
 
 def _from_file(number: str, name: str) -> Experiment:
-    """An experiment that is a file of the kind that users write."""
+    """Load a built-in experiment from its TOML file, which has the format that users write."""
     text = files(__package__).joinpath(f"{name}.toml").read_text(encoding="utf-8")
     return build_experiment(validate_file(tomllib.loads(text)), name=name, number=number)
 

@@ -20,7 +20,7 @@ CLIENTS = (
     *clients_for_sides({"alone": SIDES["alone"]}, each=2),
     *clients_for_sides({"others": SIDES["others"]}),
 )
-"""A third of them ask the lone node, so that it gets enough requests to count."""
+"""A third of the clients ask the isolated node, so that it gets enough requests to measure."""
 
 
 class IsolateOne(Experiment):

@@ -27,7 +27,7 @@ from chaos.workloads.set_add import SetAdd
 DEAD_S: Final = 0.8
 TWO_DEAD_S: Final = 2.5
 TURN_S: Final = 2.8
-"""From one kill to the next. If a node takes longer to start, the next kill waits for it."""
+"""The time between two kills. If a node takes longer to restart, the next kill waits for it."""
 
 RECOVERS_S_MAX: Final = 20.0
 """How long a restarted node may take until it serves; it is about a second on an idle machine."""
@@ -37,7 +37,7 @@ RECOVERS: Final = Rule("every node that was killed serves again", "kill")
 
 @conclude_each_trial
 def check_restarts(trial: Trial) -> Iterator[Finding]:
-    """How soon each node served again, and what the others answered meanwhile."""
+    """Check that each killed node served again in time, and measure availability meanwhile."""
     kills, acked = trial.head.faults, len(acknowledged_writes(trial.operations))
     back_s = [_back_after_s(kill) for kill in kills]
     served = percent_answered(
@@ -66,7 +66,10 @@ def check_restarts(trial: Trial) -> Iterator[Finding]:
 
 @conclude_each_trial
 def measure_with_two_dead(trial: Trial) -> Iterator[Finding]:
-    """What the other three answered until the first was started again, beside the prediction."""
+    """Compare availability with its prediction, for the time in which two nodes were dead.
+
+    Only requests to the three living nodes count.
+    """
     pair = trial.head.faults[len(NODES) : len(NODES) + 2]
     dead = {node for kill in pair for node in kill.targets}
     first = min(pair, key=lambda kill: certain_fault_span(kill).until_s)
@@ -80,7 +83,7 @@ def measure_with_two_dead(trial: Trial) -> Iterator[Finding]:
 
 
 def _back_after_s(kill: RecordedFault) -> float:
-    """From the start of the new process until it served."""
+    """The seconds from a killed node's restart until it served; infinite if it never did."""
     return float("inf") if kill.ended is None else kill.ended.until_s - kill.ended.from_s
 
 

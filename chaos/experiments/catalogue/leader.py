@@ -54,7 +54,10 @@ PROMISED: Final = Rule("the costs were measured, and dynamo kept its promises", 
 
 
 class ReplicationSetup(NamedTuple):
-    """A way to replicate. `zero_costs`: the costs that this store promises to be zero."""
+    """A store and its configuration, as one entry of the comparison.
+
+    `zero_costs` names the fields of `FaultCost` that this store promises to keep at zero.
+    """
 
     title: str
     setup: str
@@ -120,7 +123,7 @@ SETUPS: Final = {
 
 
 class LeaderComparison(Experiment):
-    """What a leader costs, and what it saves."""
+    """Compares Redis with Sentinel, which has a leader, to this store under the same faults."""
 
     id = "E40"
     name = "leader"
@@ -205,7 +208,10 @@ def _clients(nodes: tuple[str, ...]) -> list[ClientPlan]:
 
 
 async def _primary(stage: TrialContext) -> str:
-    """Wait until all clients of a region use one node, or the fault would spare some of them."""
+    """Wait until the clients of each region agree on a master, and return the near clients' one.
+
+    If they used different masters, the fault would miss some of them.
+    """
 
     async def agree() -> bool:
         used = {await client.redis.master(anew=True) for client in stage.clients.values()}

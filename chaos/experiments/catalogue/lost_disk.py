@@ -30,7 +30,7 @@ IDLE_S: Final = 3.0
 """How long the cluster idles, to measure the traffic between nodes that have nothing to repair."""
 
 SEEN_S: Final = 1.0
-"""A wait in which a sample counts the earlier traffic, so that this is not taken for repair."""
+"""How long the node stays down, so that earlier traffic is sampled and not counted as repair."""
 
 EQUAL_S_MAX: Final = 20.0
 
@@ -38,7 +38,7 @@ MOVED_MAX: Final = 3.0
 """The most copies for each key that differs: more than one primary may send it."""
 
 SHARE_MAX: Final = 0.1
-"""This share of a node's data may be sent for finding the differences."""
+"""The traffic allowed for comparing hash trees, as a fraction of the node's data."""
 
 ALONE: Final = Rule("only anti-entropy repaired replicas")
 PROPORTIONAL: Final = Rule(
@@ -92,7 +92,7 @@ def _sent_bytes(trial: Trial, broken_s: float, back_s: float) -> float:
 
 
 def _doubt(trial: Trial, differing: int, moved: float) -> str:
-    """Why the count of copied keys proves nothing; "" if it does."""
+    """Why the count of copied keys cannot be trusted; "" if it can."""
     ends = [
         final_state_of(key, states, None, STRICT.n) for key, states in states_by_key(trial).items()
     ]

@@ -46,7 +46,7 @@ class LostMemory(Experiment):
                 title="the disk of a node is emptied",
                 load=(
                     *load_per_mode((STRICT, SLOPPY), Registers, 60, keys=30, read_fraction=0.3),
-                    # Most of these keys get no hint, which would restore their version counters.
+                    # So many keys that most get no hint: a hint would restore the version counters.
                     *load_per_mode((SLOPPY,), BlindWrites, 80, keys=300),
                 ),
                 faults=[ScheduledFault(wipe, lasts_s=0.5), ScheduledFault(slow, lasts_s=9)],

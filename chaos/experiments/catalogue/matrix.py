@@ -64,7 +64,10 @@ _OTHERS: Final = {"others": tuple(node for node in NODES if node != _DOWN)}
 
 
 class FaultScenario(NamedTuple):
-    """What a trial breaks; `title` is for the CAP map, and clients ask the nodes of their side."""
+    """The fault of one trial, and its `title` in the CAP map chart.
+
+    Each client asks only a node of its own side.
+    """
 
     title: str
     sides: Mapping[str, tuple[str, ...]]
@@ -107,7 +110,7 @@ slower to suspect each other when the machine is busy."""
 
 
 def _load(size: _Size, seed: str) -> tuple[LoadSpec, ...]:
-    """Every mode gets the same requests, at the same instants, for keys in the same partitions."""
+    """The load for all modes: the same requests at the same times, for keys in equal partitions."""
     with_siblings = [mode for mode in MODES if mode.conflicts is Conflicts.SIBLINGS]
     return tuple(
         dataclasses.replace(flow, seed=f"{seed} {name}")
@@ -122,9 +125,10 @@ def _load(size: _Size, seed: str) -> tuple[LoadSpec, ...]:
 
 
 def measure_costs(trials: Sequence[Trial], fault: str) -> Iterator[CapMapPoint]:
-    """What each mode cost in these trials once the fault was detected; additions count throughout.
+    """Yield each mode's percentages of unanswered requests, stale reads and lost writes.
 
-    So that modes compare, a read that only lacks a concurrent sibling is not stale here.
+    Requests count from the detection of the fault on, and lost writes over the whole trial. To keep
+    the modes comparable, a read that only lacks a concurrent sibling does not count as stale.
     """
     unanswered, stale, lost = (defaultdict[str, list[_Case]](list) for _ in range(3))
     for number, trial in enumerate(trials):
@@ -197,7 +201,7 @@ def select_workloads(trial: Trial, *workloads: str) -> Trial:
 
 
 def check_set_additions(trial: Trial) -> RuleOutcome:
-    """Sets with siblings lose no acknowledged addition."""
+    """Check that sets with siblings lose no acknowledged addition."""
     return additions.check_additions(select_workloads(trial, SETS))
 
 

@@ -39,8 +39,8 @@ CLIENTS: Final = {
 }
 
 CHANGES_A_MINUTE_MAX: Final = 12.0
-"""The most up/down changes of each node. A flapping detector changes at every heartbeat. A busy
-machine causes a false suspicion now and then, which is two changes."""
+"""The limit on how often a node marks another up or down. A flapping failure detector does so at
+every heartbeat. A busy machine causes an occasional false suspicion, which is two changes."""
 
 STEADY: Final = Rule("failure detection is steady while the split is")
 

@@ -73,7 +73,10 @@ def _writes(trial: Trial, *, asked: Collection[str] = NODES) -> list[Operation]:
 
 @conclude_from_all_trials
 def measure_unknown_writes(trials: Sequence[Trial]) -> Iterator[Finding]:
-    """If only replies are lost, every write with an unknown outcome was stored."""
+    """Measure how many writes with an unknown outcome were stored.
+
+    If only replies are lost, all of them are predicted to be.
+    """
     fates = {trial.name: count_outcomes(trial, _writes(trial)) for trial in trials}
     for name, of in fates.items():
         predicted, tolerance = (100.0, 2.0) if name == REPLIES else (None, None)
@@ -100,7 +103,7 @@ def measure_unknown_writes(trials: Sequence[Trial]) -> Iterator[Finding]:
 
 
 def check_applied_once(trial: Trial) -> RuleOutcome:
-    """A write that was applied twice would be two siblings with the same value."""
+    """Check that no write was applied twice, which would leave two siblings with the same value."""
     held = sum(len(state.values) for state in trial.final)
     writers = {op.written: (op.index,) for op in trial.operations}
     breaches = [

@@ -46,7 +46,7 @@ EQUAL: Final = "equal while the cut lasted, after, s: "
 
 @conclude_each_trial
 def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
-    """How soon replicas were equal with the link still cut, and what repaired them."""
+    """Check that replicas converge through other nodes while the link is cut, and measure how."""
     window = detected_window(trial) or Window(0, 0)
     hinted, mended = (
         counter_increase(trial, names, *window) for names in (HINTS_DELIVERED, KEYS_REPAIRED)

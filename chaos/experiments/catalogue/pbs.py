@@ -28,7 +28,7 @@ from chaos.workloads.traced import TracedRequests
 
 WRITER, TRACER = "writer", "tracer"
 READERS: Final = {f"after{lag_ms}": lag_ms / 1000 for lag_ms in (5, 10, 25, 50, 100, 150)}
-"""A reader for each time after the acknowledgement."""
+"""The reading clients by name, each with the seconds that it waits after a write's ack."""
 
 RATES_HZ: Final = {
     ConsistencyMode(r=1, w=1, sloppy=False): 11.0,
@@ -36,7 +36,8 @@ RATES_HZ: Final = {
     ConsistencyMode(r=2, w=1, sloppy=False): 11.0,
     STRICT: 3.0,
 }
-"""Writes a second, each read six times. With R + W > N no read is stale, so fewer will do."""
+"""Writes per second in each mode; each is read six times. With R + W > N no read is stale, so
+fewer writes are enough."""
 
 TRACED: Final = ConsistencyMode(r=3, w=3, sloppy=False)
 TRACED_HZ: Final = 16.0
@@ -49,11 +50,12 @@ JITTER_MS: Final = 5
 
 APART_MAX: Final = 2.0
 ERROR_MAX: Final = 0.8
-"""The largest standard error of a point that can still be judged, in percentage points."""
+"""The largest standard error, in percentage points, of a measurement that is still judged."""
 
 OUTSIDE_MS_MAX: Final = 8.0
-"""The longest round trip between client and coordinator. The model assumes half for each way, and
-the curves rise by half a percentage point each millisecond, so a busier machine blurs them."""
+"""The limit on the round trip between client and coordinator. The model assumes half for each way,
+and the share of fresh reads rises half a percentage point per millisecond. So a longer round trip,
+as on a busy machine, makes the prediction too inexact."""
 
 TRIALS: Final = 2_000
 """Simulated runs for each pair of a write path and a read path."""
@@ -62,7 +64,7 @@ PREDICTED: Final = Rule("staleness is what the delays predict", "point")
 
 
 class CurvePoint(NamedTuple):
-    """The reads of one mode at one time after the write, and their standard error."""
+    """The share of fresh reads in one mode at one delay after the write, and its standard error."""
 
     mode: ConsistencyMode
     point: StalenessPoint
@@ -129,7 +131,7 @@ class StalenessPrediction(Experiment):
         writes = [
             Traffic(workload=each, rate_hz=RATES_HZ[each.mode], clients=(WRITER,)) for each in looks
         ]
-        # The load ends before the delays do: what is under way must not arrive early.
+        # End the load before removing the delays, or messages in flight would arrive early.
         async with (
             stage.inject(*_delays(links)),
             stage.run_load(trace, *writes),
@@ -152,7 +154,7 @@ class StalenessPrediction(Experiment):
 
 
 def _delays(links: Sequence[Link]) -> list[Fault]:
-    """Delays spread evenly from 10 to 200 ms, so that many orders of arrival occur."""
+    """A different delay for each link, 10 to 200 ms, so that messages arrive in many orders."""
     step_ms = 200 / len(links)
     return [
         Fault.on_stream(
@@ -200,7 +202,7 @@ def _point(
 
 
 class _Expected:
-    """The model's prediction for each read, by its node, the write's node and the primaries."""
+    """Predicts the chance that a read shows the last write, from their nodes and the primaries."""
 
     def __init__(self, trial: Trial, delays: MeasuredDelays) -> None:
         self._placements = placements_by_key(trial)

@@ -54,7 +54,10 @@ FOUND: Final = Rule("a history that is not linearizable was found", "key")
 
 
 class RacedKeys(NamedTuple):
-    """The keys of one mode that were raced for; `stale` has the indexes of stale reads."""
+    """One mode's keys that were used during the delays, and the linearizability result of each.
+
+    `stale` has the indexes of the stale reads.
+    """
 
     mode: ConsistencyMode
     operations: tuple[Operation, ...]
@@ -67,12 +70,12 @@ class RacedKeys(NamedTuple):
 
     @property
     def counterexamples(self) -> list[tuple[tuple[str, str], NotLinearizable]]:
-        """Keys that have no order, the clearest first."""
+        """The keys that are not linearizable, with their proofs, the clearest proof first."""
         found = [(k, r) for k, r in self.results.items() if isinstance(r, NotLinearizable)]
         return sorted(found, key=lambda one: self._unclear(one[1]))
 
     def _unclear(self, proof: NotLinearizable) -> tuple[int, bool, float]:
-        """A clear proof has few operations, two readers, and a long time between them."""
+        """A sort key that prefers proofs with few operations, two readers, and reads far apart."""
         used = [op for op in self.operations if op.index in proof.operations and not op.is_write]
         readers = {op.client for op in used}
         apart_s = used[-1].invoked_s - used[0].returned_s if used else 0.0
@@ -81,7 +84,7 @@ class RacedKeys(NamedTuple):
 
 @conclude_each_trial
 def check_raced_keys(trial: Trial) -> Iterator[Finding]:
-    """For each mode, the stale reads and the keys that are not linearizable."""
+    """Count each mode's stale reads and non-linearizable keys; R=W=2 must have such a key."""
     tried = {mode: _tried(trial, mode) for mode in trial.head.modes}
     results = [result for each in tried.values() for result in each.results.values()]
     unknown = sum(isinstance(result, SearchGivenUp) for result in results)
@@ -191,7 +194,7 @@ def _tried(trial: Trial, mode: ConsistencyMode) -> RacedKeys:
 
 
 def _found(trial: Trial, tried: RacedKeys) -> RuleOutcome:
-    """Require a non-linearizable key; without one, the races were too loose to show anything."""
+    """Require a non-linearizable key. Without one, reads and writes overlapped too little."""
     numbers = {"not_linearizable": len(tried.counterexamples)}
     unknown = "" if tried.counterexamples else "the races were not close enough"
     outcome = FOUND.judge(trial, len(tried.results), numbers, unknown=unknown)
@@ -203,7 +206,7 @@ def _found(trial: Trial, tried: RacedKeys) -> RuleOutcome:
 def _drawn(
     trial: Trial, tried: RacedKeys, place: tuple[str, str], clearest: NotLinearizable
 ) -> RequestDiagram:
-    """The requests of the proof, among the others for that key."""
+    """A diagram of one key's requests, which highlights those that are not linearizable."""
     own = [op for op in tried.operations if op.bucket_and_key == place]
     proof = sorted(
         (op for op in own if op.index in clearest.operations), key=attrgetter("invoked_s")

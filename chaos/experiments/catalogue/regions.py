@@ -141,7 +141,10 @@ async def _lose_us(stage: TrialContext) -> None:
 
 
 def _only(trial: Trial, workload: str) -> Trial:
-    """The writes of one workload, and its last reads. Other replies may be stale across regions."""
+    """The trial with only one workload's writes, without their replies, and its final reads.
+
+    Other replies are left out, because they may rightly be stale across regions.
+    """
     own = (one for one in trial.operations if one.workload == workload and one.is_write)
     writes = tuple(replace(one, shown=None) for one in own)
     places = {one.bucket_and_key for one in writes}
@@ -150,7 +153,7 @@ def _only(trial: Trial, workload: str) -> Trial:
 
 
 def check_no_request_fails(trial: Trial) -> RuleOutcome:
-    """Every request to a region that lives is answered."""
+    """Check that every request was answered, except those to a region after it was lost."""
     lost_s = trial.head.event_time_s("asked") or trial.head.duration_s
     asked = [one for one in trial.operations if one.side == "eu" or one.returned_s < lost_s]
     return ANSWERED.judge(trial, len(asked), breaches=unanswered_breaches(asked))

@@ -30,7 +30,7 @@ REMOVED: Final = Rule("a removed node stays removed", is_safety=True)
 
 
 def check_stays_removed(trial: Trial) -> RuleOutcome:
-    """No node lists the removed one as a member again."""
+    """Check that no node lists the removed node as a member again."""
     back, forgot = (int(trial.head.figures.get(name, 0)) for name in (BACK, FORGOT))
     numbers = {"nodes_that_list_it": back, "times_forgotten": forgot}
     unknown = "" if FORGOT in trial.head.figures else "the members were not checked"
@@ -103,7 +103,8 @@ async def _watch(stage: TrialContext, gone: str) -> None:
                 knows.remove(node)
                 forgot += 1
         await asyncio.sleep(_LOOK_S)
-    # Gossip may undo and redo it between two polls, or while the other node is still starting.
+    # Also read the logs: polling misses a removal that gossip undoes and redoes between two polls,
+    # or while the returning node is still starting.
     logged = sum(
         _revivals(stage.deployment.directory / node / "log", gone) for node in stage.serving_nodes
     )

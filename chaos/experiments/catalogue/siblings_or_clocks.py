@@ -1,4 +1,4 @@
-"""E6: what clocks throw away and siblings keep."""
+"""E6: last write wins loses concurrent additions to a set, and siblings keep them."""
 
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -26,7 +26,7 @@ LOST: Final = Rule("last write wins loses acknowledged additions", "set")
 
 
 class SetVariant(NamedTuple):
-    """One way to keep a set. With `is_locked`, additions hold a lock that no split affects."""
+    """A mode in which clients add to a set, and whether they hold a lock that no split affects."""
 
     mode: ConsistencyMode
     is_locked: bool = False
@@ -37,7 +37,7 @@ class SetVariant(NamedTuple):
 
     @property
     def quorum(self) -> str:
-        """The name without the handling of conflicts."""
+        """The variant's label without its conflict resolution, e.g. `sloppy 2/2`."""
         return self.name.partition(", ")[2].replace(", with", " and")
 
     @property
@@ -57,7 +57,7 @@ class SetVariant(NamedTuple):
         return [op for op in trial.operations if op.bucket_and_key == place]
 
     def outcome(self, trial: Trial) -> SetOutcome:
-        """What became of its set."""
+        """Which additions to this variant's set were acknowledged, and which were lost."""
         return set_outcome(
             self.operations(trial),
             additions.final_values(trial, self.bucket_and_key, self.mode.conflicts),
@@ -144,7 +144,7 @@ def _with(found: Found, conflicts: Conflicts) -> Found:
 
 
 def _lost(trial: Trial, found: Found) -> RuleOutcome:
-    """Check that last write wins lost additions with sloppy quorums; with strict it may not."""
+    """Check that last write wins lost additions with sloppy quorums. Strict ones need not lose."""
     sloppy = {v: of for v, of in _with(found, Conflicts.LWW).items() if v.mode.sloppy}
     numbers = {f"{variant.quorum}, lost_percent": of.lost_percent for variant, of in sloppy.items()}
     holds, unknown = all(of.lost for of in sloppy.values()), _untried(trial, sloppy)
@@ -152,7 +152,7 @@ def _lost(trial: Trial, found: Found) -> RuleOutcome:
 
 
 def _untried(trial: Trial, found: Iterable[SetVariant]) -> Iterator[str]:
-    """Sets to which a side added nothing during the split."""
+    """Describe each variant for which one side had no acknowledged addition during the split."""
     for variant in found:
         sides = {
             op.side

@@ -32,14 +32,14 @@ ALL: Final = ConsistencyMode(r=3, w=3, sloppy=True)
 LATENCY_MS: Final = 200
 JITTER_MS: Final = 100
 LEAST_MS: Final = LATENCY_MS - JITTER_MS
-"""No byte of the slow node arrives sooner, so a quicker answer has not waited for it."""
+"""The slow node's shortest delay. A request that is answered sooner has not waited for it."""
 
 ADDED_MS_MAX: Final = LEAST_MS
 """The most that the slow node may add to the median of requests that need not wait for it.
 Waiting for it adds twice as much."""
 
 BUSY_MS: Final = 150.0
-"""If requests for other keys take this long, the machine is too busy to tell."""
+"""If reads of keys that are not on the slow node take this long, the machine is too busy."""
 
 SLOW_S: Final = 9.0
 

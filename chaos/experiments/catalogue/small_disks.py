@@ -144,7 +144,7 @@ class SmallDisks(Experiment):
 
 
 class _Writer:
-    """Writes new keys through some nodes of one cluster. They are too many to be recorded.
+    """Writes new keys through some nodes of one cluster. It counts, but does not record, them.
 
     Attributes:
         stored: the writes that were acknowledged.
@@ -179,7 +179,7 @@ class _Writer:
         return True
 
     async def write_large(self, *, evicts: bool) -> None:
-        """Write ten times a disk; as fast as possible if the database evicts."""
+        """Write ten times a disk's size; as fast as possible if the database evicts."""
         each_s = 0.0 if evicts else WRITERS * LARGE_BYTES / LIVE_BYTES_PER_S
 
         async def in_turn() -> None:

@@ -33,7 +33,7 @@ from dynamo.core.reports.wording import pluralize
 CALM_S: Final = 3.0
 AFTER_S: Final = 6.0
 WELL_S: Final = 2.0
-"""In this last part of the load, requests must be answered again."""
+"""In the last this many seconds of the load, requests must be answered again."""
 
 WELL_PERCENT: Final = 95.0
 RECOVERED: Final = Rule(
@@ -70,7 +70,7 @@ def check_recovery(trial: Trial) -> RuleOutcome:
 
 @conclude_each_trial
 def measure_round(trial: Trial) -> Iterator[Finding]:
-    """Whether the cluster recovered, and what the round cost its clients."""
+    """Check that the cluster recovered, and measure the round's availability and stale reads."""
     yield check_recovery(trial)
     yield Measurement("requests_answered_percent", percent_answered(trial.operations))
     for mode, found in staleness_by_mode(
@@ -84,7 +84,7 @@ def measure_round(trial: Trial) -> Iterator[Finding]:
 
 @conclude_from_all_trials
 def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
-    """What was broken, what the nodes did about it, and what clients did."""
+    """Summarise all rounds: their faults, the nodes' repair counters, and the clients' load."""
     kinds = Counter(fault.kind for trial in trials for fault in trial.head.faults)
     asked = [op for trial in trials for op in trial.operations]
     seen = [
@@ -230,7 +230,10 @@ def _named(flow: LoadSpec) -> str:
 
 
 async def _date(stage: TrialContext, node: str, dated: WriteOnce) -> None:
-    """Have the node write values that are never replaced, so their timestamps show its clock."""
+    """Have a node write values that are never replaced, so that their timestamps stay.
+
+    These show in the end that the node's clock was wrong.
+    """
     here = [
         key
         for bucket_type, bucket, key in dated.object_keys()

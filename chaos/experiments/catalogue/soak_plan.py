@@ -38,14 +38,14 @@ from chaos.workloads.workload import Workload
 from chaos.workloads.write_once import WriteOnce
 
 ROUND_S: Final = 60.0
-"""The length of a round, about. Each round has a cluster of its own."""
+"""The approximate length of a round of the soak. Each round starts a new cluster."""
 
 
 class _Work(NamedTuple):
     """How a soak uses a workload.
 
     Attributes:
-        weight: its share of the load; lower if a step has two requests, or objects grow.
+        weight: its share of the load; lower if it sends requests in pairs, or its values grow.
         keys: the least and the most keys that it may use.
     """
 
@@ -95,10 +95,11 @@ FEATURES: Final[Mapping[str, tuple[LoadSpec, ...]]] = {
         keys=180,
     ),
 }
-"""Loads with modes of their own. They have few keys, so that requests conflict."""
+"""Optional loads that test one feature each, in a fixed mode. Few keys make requests conflict."""
 
 _NEED_RIGHT_CLOCKS: Final = ("leases", "expiry", "rival TTLs")
-"""A node that is cut off from most clocks goes by its own, so TTLs are then not exact."""
+"""The features that are left out of a round with a wrong clock. A node that is cut off from the
+majority uses its own clock, so TTLs are then not exact."""
 
 _CUTS: Final = (*CUT_SHAPES, "requests or replies", "swizzle", "flapping")
 _DISTURBANCES: Final = ("delay", "throttle", "tear", "reset-links")
@@ -118,7 +119,7 @@ _ONCE_RATE_HZ: Final = 3.0
 
 _GAP_S: Final = (0.5, 3.0)
 _RATE_HZ: Final = (60.0, 140.0)
-_PLAIN_RATE_HZ_MIN: Final = 40.0  # however much the features take
+_PLAIN_RATE_HZ_MIN: Final = 40.0  # the least rate of `WORKLOADS`, whatever `FEATURES` add
 _IDLE_S: Final = 1.5
 _RECOVERY_S: Final = 4.0  # a node that was down needs some time to start, and to catch up
 
@@ -147,7 +148,7 @@ class Round:
 
     @property
     def wrong_clocks(self) -> int:
-        """How often a clock is wrong."""
+        """The number of the round's faults that set a clock wrong."""
         return sum(each.fault.kind == "clock" for each in self.faults)
 
 
@@ -170,7 +171,7 @@ def _round(
 ) -> Round:
     downs = _some(rng, _DOWNS, fewest=0)
     if "wipe" in downs:
-        # A wrong clock is detected by writes with W=1, which a lost disk could take with it.
+        # No clock faults with wipes: the writes that prove a clock wrong use W=1, and may be lost.
         downs = [kind for kind in downs if kind != "clock"]
     change = None if "wipe" in downs else rng.choice((None, *_CHANGES))
     drawn = []
@@ -188,7 +189,7 @@ def _round(
         features = [name for name in features if name not in _NEED_RIGHT_CLOCKS]
     return Round(
         lasts_s=lasts_s,
-        # A write that is on one disk only is rightly lost with it.
+        # With a wipe, use W >= 2: a write with W=1 may rightly be lost with its only disk.
         load=_load(rng, lasts_s, features, w_min=2 if "wipe" in downs else 1),
         change=change,
         node=_settings(rng),
@@ -288,7 +289,7 @@ class _Slot(NamedTuple):
 
 
 def _slots(rng: Random, lasts_s: float, kinds: Sequence[str], rest_s: float = 0.0) -> list[_Slot]:
-    """Slots one after the other, none of which lasts beyond the end."""
+    """Draw consecutive time slots for faults of these kinds, all ending within `lasts_s`."""
     slots, at_s = [], rng.uniform(*_GAP_S)
     while kinds and at_s < lasts_s - 2:
         slots.append(_Slot(rng.choice(kinds), at_s, min(rng.uniform(2, 7), lasts_s - at_s)))
@@ -318,7 +319,7 @@ def _cuts(rng: Random, slot: _Slot, how: CutKind) -> Iterator[ScheduledFault]:
 
 
 def _disturbances(rng: Random, kind: str, clients: Sequence[str]) -> list[Fault]:
-    """Faults of all links, of those of one node, or of those of the clients to one node."""
+    """Draw a fault for all links, for one node's links, or for the clients' links to a node."""
     node, delay_ms = rng.choice(NODES), rng.randint(20, 150)
     groups = rng.choice([NODES, [node], [clients, node]])
     options: Mapping[str, object] = {

@@ -33,7 +33,7 @@ SERVED_AGAIN: Final = Rule("the key is served again within a second of the kill"
 
 @conclude_each_trial
 def check_calls_answered(trial: Trial) -> Iterator[Finding]:
-    """How many calls the nodes that ran have answered, and the longest time without an answer."""
+    """Check that each living node answers the script calls, and that a kill stops them briefly."""
     whole, known = fault_window(trial), steady_window(trial)
     if whole is None or known is None:
         yield ANSWERED.judge(trial, unknown="no fault")

@@ -51,12 +51,12 @@ _OPTIONS: Final[Mapping[str, tuple[str, Sequence[int]]]] = {
     "slice": ("size_bytes", range(3, 31)),
     "reset-links": ("delay_ms", range(101)),
 }
-"""The kinds of fault, each with the option that is drawn, and its values."""
+"""For each kind of fault: the name of its randomly drawn option, and the values to draw from."""
 
 
 @conclude_each_trial
 def check_errors_and_recovery(trial: Trial) -> Iterator[Finding]:
-    """How requests failed while streams were torn, and whether all recovered."""
+    """Check that every failed request has a reason, and that connections recover afterwards."""
     torn, after = requests_in(trial, fault_window(trial)), _after(trial)
     failed = [op for op in torn if op.outcome is not Outcome.OK]
     unknown = sum(op.outcome is Outcome.INFO for op in failed)
@@ -124,7 +124,10 @@ class TornStreams(Experiment):
 def draw_link_faults(
     rng: Random, among: Collection[Link], of_clients: Collection[Link]
 ) -> Iterator[list[Fault]]:
-    """Equally many turns of each kind, in random order; each hits half of both sets of links."""
+    """Yield the faults of each turn. The kinds of fault get equally many turns, in random order.
+
+    Each turn hits half of the links between nodes (`among`), and half of the clients' links.
+    """
     kinds = [kind for _ in range(0, TURNS, len(_OPTIONS)) for kind in _OPTIONS][:TURNS]
     for kind in rng.sample(kinds, len(kinds)):
         faults = []
@@ -178,7 +181,7 @@ def _recovers(trial: Trial) -> RuleOutcome:
 
 
 async def _count_files(stage: TrialContext, label: str) -> None:
-    """How many files each node has open, but for its clients' connections, which come and go."""
+    """Record each node's number of open files, without its clients' short-lived connections."""
     figures = await stage.observer.read_stats(stage.plan.nodes)
     for node, seen in figures.items():
         if (files := count_open_files(int(seen["os_pid"]))) is not None:

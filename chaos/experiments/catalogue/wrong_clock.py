@@ -37,7 +37,7 @@ KEYS: Final = 50
 RATE_HZ: Final = 40.0
 ROUND_S_MAX: Final = 10.0
 GROUPS: Final = 3
-"""The keys take their turns in groups, so that two writes of a key are less than a second apart."""
+"""The keys are written in this many groups, so that a key's two writes are under a second apart."""
 
 ORDERED: Final = Rule(
     "a write replaces what its node has seen, whatever its clock says", "write", needs_cases=True
@@ -197,7 +197,7 @@ async def _round(
 
 
 def _later(trial: Trial, mode: ConsistencyMode, window: Window) -> tuple[LaterWrite, ...]:
-    """For each key, the last two writes in a window, if two clients made them in turn."""
+    """Each key's last two writes in a window, if two clients made them one after the other."""
     own = [op for op in window.select(trial) if op.mode == mode.name]
     found = []
     for place, operations in group_by_key(own).items():
@@ -227,7 +227,7 @@ def _ordered(trial: Trial, seen: Sequence[LaterWrite]) -> RuleOutcome:
 
 
 def _trusted(trial: Trial, cut: RecordedFault) -> RuleOutcome:
-    """From the node's restart until the split, all nodes see each other as up."""
+    """Check that all nodes see each other as up, from the clock's change until the split."""
     settled_s = min((m.at_s for m in trial.head.marks if m.name == "settled"), default=math.inf)
     samples, breaches = find_suspicions(trial, Window(settled_s, cut.began.from_s))
     return TRUSTED.judge(trial, samples, breaches=breaches)

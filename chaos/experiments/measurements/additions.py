@@ -43,7 +43,10 @@ def set_outcomes(trial: Trial, mode: ConsistencyMode) -> list[SetOutcome]:
 
 
 def check_additions(trial: Trial, unknown: Sequence[str] = ()) -> RuleOutcome:
-    """Every acknowledged addition to a set with siblings is in the union of its final values."""
+    """Check that each acknowledged addition to a set is in the union of the set's final values.
+
+    Only buckets with siblings and consistent buckets are checked.
+    """
     operations = {op.index: op for op in trial.operations}
     promised = Conflicts.SIBLINGS, Conflicts.CONSISTENT
     modes = [mode for mode in trial.head.modes if mode.conflicts in promised]

@@ -30,7 +30,7 @@ ACTIONS: Final[Mapping[str, Sequence[Action]]] = {
 
 
 def longest_outage_s(answered: Iterable[Operation], window: Window) -> float:
-    """The longest time in which none of these requests returned, from the start of a window."""
+    """The longest gap between two answers to these requests, or between one and a window's edge."""
     instants_s = sorted([*window, *(one.returned_s for one in answered)])
     return max(later - earlier for earlier, later in pairwise(instants_s))
 
@@ -43,7 +43,7 @@ def latency_quantile_ms(operations: Iterable[Operation], share: float) -> float 
 def unanswered_breaches(
     requests: Sequence[Operation], answered_percent_min: float = 100
 ) -> list[Breach]:
-    """A breach for each request without an answer, unless enough of them had one."""
+    """A breach for each unanswered request; none if `answered_percent_min` is reached."""
     if (percent_answered(requests) or 0.0) >= answered_percent_min:
         return []
     failed = (op for op in requests if not op.is_answered)
@@ -68,7 +68,7 @@ def find_suspicions(trial: Trial, window: Window) -> tuple[int, list[Breach]]:
 
 
 def all_nodes_up_since_s(trial: Trial, from_s: float) -> float | None:
-    """The time of the first sample since `from_s` from which on all nodes saw each other as up."""
+    """The earliest sample time since `from_s` after which all nodes always saw each other as up."""
     members, since_s = len(trial.head.nodes), None
     for sample in reversed([one for one in trial.samples if one.at_s >= from_s]):
         if sum(seen.get("up", 0) >= members for seen in sample.nodes.values()) < members:
@@ -81,7 +81,7 @@ def check_predicted_availability(
     trials: Sequence[Trial], *, tail_s: float = windows.TAIL_S
 ) -> Findings:
     """Compares the requests answered during a fault with what the keys' placement allows."""
-    # Leave out consistent buckets: the node that is asked need not coordinate their reads.
+    # Leave out consistent buckets: the prediction assumes that the asked node coordinates a read.
     trials = [
         select_by_conflict_mode(one, *{*Conflicts} - {Conflicts.CONSISTENT}) for one in trials
     ]
@@ -100,7 +100,7 @@ def measure_availability(
     Args:
         trials: each has one fault, or several that begin and end together.
         reaches: who reached whom; follows from the faults if not given.
-        tail_s: how much before the end of the fault is left out.
+        tail_s: requests sent this shortly before the end of the fault are not counted.
     """
     return tuple(
         row

@@ -16,9 +16,10 @@ class ReturnedItem(NamedTuple):
     """An item whose removal was acknowledged, and that is there in the end.
 
     Attributes:
-        removal: the write that removed it. Of several, the first unexplained, else the last.
+        removal: the write that removed it. If there are several, the first that has no concurrent
+            write to explain the return, or else the last.
         concurrent_write: a write with the item that was concurrent with the removal, if any.
-        merging_read: the first read that knew of the removal and showed the item, if any.
+        merging_read: the first read that showed the item and whose context covered the removal.
     """
 
     item: str
@@ -74,7 +75,7 @@ def _keepers(order: Causality, removal: Operation, item: str) -> list[Operation]
 def _joined(
     operations: Iterable[Operation], order: Causality, removal: Operation, item: str
 ) -> Operation | None:
-    """The first read that knew of the removal and showed the item again."""
+    """The first read that showed the item again, although its context covered the removal."""
     for operation in operations:
         if (
             operation.shown

@@ -41,7 +41,7 @@ class MeasuredDelays(NamedTuple):
 
     @classmethod
     def from_requests(cls, undelayed: Iterable[Operation], delayed: Sequence[Operation]) -> Self:
-        """Measure from requests that were sent without delays, and from those with them."""
+        """Derive the delays from traced requests, sent before and while the links were slow."""
         both = [t for op in _answered(undelayed, Action.GET) for t in _away(op).values()]
         back_s = median(both) / 2 if both else 0.0
         writes, reads = (list(_answered(delayed, kind)) for kind in (Action.PUT, Action.GET))
@@ -121,7 +121,10 @@ def _samples(operations: Iterable[Operation], back_s: float) -> dict[Pair, Secon
 
 
 def _outside(operations: Iterable[Operation]) -> Seconds:
-    """One-way delays between client and coordinator: half the time beyond the slowest replica."""
+    """One-way delays between client and coordinator.
+
+    Each is half of what remains of a request's duration after its slowest replica's round trip.
+    """
     beyond = [
         max(op.returned_s - op.invoked_s - max(parse_replica_times_s(op.note).values()), 0.0) / 2
         for op in operations

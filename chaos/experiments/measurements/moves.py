@@ -20,7 +20,7 @@ ANSWERED: Final = Rule("every request is answered", "request", needs_cases=True)
 
 
 def split_into_phases(trial: Trial) -> dict[str, Window]:
-    """The parts of a trial, by whether faults lasted and whether partitions moved."""
+    """The trial's time windows by name, split where faults or rebalancing begin and end."""
     head = trial.head
     if not head.faults:
         return {}
@@ -44,7 +44,7 @@ def _faulty(trial: Trial) -> Window:
 
 @conclude_each_trial
 def measure_phases(trial: Trial) -> Iterator[Finding]:
-    """How requests went before, during and after the faults."""
+    """Tabulate availability, stale reads and latency before, during and after the faults."""
     if trial.head.faults:
         template = "From the first fault to the end of the last ({title}, {from_s} to {until_s}):"
         yield make_observation(template, title=trial.head.title, **_faulty(trial)._asdict())
@@ -54,7 +54,7 @@ def measure_phases(trial: Trial) -> Iterator[Finding]:
 
 @conclude_each_trial
 def check_move(trial: Trial) -> Iterator[Finding]:
-    """Whether the move ended, and how requests went in each phase."""
+    """Check that the rebalancing ended, and tabulate what clients saw in each phase."""
     head, took_s = trial.head, _took_s(trial)
     serving = {state.node for state in trial.final}
     holding = {state.node for state in trial.final if state.primary and state.digest}
@@ -72,7 +72,10 @@ def check_move(trial: Trial) -> Iterator[Finding]:
 
 @conclude_each_trial
 def check_all_answered(trial: Trial) -> Iterator[Finding]:
-    """Check that no request fails from the membership change on, or without one from the fault."""
+    """Check that every request since the membership change was answered.
+
+    If the members did not change, the requests since the fault count.
+    """
     since_s = trial.head.event_time_s("ordered") or trial.head.event_time_s("broken") or 0.0
     asked = _sent(Window(since_s, trial.head.duration_s).select(trial))
     yield ANSWERED.judge(

@@ -102,7 +102,7 @@ def status_changes_per_minute(trial: Trial) -> float | None:
 
 @conclude_each_trial
 def measure_detection(trial: Trial) -> Iterator[Finding]:
-    """How long it took from the cut until every node acted on it."""
+    """Measure the time from the cut until every node had detected it and routed around it."""
     window, begun_s = detected_window(trial), trial.head.faults[0].began.until_s
     took_s = None if window is None else window.from_s - begun_s
     yield Measurement("until_every_node_had_detected_the_split_s", took_s)

@@ -33,7 +33,10 @@ FORGETS: Final = Rule("all tombstones are collected in the end")
 
 
 def check_deletes(trial: Trial) -> tuple[RuleOutcome, ...]:
-    """What must hold of deletions, in one trial."""
+    """Check that deleted values stay gone, later writes stay, and tombstones are collected.
+
+    No tombstone may be collected while a primary is down.
+    """
     return (_never_shown(trial), _all_there(trial), _waits(trial), _forgets(trial))
 
 
@@ -52,7 +55,7 @@ def keys_without_value(trial: Trial) -> set[Place]:
 
 
 def collected_after_s(trial: Trial) -> float | None:
-    """From the end of the last fault until no tombstone was left."""
+    """Seconds from the end of the last fault until no tombstone was left; None if some stayed."""
     forgotten_s, healed_s = trial.head.event_time_s(FORGOTTEN), trial.head.event_time_s("healed")
     return None if forgotten_s is None or healed_s is None else forgotten_s - healed_s
 
@@ -98,7 +101,7 @@ def _never_shown(trial: Trial) -> RuleOutcome:
 
 
 def _all_there(trial: Trial) -> RuleOutcome:
-    """In the end, every node shows a key as its primaries hold it."""
+    """Check that the final reads through every node show what the key's primaries hold."""
     held: dict[Place, set[str]] = {}
     for state in trial.final:
         texts = held.setdefault((state.bucket, state.key), set())
@@ -118,7 +121,7 @@ def _waits(trial: Trial) -> RuleOutcome:
 
 
 def _forgets(trial: Trial) -> RuleOutcome:
-    """In the end nothing is left of a deleted key, on any node."""
+    """Check that no node holds a tombstone of a deleted key in the end."""
     left = [
         Breach(f"{state.node} still holds a tombstone of {key_path(place)}", (), place, state.node)
         for place, states in states_by_key(trial).items()

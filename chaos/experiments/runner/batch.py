@@ -1,4 +1,4 @@
-"""Several experiments one after the other, each judged and reported; what the commands do."""
+"""Runs, judges and reports several experiments in turn, for the `dynamo chaos` commands."""
 
 import shlex
 from collections.abc import Sequence
@@ -28,7 +28,7 @@ from dynamo.process.installation import install_command_for_extra
 
 
 class ExperimentBatch(NamedTuple):
-    """What a command asks for: a run for each experiment, all of them kept in `directory`."""
+    """The experiment runs that one command asks for. All are saved in `directory`."""
 
     title: str
     directory: Path
@@ -109,7 +109,7 @@ def _make(directory: Path) -> None:
 
 
 def _runs_in(directory: Path) -> tuple[str, list[Path]]:
-    """Find the runs for `directory`, the output of an experiment set, a run or a trial.
+    """Find the recorded runs, given the directory of an experiment set, of a run or of a trial.
 
     Returns the name of the set ("" if it is none), and the directories of the runs.
     """

@@ -32,7 +32,7 @@ TRIED: Final = Rule("the trial had the planned faults and acknowledged writes")
 
 
 def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
-    """Check all rules, and collect what the report says."""
+    """Check a recorded run against all rules, and return its verdict and findings."""
     short = next((trial for trial in recording.trials if trial.head.cut_short), None)
     if short is not None:
         template = "Trial {trial} was cut short: {reason}."
@@ -107,7 +107,10 @@ def _tried_in(trial: Trial, experiment: Experiment) -> RuleOutcome:
 
 
 def reason_to_repeat_trial(experiment: Experiment, trial: Trial) -> str:
-    """Why a trial should be repeated: the machine was too busy, and no safety rule broke. Or ""."""
+    """Why a trial should be repeated; "" if it should not.
+
+    It is repeated if the machine was too busy to send the planned load, and no safety rule failed.
+    """
     reason = describe_load_deviation(trial)
     if reason:
         rules = experiment.rules(trial)
@@ -117,14 +120,14 @@ def reason_to_repeat_trial(experiment: Experiment, trial: Trial) -> str:
 
 
 def check_ran_to_end(trial: Trial) -> RuleOutcome:
-    """A trial is cut short if a node dies or the lab's tools fail."""
+    """Check that the trial was not cut short, as it is if a node dies or the lab's tools fail."""
     why = trial.head.cut_short
     excuse, remark = why and health.describe_overload(trial), why or "every planned step was done"
     return TO_THE_END.judge(trial, holds=not why, unknown=excuse, remark=remark)
 
 
 def check_load_was_sent(trial: Trial) -> RuleOutcome:
-    """Whether requests were sent on schedule; load that is not sent proves nothing."""
+    """Check that the requests were sent on schedule. If not, the trial is INVALID."""
     numbers = {"longest_delay_s": trial.head.figures.get(LATE, 0.0)}
     count, repeated = len(trial.operations), trial.head.repeated
     remark = repeated and f"the trial was repeated because in the first attempt {repeated}"

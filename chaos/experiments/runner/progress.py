@@ -49,7 +49,7 @@ class ProgressBar:
                 ticking.cancel()
 
     def begin_experiment(self, experiment: Experiment) -> None:
-        """The trials that follow are of this experiment."""
+        """Show this experiment's name for the trials that follow."""
         self._title = experiment.name
 
     def begin(self, plan: TrialPlan) -> None:
@@ -73,5 +73,5 @@ class ProgressBar:
             before_s = clock_s()
             await asyncio.sleep(_TICK_S)
             completed_s = self._bar.tasks[self._task].completed + clock_s() - before_s
-            # It never runs ahead of the trial that is under way.
+            # The bar stops at the expected end of the current trial.
             self._bar.update(self._task, completed=min(completed_s, self._done_s + self._trial_s))

@@ -60,13 +60,13 @@ StoreOpener = Callable[
 
 
 class Progress(Protocol):
-    """Takes progress messages."""
+    """Receives the progress of a run, to show it to the user."""
 
     def begin(self, plan: TrialPlan) -> None:
-        """A trial begins."""
+        """Report that a trial begins."""
 
     def print_line(self, text: str) -> None:
-        """What is going on now."""
+        """Report the current activity."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,8 +102,8 @@ async def run(
 ) -> Recording:
     """Perform all trials of an experiment and save the recording.
 
-    `api` and `version` are Toxiproxy's. A trial for which `spoiled` gives a reason is run again,
-    once.
+    `api` is the client of the Toxiproxy server, and `version` is that server's version. If
+    `spoiled` returns a reason for a trial, the trial is repeated once.
 
     Raises:
         LabError: the lab could not do its work; finished trials are kept.
@@ -260,7 +260,8 @@ async def _performed(
 ) -> str:
     """Perform a trial, and return why it was cut short; "" if it was not.
 
-    A dead node is the store's failure, and a failed probe is the lab's; both are recorded.
+    An error is returned and not raised if a node died or did not start (the store's failure), or if
+    a self-test of the fault injection failed (the lab's), so that the trial is still recorded.
 
     Raises:
         LabError: the trial failed for another reason.
@@ -281,7 +282,7 @@ async def _performed(
 
 
 async def _died(stage: TrialContext) -> list[str]:
-    """The nodes that exited by themselves. They are restarted, so that their data can be read."""
+    """Describe the nodes that exited by themselves, and restart them so their data can be read."""
     cluster = stage.cluster
     died = {n: cluster.describe_exit(n) for n in cluster.nodes if cluster.state_of(n) == "died"}
     if died:
@@ -292,7 +293,7 @@ async def _died(stage: TrialContext) -> list[str]:
 
 
 async def _last_look(sampler: Sampler, serving: Sequence[str]) -> None:
-    """Take the final sample, which must include every serving node: it has the sums of hints.
+    """Sample until all serving nodes answer, because the hint totals come from the last sample.
 
     Raises:
         ClusterError: a node does not answer.

@@ -68,7 +68,7 @@ class Traffic:
 
 
 class TrialContext(Nemesis):
-    """One trial while it runs.
+    """A running trial, as an experiment's script controls it: load, faults and waits.
 
     Attributes:
         plan: its nodes, clients, load and faults.
@@ -145,7 +145,7 @@ class TrialContext(Nemesis):
                 raise ClusterError(f"database {database} refuses {properties}: {error}") from error
 
     async def wait_until_moved(self) -> None:
-        """After a change of the members: wait until nothing moves, and locate all objects anew."""
+        """Wait until rebalancing has ended, and then look up the primaries of all objects again."""
         self.say("waiting until no partition moves")
         if await self.deployment.wait_for_moves(self.plan.convergence_s_max):
             self.record_event("moved")
@@ -207,7 +207,8 @@ class TrialContext(Nemesis):
     async def count_copies(self, mode: ConsistencyMode, bucket: str, key: str) -> None:
         """Record which nodes have an object now.
 
-        Nodes without it are asked twice: a hint or a copy may have moved between two answers.
+        Nodes without it are asked again, because a hint or copy that moves between two nodes during
+        the first round of requests could be missed on both.
         """
         from_s, observer, place = self.clock_s(), self.observer, (mode.bucket_type, bucket, key)
         found = await observer.find_key_holders(place, self.serving_nodes)

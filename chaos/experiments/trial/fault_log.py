@@ -8,7 +8,7 @@ from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial
 
 
 class FaultLog:
-    """What was broken so far. Faults may overlap, and end in any order.
+    """The faults of a trial so far, with their times. Faults may overlap, and end in any order.
 
     Attributes:
         faults: in the order in which they came about; those that last have no end yet.

@@ -15,10 +15,10 @@ from chaos.workloads.clients.lab_client import LabClient, LabRequestTarget, Requ
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 
 READS_MAX: Final = 6000
-"""With many keys, each is read through fewer nodes to stay below this."""
+"""The limit on final reads. If there are many keys, each is read through fewer nodes."""
 
 _RESTS_S: Final = (0.2, 0.5, 1.0, 0.0)
-"""Pauses after failed attempts; together longer than a node is wrongly suspected."""
+"""The pauses after each failed attempt. Together they outlast a false suspicion of a node."""
 
 _AT_ONCE: Final = 24
 _WORKLOAD: Final = "last reads"

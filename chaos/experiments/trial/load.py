@@ -1,7 +1,7 @@
-"""Generates the load: each client starts steps of a workload at scheduled times (arrivals).
+"""Generates the load: clients run a workload's steps (one or a few requests) at scheduled times.
 
-Arrivals keep to their plan whatever the cluster does (`arrivals.py`). A request's latency counts
-from when it was due, so waiting for the store counts; only what the lab itself was late does not.
+These times (arrivals) do not depend on the cluster's answers (`arrivals.py`). A request's latency
+counts from when it was due, so it includes waiting for the store, but not the lab's own lateness.
 A stream is one of two kinds:
 
 *   concurrent: arrivals never wait. A client that still waits for answers takes further steps as
@@ -26,7 +26,7 @@ from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from chaos.workloads.workload import Workload
 
 UNDER_WAY_MAX: Final = 90
-"""The most concurrent steps of one client, which has at most 100 connections to a node."""
+"""The limit on one client's concurrent workload steps. It has at most 100 connections to a node."""
 
 _OVERTIME_S: Final = 0.25  # how long requests take to return after their timeout
 
@@ -96,7 +96,7 @@ class LoadGenerator:
         self._steps: set[asyncio.Task[None]] = set()
 
     def stop(self) -> None:
-        """Start no more steps. `run` returns when those in progress have ended."""
+        """Start no more workload steps. `run` returns when those in progress have ended."""
         self._stopped.set()
 
     async def run(self) -> None:
@@ -171,7 +171,7 @@ class LoadGenerator:
             task.add_done_callback(self._steps.discard)
 
     def _late_s(self, due_s: float) -> float:
-        """How long ago something was due. Also keeps the maximum."""
+        """The seconds since `due_s`, or 0 if it is in the future. Also updates `late_s_max`."""
         late_s = max(0.0, self._clock_s() - due_s)
         self.late_s_max = max(self.late_s_max, late_s)
         return late_s
@@ -185,12 +185,12 @@ class LoadGenerator:
             lanes.give_back(lane)
 
     async def _is_due(self, due_s: float) -> bool:
-        """Wait for an instant; False if the load is stopped before."""
+        """Sleep until `due_s` and return True, or return False if the load is stopped first."""
         try:
             async with asyncio.timeout(due_s - self._clock_s()):
                 await self._stopped.wait()
         except TimeoutError:
-            return not self._stopped.is_set()  # both may come in one event loop iteration
+            return not self._stopped.is_set()  # the stop may coincide with the timeout
         return False
 
     def _give_up(self, stream: RequestStream, due_s: float) -> None:
@@ -203,7 +203,7 @@ class LoadGenerator:
 
 
 class _Lanes:
-    """One name for each concurrent step of a client. Low numbers are used first."""
+    """Copies of a client (lanes), one for each concurrent step. Low numbers are reused first."""
 
     def __init__(self, client: LabClient) -> None:
         self._client = client

@@ -20,7 +20,7 @@ from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 
 _TRIGGER_S_MAX: Final = 3.0
-"""A kill whose trigger has not come by then happens anyway."""
+"""How long a kill waits for its trigger (an ack or a checkpoint) before it happens anyway."""
 
 _CHECKPOINT_DELAYS_S: Final = (0.01, 0.02, 0.005, 0.04, 0.08)
 """Delays from the first write of a checkpoint to the kill; successive kills cycle through them."""
@@ -49,7 +49,7 @@ class Nemesis:
             `TrialMetadata.figures`.
         members: the nodes of dynamo that were not removed.
         history: what clients did.
-        pauses: how many reasons the load has to pause now.
+        pauses: the number of active `pause_load` blocks. No load is sent while it is above 0.
         expected_errors: parts of the lines that nodes rightly log as errors under these faults.
     """
 
@@ -114,7 +114,8 @@ class Nemesis:
     ) -> AsyncIterator[str]:
         """Keep faults in force until the block ends, also by an error. Yields their description.
 
-        They begin together and end together. Each node waits for a `trigger` of its own.
+        The faults begin together and end together. With a `trigger`, the kill of each node waits
+        separately for that event, such as the node's checkpoint.
 
         Raises:
             NodeLost: a node had died by itself, or does not come back.
@@ -129,12 +130,12 @@ class Nemesis:
                     raise failure
 
     async def inject_permanently(self, *faults: Fault) -> None:
-        """Stop nodes that are not started again. Their faults end when they are removed."""
+        """Stop nodes for good. Such a fault is recorded as ended when its node is removed."""
         for injection in await self._begin(faults, KillTrigger.ANY):
             self._lost[injection.faults[0].nodes[0]] = injection.number
 
     async def _begin(self, faults: Sequence[Fault], trigger: KillTrigger) -> list[_Injection]:
-        """Faults of links are recorded once for each kind, and the others once for each node."""
+        """Inject faults. Link faults are recorded once for each kind, others once for each node."""
         of_links: dict[str, list[Fault]] = {}
         for fault in (one for one in faults if one.is_link_fault):
             of_links.setdefault(KINDS[fault.kind].recorded_as, []).append(fault)
@@ -144,7 +145,7 @@ class Nemesis:
         if any(map(_restarts_nodes, faults)):
             await self._sampler.take_sample()  # the counters of a process die with it
         for [fault] in of_nodes:
-            if self.cluster.state_of(fault.nodes[0]) == "died":  # a kill would hide that
+            if self.cluster.state_of(fault.nodes[0]) == "died":  # a kill would hide the crash
                 raise NodeLost(self.cluster.describe_exit(fault.nodes[0]))
         self.history.acknowledged.clear()
         parts = (self._begin_part(part, trigger) for part in (*of_nodes, *of_links.values()))
@@ -159,7 +160,7 @@ class Nemesis:
         for fault, key in zip(faults, keys, strict=True):
             self.cluster.begin(fault, key)
         bounds = await self.cluster.apply()
-        if first.kind == "old-disk":  # nothing is broken until it ends
+        if first.kind == "old-disk":  # recorded at its end, when the old disk is put back
             return _Injection(faults, keys, None)
         description = _describe(faults) + (trigger if has_come else "")
         number = self._record(faults, description, bounds)
@@ -207,7 +208,7 @@ class Nemesis:
     # ---- members
 
     async def change_members(self, change: MembershipChange) -> None:
-        """An operator changes the members; partitions begin to move.
+        """Plan and commit a membership change, as an operator would. Rebalancing then begins.
 
         Raises:
             ClusterError: the cluster does not do it.
@@ -225,7 +226,7 @@ class Nemesis:
             self._dismiss(node, bounds)
 
     async def remove_member(self, node: str) -> None:
-        """An operator removes a lost node; its partitions begin to move to others.
+        """Remove a lost node, as an operator would. Its partitions then begin to move to others.
 
         Raises:
             ClusterError: the cluster does not do it.

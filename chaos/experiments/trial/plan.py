@@ -98,7 +98,7 @@ class TrialPlan:
         modes: the quorum settings that its clients use; by default those of the load.
         clients: the clients; by default one for each node, which sends to any node on the same
             side.
-        sides: the groups of nodes that a network split separates, by name; empty without a split.
+        sides: named groups of nodes, usually those that a network split separates; may be empty.
         cut: how links are cut (a `CutKind`); "" if no link is cut, or the faults use several kinds.
         expected_s: the approximate duration of the trial, for the progress bar.
         store: the kind of store under test.
@@ -108,7 +108,7 @@ class TrialPlan:
         own: further settings for single nodes, by node name.
         load: what clients do.
         faults: what is broken, and when.
-        load_pauses_s: when no request is sent: the start, as for a fault, and the duration.
+        load_pauses_s: (start, duration) of each pause in the load, timed like the faults.
         change: a membership change, requested when the first fault's duration starts. Its new nodes
             are the last of `nodes`; they run from the start, and wait to join.
         calm_s: how long the load lasts before the first fault.
@@ -163,14 +163,18 @@ class TrialPlan:
 
     @property
     def joining_nodes(self) -> int:
-        """How many of the nodes are no members at first."""
+        """The number of nodes that are not members at first, and join during the trial."""
         return 0 if self.change is None else len(self.change.join) + len(self.change.replace)
 
 
 def clients_for_sides(
     sides: Mapping[str, Sequence[str]], *, each: int = 1, roaming: int = 0
 ) -> tuple[ClientPlan, ...]:
-    """`each` clients for each node, who ask any node of their side, and `roaming` who ask all."""
+    """Plan the clients of a trial.
+
+    Each side gets `each` clients per node, which ask any node of that side. `roaming` further
+    clients ask the nodes of all sides.
+    """
     everywhere = tuple(node for nodes in sides.values() for node in nodes)
     pinned = [
         ClientPlan(name=f"{side.lower()}{number}", side=side, nodes=tuple(nodes))

@@ -22,11 +22,11 @@ _OLDEST: Final = slice(24)
 
 
 async def _nothing(_: Fault) -> None:
-    """Nothing is done."""
+    """The default for the `then` callback of `run_plan`: do nothing."""
 
 
 def make_planned_traffic(plan: TrialPlan) -> list[Traffic]:
-    """A plan's load, with new workloads."""
+    """The `Traffic` for each part of a plan's load, each with a new instance of its workload."""
     return [
         Traffic(
             workload=flow.make_workload(),
@@ -39,7 +39,7 @@ def make_planned_traffic(plan: TrialPlan) -> list[Traffic]:
 
 
 async def run_plan(stage: TrialContext, *, then: Then = _nothing) -> None:
-    """Carry out a trial that has no script. `then` is awaited after each fault has begun."""
+    """Run the load and faults of the trial's plan. `then` is awaited after each fault has begun."""
     plan = stage.plan
     traffics = make_planned_traffic(plan)
     once = [each.workload for each in traffics if isinstance(each.workload, WriteOnce)]
@@ -84,8 +84,8 @@ async def _count(
 async def _run_schedule(stage: TrialContext, then: Then) -> None:
     """Inject each fault at its time, and end it.
 
-    A node may take longer to start than was planned. So a fault of nodes waits for those that were
-    planned to end before it.
+    A node may take longer to restart than planned. So a fault that hits nodes first waits for the
+    earlier node faults that were planned to have ended by then.
     """
 
     def times(each: ScheduledFault) -> tuple[float, float]:

@@ -24,8 +24,8 @@ _HINT_COUNTERS: Final = ("stored", "delivered", "superseded", "expired")
 class Sampler:
     """Samples the nodes' metrics and replicas during the block of `run_in_background`.
 
-    A node's hint counters are on its disk and survive restarts. For a lost disk, the last sample of
-    it counts.
+    A node's hint counters are on its disk and survive restarts. If the disk is lost, the totals use
+    the counters of the last sample before the loss.
 
     Attributes:
         samples: what was seen so far.
@@ -80,7 +80,10 @@ class Sampler:
         self._disks[node] += 1
 
     def note_departure(self, node: str) -> None:
-        """Leave a node's hints out: it passes the last ones on and exits between two samples."""
+        """Exclude a departed node's hint counters from the totals.
+
+        It delivers its last hints and exits between two samples, so its counters are incomplete.
+        """
         self._ledgers = {disk: seen for disk, seen in self._ledgers.items() if disk[0] != node}
 
     def sum_hint_counters(self) -> dict[str, int]:
@@ -93,7 +96,10 @@ class Sampler:
         return sums | {"held": sum(int(seen["hints_held"]) for seen in newest.values())}
 
     async def _divergent(self, serving: Collection[str]) -> int | None:
-        """Asks only nodes that serve, because a paused one would delay the sample by seconds."""
+        """Count the watched objects that differ between their primaries; None if none is watched.
+
+        Only serving nodes are asked, because a paused one would delay the sample by seconds.
+        """
         if not self.watched:
             return None
         asked = {

@@ -22,7 +22,7 @@ _HEARD: Final = "requests_from_peers_total"
 
 
 async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -> SelfTestResult:
-    """With all links cut, no node hears another for some heartbeats, and no client reaches a node.
+    """Cut all links, and test that no node hears another and that no client reaches a node.
 
     The links are healed afterwards. On a busy machine a node may read old bytes late, so a failed
     check is repeated. A real leak fails every time.

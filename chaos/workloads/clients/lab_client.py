@@ -89,7 +89,7 @@ class Reply:
 
 
 class RequestLog:
-    """What all clients of a trial did, numbered as it was invoked.
+    """The requests of all clients of a trial, numbered in the order in which they were sent.
 
     Attributes:
         clock_s: seconds since the trial began.
@@ -106,7 +106,10 @@ class RequestLog:
         self._writes = Counter[str]()
 
     def operations(self) -> tuple[Operation, ...]:
-        """All operations so far, by `index`. Those in progress are unknown, and end now."""
+        """All operations so far, sorted by `index`.
+
+        Those still in flight have an unknown outcome, and the current time as their return time.
+        """
         now_s = self.clock_s()
         return tuple(
             replace(one, returned_s=now_s) if one.index in self._under_way else one
@@ -119,11 +122,11 @@ class RequestLog:
 
     @property
     def count_in_flight(self) -> int:
-        """How many have not returned."""
+        """The number of requests that have not returned."""
         return len(self._under_way)
 
     def next_number(self, client: str) -> int:
-        """The number of a client's next write, from 1; no two of a trial share name and number."""
+        """Allocate the number of a client's next write. Each client counts from 1."""
         self._writes[client] += 1
         return self._writes[client]
 
@@ -191,7 +194,7 @@ class RequestLog:
 
 
 class LabClient:
-    """One client, for use inside `async with`.
+    """A client that records each request and its outcome. Use it inside `async with`.
 
     Failures are recorded, not raised. Only an invalid request raises, which is a bug in the lab.
 
@@ -240,13 +243,13 @@ class LabClient:
         await self._open.aclose()
 
     def copy_for_lane(self, number: int) -> "LabClient":
-        """The same client under another name, for one of several concurrent requests."""
+        """A copy of this client, named `<base>.<number>`, for one of its concurrent requests."""
         lane = copy.copy(self)
         lane.name = f"{self.base}.{number}"
         return lane
 
     def open_bulk_bucket(self, target: LabRequestTarget, owner: asyncio.TaskGroup) -> "LabClient":
-        """The same client for one bucket and node. Its concurrent requests go as bulk requests."""
+        """A copy of this client for one bucket and node, which batches its concurrent requests."""
         joined = cast("BucketClient", BulkBucket(self._bucket(target), owner))
         client, which = copy.copy(self), (target.node, target.mode.bucket_type, target.bucket)
         client.nodes, client._buckets = (target.node,), {which: joined}
@@ -287,9 +290,9 @@ class LabClient:
         ttl_s: float | None = None,
         note: str = "",
     ) -> Reply:
-        """Add to a counter, or a new member to a set; the history has it as a PUT.
+        """Increment a counter, or add a new member to a set. It is recorded as a PUT.
 
-        An increment with `ttl_s` needs a primary, and shows the sum.
+        An increment with `ttl_s` must be stored by a primary, and returns the counter's new value.
         """
         name = f"{self.name}:{self.history.next_number(self.name)}"
         asked = self.history.invoke(self, Action.PUT, target, intended_s, written=name, note=note)
@@ -321,10 +324,10 @@ class LabClient:
         """Write a self-describing `TaggedValue`, in place of what `based_on` showed.
 
         `based_on` is the reply whose context is sent along; without one, or if it has no context,
-        the write is blind. `payload` is what the value is about, `filler_bytes` how much longer it
-        is than its name. With `if_none_match` the write fails if the key has a value. `returning`
-        asks to be shown what is there after it, with a context for the next write. With `ttl_s`
-        the value expires. Queries find it if it is `indexed`. The rest is as for `get`.
+        the write is blind. `payload` is the workload's content, and `filler_bytes` pads the value.
+        With `if_none_match` the write fails if the key has a value. With `returning` the reply has
+        the key's values after the write, and a context for the next one. With `ttl_s` the value
+        expires. Queries find it if it is `indexed`. The other arguments are as for `get`.
         """
         key, number = target.key, self.history.next_number(self.name)
         written = TaggedValue(key, self.name, number, payload, filler_bytes)
@@ -350,7 +353,7 @@ class LabClient:
         return await self._record(asked, stores)
 
     async def delete(self, target: LabRequestTarget, *, based_on: Reply) -> Reply:
-        """Delete what `based_on` showed.
+        """Delete the values that the earlier reply `based_on` showed.
 
         A context is required. Without one, the history could not tell which values were deleted.
 

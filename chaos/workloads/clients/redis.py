@@ -60,7 +60,7 @@ class RedisServers:
 
 
 class RedisClient:
-    """Keeps connections to the nodes, and remembers the master until that fails."""
+    """A Redis client with connections to all nodes. It caches the master until that node fails."""
 
     def __init__(self, servers: RedisServers, timeout_s: float) -> None:
         self._servers = servers

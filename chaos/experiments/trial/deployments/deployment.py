@@ -41,7 +41,7 @@ class Deployment(ABC):
     """The servers of one trial. The attributes are set by `start`.
 
     Attributes:
-        cluster: all servers, to be broken.
+        cluster: all servers, as the target of faults.
         nodes: the names of those that are nodes of dynamo.
         observer: reads the state of the `nodes` directly, unaffected by network faults.
         login: the arguments with which clients log in.
@@ -75,7 +75,7 @@ class Deployment(ABC):
         """What a client must know to use the Redis protocol."""
 
     async def has_converged(self, nodes: Sequence[str]) -> bool:
-        """Whether the servers agree again. Of the `nodes`, only these are asked."""
+        """Whether the servers agree again, after the faults. Of dynamo, only `nodes` are asked."""
         return await self.observer.are_replicas_equal(nodes)
 
     async def read_every_key(
@@ -98,12 +98,12 @@ class Deployment(ABC):
         return False
 
     async def count_link_bytes(self) -> Mapping[str, int]:
-        """As `Mesh.count_bytes_by_link`; empty if that is not known."""
+        """The bytes carried by each link, as from `Mesh.count_bytes_by_link`; empty if unknown."""
         return {}
 
 
 class ProxiedDeployment(Deployment):
-    """Real servers. Every server and every client dials every server at a proxy."""
+    """A deployment of real processes, in which every connection to a server passes a proxy."""
 
     def __init__(
         self,
@@ -139,4 +139,4 @@ class ProxiedDeployment(Deployment):
         try:
             return await self._mesh.count_bytes_by_link()
         except MeshError:
-            return {}  # a sample without them is better than none
+            return {}  # a sample without byte counts is better than no sample

@@ -1,4 +1,4 @@
-"""Clusters of this store that are linked as regions, and share all that the load uses.
+"""Clusters of this store that are linked as regions, and replicate the load's bucket types.
 
 Each region announces the addresses of proxies to the other, so the link can be cut like any other.
 """
@@ -25,7 +25,7 @@ DELAY_MS: Final = 40
 
 _SHARED_S_MAX: Final = 30.0
 _WAIT_S: Final = 10.0
-"""The timeout of a wait for the other region. Each wait runs a comparison of a second or more."""
+"""The timeout for the other region to catch up. Each wait compares the regions for 1 s or more."""
 
 
 class LinkedRegions(DynamoNodes):

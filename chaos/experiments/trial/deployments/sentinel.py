@@ -35,7 +35,8 @@ SERVERS: Final = ("n1", "n2", "n3")
 SENTINELS: Final = ("s1", "s2", "s3")
 
 DOWN_AFTER_MS: Final = 1000
-"""Sentinel's default is 30 s. This is about how long the lab's dynamo nodes take to suspect one."""
+"""How long a server may be silent before a Sentinel considers it down. The default is 30 s; this
+value is about as long as the lab's dynamo nodes take to suspect one another."""
 
 _ANY: Final = "0.0.0.0"
 _ASK_S_MAX: Final = 1.0
@@ -43,7 +44,7 @@ _ACQUAINTED_S_MAX: Final = 30.0
 
 
 def find_server_program() -> str:
-    """The server's program. Raises `SettingError` if there is none."""
+    """The path of `redis-server` or `valkey-server`. Raises `SettingError` if there is none."""
     found = shutil.which("redis-server") or shutil.which("valkey-server")
     if found is None or sys.platform != "linux":
         raise SettingError(
@@ -144,7 +145,7 @@ class RedisWithSentinel(ProxiedDeployment):
                 *lines,
                 f"sentinel monitor {MASTER_NAME} {primary} 2",
                 f"sentinel down-after-milliseconds {MASTER_NAME} {DOWN_AFTER_MS}",
-                # After a split vote they wait twice as long; the default would be 6 minutes.
+                # After a split vote, Sentinels retry after twice this time; by default, 6 minutes.
                 f"sentinel failover-timeout {MASTER_NAME} {2 * DOWN_AFTER_MS}",
             ]
         lines += [f"{setting} {value}" for setting, value in self._plan.node.items()]
