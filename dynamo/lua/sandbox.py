@@ -1,6 +1,6 @@
 """One Lua runtime, which runs scripts one after the other. `sandbox.lua` argues why that is safe.
 
-A new runtime costs as much as several writes, so it is kept until it holds much memory.
+Creating a runtime costs as much as several writes, so one is reused until it holds too much memory.
 """
 
 import gc
@@ -33,17 +33,21 @@ BYTES_MAX: Final = 4 * 2**20
 
 _KEPT_BYTES_MAX: Final = BYTES_MAX // 2
 _HEAP_BYTES_MAX: Final = 3 * BYTES_MAX
-"""The heap limit: a script's values, Lua's concatenation buffer, and earlier scripts' remains."""
+"""The limit on Lua's heap.
+
+It has room for a script's values, Lua's concatenation buffer, and what earlier scripts left.
+"""
 
 _ALLOCATED_BYTES_MAX: Final = 2 * _HEAP_BYTES_MAX + 2 * BYTES_MAX
-"""The hard limit.
+"""The most memory that the Lua runtime may allocate.
 
-The heap may double, and one more instruction run, before garbage is collected.
+It exceeds `_HEAP_BYTES_MAX` because the heap may double, and one more instruction may run, before
+garbage is collected.
 """
 
 _ELEMENT_BYTES: Final = 40  # Lua's memory overhead for each table element
 _ELEMENTS_AT_ONCE: Final = 64
-"""The deadline is checked each time this many elements have been passed to Lua.
+"""While a Lua table is filled, the script's deadline is checked after this many elements.
 
 Lua 5.1 hashes only some bytes of a long string, so interning similar strings takes quadratic time.
 """
@@ -64,7 +68,10 @@ _COMMENTS_AND_STRINGS: Final = re.compile(
     rb"""(?:--)?\[(=*+)\[.*?\]\1\]|--[^\r\n]*|"(?:\\.|[^"\\])*+"|'(?:\\.|[^'\\])*+'""", re.DOTALL
 )
 _MANY_PARAMETERS: Final = re.compile(rb"\bfunction\b[\w\s.:]*+\((?:\s*+\w++\s*+,){4,}+\s*+\.\.\.")
-"""Lua 5.1 writes past its stack if such a function gets few arguments (CVE-2014-5461)."""
+"""Matches a vararg function with four or more named parameters, which scripts may not define.
+
+Lua 5.1 writes past its stack if such a function gets few arguments (CVE-2014-5461).
+"""
 
 
 class Sandbox:
@@ -118,7 +125,11 @@ class Sandbox:
 
     @contextmanager
     def _charge_cpu_time(self, work: WorkCounter) -> Iterator[None]:
-        """Charge CPU time to `work`. Python's GC is off, so a script never pays for its pauses."""
+        """Charge the CPU time of the `with` block to `work`.
+
+        Python's garbage collector is off meanwhile, so that a script is never charged for a
+        collection.
+        """
         if work.steps >= STEPS_MAX:
             raise Failure(TOO_LONG)
         if self._runtime is None or self._runtime.get_memory_used() > _KEPT_BYTES_MAX:

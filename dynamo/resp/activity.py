@@ -18,7 +18,10 @@ Redis uses 10 ms, but it does not wait for a disk.
 SLOW_COMMANDS_MAX: Final = 128
 
 SLOW_PER_S_MAX = 128
-"""Limits slow log entries: under overload, logging every command would add 10% to a GET's cost."""
+"""The most slow log entries per second.
+
+Under overload every command is slow, and logging each would add 10% to the cost of a GET.
+"""
 
 Call: TypeAlias = tuple[CommandSpec[Any], Words, CommandPlan | None]
 """A command that was run, and its plan if it has one."""

@@ -33,9 +33,9 @@ STALL_S_MAX = 60.0
 """How long a client may take to log in, to send a large command or MULTI, or to read replies."""
 
 LINGER_S: Final = 2.0
-"""How long input is discarded after the last reply.
+"""How long a closing connection goes on reading and discarding input after its last reply.
 
-Closing with unread input could lose the reply.
+Closing a socket that has unread input resets it, and the client could lose that reply.
 """
 
 SHUTDOWN_GRACE_S = 1.0
@@ -132,7 +132,10 @@ class RedisConnection(asyncio.Protocol):
             self._wake()
 
     def _on_done(self, _key_request: object) -> None:
-        """Finish a command that ran on the fast path, outside `_serve`; reply now if possible."""
+        """Finish a command that `data_received` started directly, bypassing the task `_serve`.
+
+        Its reply is sent at once if possible. Otherwise that task is woken to send it.
+        """
         session, self._has_key_request = self._session, False
         assert session is not None, "otherwise the key request is cancelled"
         try:
@@ -239,8 +242,9 @@ class RedisConnection(asyncio.Protocol):
     def _may_close(self, session: RedisSession) -> bool:
         """Whether a stopping node may close this connection now.
 
-        It closes right after a reply, when a further command is least likely to be in flight. That
-        does not hold for a new connection, which may still be in its handshake.
+        The node closes right after a reply, when a further command is least likely to be in flight.
+        A new connection is spared for a while, since it may still be sending its handshake
+        commands.
         """
         is_new = self._api.stopwatch_s() < self.client.socket.connected_s + SHUTDOWN_GRACE_S
         return session.is_between_commands and (self._clients.is_stopped or not is_new)

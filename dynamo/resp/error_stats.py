@@ -12,10 +12,16 @@ from dynamo.core.support.metrics import CounterMetric, Metric
 log = logging.getLogger(__name__)
 
 CODES_MAX: Final = 128
-"""The most distinct error codes that are counted, as scripts can invent codes. The rest are ERR."""
+"""The most distinct error codes that are counted; further codes count as ERR.
+
+The limit is needed because scripts can invent codes.
+"""
 
 LOGGED_REFUSALS_MAX: Final = 256
-"""The most distinct refusals that are logged, as clients can invent commands. All are counted."""
+"""The most distinct (command, reason) pairs that are logged as refused.
+
+The limit is needed because clients can invent commands. Further refusals are still counted.
+"""
 
 _REFUSALS: Final = ("UNSUPPORTED", "NOPERM")
 _CODES_WITH_METRIC: Final = (*_REFUSALS, "NOAUTH", "OOM", "TRYAGAIN")

@@ -21,10 +21,11 @@ log = logging.getLogger(__name__)
 CHECK_INTERVAL_S = 0.5
 
 REPEAT_LOOKS: Final = 6
-"""The number of checks after which the Sentinel events are sent again.
+"""How many periodic checks after a change its Sentinel events are sent a second time.
 
 Jedis follows the latest message of any Sentinel, and a node that is being cut off may announce
-itself as master just before it notices the partition.
+itself as master just before it notices the network split. The other nodes' repeated events then
+correct that.
 """
 
 

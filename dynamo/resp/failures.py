@@ -30,7 +30,8 @@ def error_reply_for(error: DynamoError) -> Failure:
     if isinstance(error, OutOfSpace):
         if not error.definite:
             return Failure(f"ERR outcome unknown: {error.reason}")
-        # Avoids the wording of TRYAGAIN, which clients match to decide on a retry.
+        # The text avoids the wording of the TRYAGAIN reply, since clients match that wording to
+        # decide on a retry.
         return Failure(f"OOM {error.reason}; nothing was stored")
     message = str(error)
     if isinstance(error, QuorumError):

@@ -45,10 +45,10 @@ class SubscriberConnection(Protocol):
 
 
 class SubscriberBufferMemory:
-    """The memory used by all mailboxes of a node. Bytes that several share count once.
+    """The memory used by all `SubscriberBuffer`s of a node. Shared messages count once.
 
     Attributes:
-        behind: the mailboxes that have queued messages.
+        behind: the subscriber buffers that have queued messages.
         closed: how many subscribers were disconnected for being too slow.
     """
 
@@ -58,12 +58,12 @@ class SubscriberBufferMemory:
         self._holders = Counter[int]()
 
     def add(self, piece: bytes) -> None:
-        """Record that a mailbox has queued a piece of a message."""
+        """Record that a subscriber's buffer has queued a piece of a message."""
         self._holders[id(piece)] += 1
         self.size_bytes += self._cost_bytes(piece)
 
     def remove(self, piece: bytes) -> None:
-        """Record that a mailbox has released a piece of a message."""
+        """Record that a subscriber's buffer has released a piece of a message."""
         self.size_bytes -= self._cost_bytes(piece)
         if holders := self._holders.pop(id(piece)) - 1:
             self._holders[id(piece)] = holders

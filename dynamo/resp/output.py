@@ -27,10 +27,11 @@ async def encode_replies(
     replies: Iterable[Reply],
     on_error: Callable[[int, bytes], None],
 ) -> bytearray:
-    """Encode the replies. They reuse the memory that was reserved for the values read.
+    """Encode the replies to a batch of commands, and return their bytes.
 
-    `on_error` is called for each error reply, also inside an EXEC's reply, with the index of its
-    command in the batch.
+    The bytes count against the memory that was already reserved for the values read. `on_error` is
+    called for each error reply, also inside an EXEC's reply, with the index of its command in the
+    batch.
     """
     output, memory, work_counter = bytearray(), client.memory, client.work_counter
     published = client.published

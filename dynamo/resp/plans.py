@@ -36,7 +36,10 @@ def _render_replies(
     of_plans: Sequence[Sequence[Step]],
     rest: Iterator[Done],
 ) -> Iterator[Reply]:
-    """Render the replies in order. Rendering publishes messages, so they follow earlier writes."""
+    """Render the replies in the order of their commands.
+
+    PUBLISH sends its message when it is rendered, so the message follows all earlier writes.
+    """
     for plan, key_requests in zip(plans, of_plans, strict=True):
         reply = reply_of(client, plan, key_requests, done := [next(rest) for _ in key_requests])
         if isinstance(reply, Failure) and may_write(plan):
@@ -46,7 +49,10 @@ def _render_replies(
 
 
 def join_plans(plans: Sequence[CommandPlan]) -> CommandPlan:
-    """Combine a MULTI's plans into one, which gives all replies, or one error if a key fails."""
+    """Combine the plans of a MULTI's commands into the plan of its EXEC.
+
+    Its reply is the array of all replies, or a single error if the request for any key fails.
+    """
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
         rest = iter(outcomes)
@@ -78,8 +84,8 @@ def failure_reply(client: RedisClient, error: Failure | DynamoError) -> Failure:
 def _key_requests(plan: CommandPlan) -> list[Step]:
     """Group a plan's operations by key.
 
-    Keys with a list push or a script come last, because a push waits for the writes before it. They
-    are ordered by the position of their last push; without a push, of their last script.
+    Keys with a list push or a script come last, because a push waits for the writes before it. Each
+    such key is placed by its last push, or by its last script if it has no push.
     """
     by_key: dict[Key, list[Operation]] = {}
     for key, operation in plan.steps:

@@ -5,8 +5,9 @@ pipeline `SET a 1`, `SET b 2`, `GET a`, both SETs start at once, and the GET fol
 another client may see b change before a. Only list pushes and messages wait for earlier commands on
 other keys (`api/pipeline_order.py`).
 
-Clients send SELECT or MULTI, and go on without looking at the reply. So the rate limit counts only
-keys, and if overload forces the refusal of such a command, the connection is closed.
+Clients send SELECT or MULTI, and go on without looking at the reply. If such a command were
+refused, the following ones would run in the wrong database or outside the MULTI. So the rate limit
+counts only keys, and if overload forces such a refusal, the connection is closed.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -126,7 +127,8 @@ class RedisSession:
     def begin_single_operation(self, on_done: Callable[[object], None]) -> bool:
         """Fast path: if the next batch is a single operation, start it without an asyncio task.
 
-        After True the caller must call `end_single_operation`, and after False `answer_next_batch`.
+        Returns whether it was started. If so, the caller must call `end_single_operation`, and
+        otherwise `answer_next_batch`.
         """
         client, batch = self._client, self._batch
         self._collect_batch()

@@ -22,7 +22,10 @@ BYTES_MAX: Final = 4 * 2**20
 
 METADATA_CHARS_MAX: Final = 32 * 1024
 METADATA_ENTRIES_MAX: Final = 900
-"""Within these two limits, a single GET can send any value's metadata as headers."""
+"""The most metadata entries of a value.
+
+Within this limit and `METADATA_CHARS_MAX`, a single GET can send the metadata as headers.
+"""
 
 TEXT_TYPE: Final = "text/plain; charset=utf-8"
 BINARY_TYPE: Final = "application/octet-stream"
@@ -136,7 +139,10 @@ class BulkResponseBody(Struct):
 
 
 def encode_text_or_binary(data: bytes) -> tuple[str | None, bytes | None]:
-    """A key or value as (text, binary). NUL forces binary, since JSON takes six bytes for it."""
+    """Return a key or value as (text, None) if it is UTF-8, and otherwise as (None, bytes).
+
+    Data with a NUL byte counts as binary, since JSON text takes six bytes for each NUL.
+    """
     try:
         return (None, data) if b"\0" in data else (data.decode(), None)
     except UnicodeDecodeError:
@@ -255,8 +261,8 @@ def _link_names(link: tuple[str, str, str]) -> Link:
     return bucket, key, tag
 
 
-# Metadata may hold bytes that are not UTF-8. They are written as `\udcXX`, as in lists of keys, and
-# only the standard library's slower JSON takes these.
+# Metadata may hold bytes that are not UTF-8. They are written as `\udcXX`, as in lists of keys.
+# msgspec refuses those escapes, so both functions fall back to the slower `json` module.
 
 
 def to_json(document: object) -> bytes:

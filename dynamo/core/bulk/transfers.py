@@ -25,7 +25,10 @@ from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.errors import BadRequest
 
 PAGE_BYTES_MAX: Final = 2**17
-"""The size limit of a `RedisWriteBatch` of several keys, which may be processed without a pause."""
+"""The size limit of a `RedisWriteBatch` with more than one key.
+
+It is small because a batch may be processed without yielding to the event loop.
+"""
 
 _MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the members are decoded
 
@@ -124,7 +127,10 @@ class RedisWrite(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=
             raise ValueError("all scores of a sorted set are numbers")
 
     def operations(self, now_ms: int) -> tuple[Operation, ...]:
-        """The operations that store the key atomically. All return 0 if an existing key is kept."""
+        """The operations that store the key atomically.
+
+        Unless `replaces` is set, an existing key is kept, and each operation's result is then 0.
+        """
         value, at_ms = self.value, None if self.left_ms is None else now_ms + self.left_ms
         if isinstance(value, bytes):
             return (SetText(value, None if self.replaces else "missing", at_ms),)

@@ -14,7 +14,7 @@ STEPS_MAX: Final = 2_000_000
 BYTES_MAX: Final = 160 * 2**20
 """The most bytes that one update may load of a large collection.
 
-It is enough for a member of the largest default size and its two neighbours.
+It is enough to load three adjacent members, each as large as the default size limit allows.
 """
 
 _REMEDY: Final = "take fewer members in one command, and fewer commands in one MULTI or script"

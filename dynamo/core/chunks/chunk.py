@@ -33,7 +33,7 @@ class LeafChunk(Struct, frozen=True, array_like=True, tag=0, gc=False):
 
     @property
     def path(self) -> str:
-        """A path that leads from the root to this chunk."""
+        """The trie path (hex digits) of the leaf's first key, which leads from the root to it."""
         return path_of(next(iter(self.items)))
 
 

@@ -17,8 +17,8 @@ _ITEM_BYTES: Final = 4  # encoding overhead per item
 REMOVAL_BYTES: Final = 2**22
 """An edit that only removes keys does so in batches of about this size, to limit memory.
 
-A key's trie path takes twice the key's size. Any other edit is one batch, since a later batch would
-load the new leaves of an earlier one.
+A key's trie path takes twice the key's size. An edit that also stores keys is not split, since each
+batch would have to load the leaves that the batch before it made.
 """
 
 _Edit: TypeAlias = tuple[str, bytes, bytes | None]  # path, key, value
@@ -41,7 +41,7 @@ def edit_trie(workspace: ChunkWorkspace, trie: Trie, changes: Mapping[bytes, byt
 def edit_trie_in_steps(
     workspace: ChunkWorkspace, trie: Trie, changes: Mapping[bytes, bytes | None]
 ) -> Generator[None, None, Trie]:
-    """The generator behind `edit_trie`.
+    """Apply `changes` to a trie like `edit_trie`, as a generator that returns the new trie.
 
     It yields before each chunk, so that the caller can pause.
     """
@@ -139,7 +139,10 @@ def _leaf(workspace: ChunkWorkspace, items: dict[bytes, bytes], size_bytes: int)
 
 
 def _branch(workspace: ChunkWorkspace, path: str, slots: _Slots) -> Trie:
-    """A subtree with these children. It collapses to an only child, or to a leaf if small."""
+    """Build a subtree with these children.
+
+    If only one child is left, that child is returned. If all items fit in one leaf, a leaf is.
+    """
     left: dict[str, ChunkRef] = {}
     count = size_bytes = 0
     for digit in sorted(slots):

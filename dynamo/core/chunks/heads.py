@@ -54,7 +54,11 @@ _decode_body = msgspec.msgpack.Decoder(tuple[list[TrieRoots | None], msgspec.Raw
 
 
 def encode_head_body(tries: Sequence[TrieRoots | None], rest: bytes) -> bytes:
-    """Encode the body of a large collection's value: its trie roots, and the MessagePack `rest`."""
+    """Encode the body of a large collection's stored value.
+
+    `tries` has the trie roots for each lifetime of the key. `rest` is the MessagePack of the key's
+    content, without the members that are in chunks.
+    """
     return msgspec.msgpack.encode((tries, msgspec.Raw(rest)))
 
 
@@ -68,7 +72,7 @@ def decode_head_body(body: bytes) -> tuple[list[TrieRoots | None], bytes]:
 
 
 def is_chunked_value(value: Value) -> bool:
-    """Whether a value is a large collection's head: it refers to chunks that hold the members.
+    """Whether a value is a large collection, which refers to chunks that hold its members.
 
     Clients cannot forge this, since they cannot write `datatype_state`.
     """
@@ -76,7 +80,10 @@ def is_chunked_value(value: Value) -> bool:
 
 
 def roots_of_encoded(encoded: bytes) -> list[ChunkId]:
-    """The trie roots in encoded siblings, which are decoded only if one is marked as chunked."""
+    """The ids of the root chunks that encoded siblings refer to; [] if they are malformed.
+
+    The siblings are decoded only if one of them is marked as a large collection.
+    """
     try:
         at, end = 4 + _length_at(encoded)[0], len(encoded)
         while at < end:
@@ -89,7 +96,7 @@ def roots_of_encoded(encoded: bytes) -> list[ChunkId]:
 
 
 def roots_of_siblings(state: Siblings) -> list[ChunkId]:
-    """The distinct trie roots in all siblings. A malformed value has none."""
+    """The distinct ids of the root chunks that the siblings refer to. Skips malformed values."""
     roots: list[ChunkId] = []
     for _, live in state.entries.values():
         for value in live:

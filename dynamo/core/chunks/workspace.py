@@ -33,7 +33,7 @@ A collection above twice this size is stored in chunks.
 """
 
 SLICE_STEPS: Final = 4000
-"""The work between two yields to the event loop, in steps of about a microsecond."""
+"""How much work is done between two yields to the event loop. A step is about 1 us of CPU."""
 
 _T = TypeVar("_T")
 _UNUSED_PROGRESS_MAX: Final = 4
@@ -84,9 +84,9 @@ class RewriteProgress:
     Attributes:
         inputs: the source collections.
         result: the result so far.
-        earlier: the previous attempt's inputs, if this attempt continues from its result.
+        earlier: the previous attempt's inputs, if this attempt starts from that attempt's result.
         pauses: how many attempts have raised `WorkSliceExceeded`.
-        notes: what the work has found besides its result.
+        notes: anything else that the caller saves for its retry, such as per-member results.
     """
 
     inputs: Sequence[TrieRoots]
@@ -111,16 +111,16 @@ class ChunkWorkspace:
             that the source can prefetch their chunks concurrently.
         budget: limits `load` while an update applies its operations.
         progress: the saved state of long computations, from which the request's retry resumes.
-        searched: for each text searched for, whether each visited subtree contains it; for a leaf
-            whose only element is that text, the element's name instead.
+        searched: a cache for searches in a list: text -> chunk id -> whether that subtree has the
+            text. If the text is a leaf's only element, the entry is that element's position.
         has_paused: whether a computation has paused, by raising `WorkSliceExceeded`.
         has_resumed: whether this attempt has reused earlier progress.
         is_editing: a trie edit is under way, and needs chunks in `made` that are not yet reachable
             from a root.
-        pauses_commands: whether an update's own operations may pause. Their progress is useful only
-            to a retry with the same dot.
-        minted: the actor and count of the update's dot, and the event loop time until which a retry
-            may reuse that dot.
+        pauses_commands: whether the update's operations may pause, as the merge of siblings may.
+            Their saved progress is useful only to a retry that writes with the same dot.
+        minted: what a retry needs to write with the same dot: the actor, its count of earlier dots,
+            and the event loop time until which the dot may be reused.
     """
 
     on_lookups: Callable[[ChunkId, Iterable[bytes]], None] | None = None
@@ -208,7 +208,10 @@ class ChunkWorkspace:
         self._calls, self._pausable_steps = None, 0
 
     def progress_key(self, work: Hashable) -> Hashable:
-        """A key into `progress`. The nth call for this work gets the same key in every attempt."""
+        """Return the next key under which this work saves its state in `progress`.
+
+        The nth call for the same `work` gets the same key in every attempt of the request.
+        """
         self._calls = self._calls or Counter()
         self._calls[work] += 1
         self.has_resumed |= (work, self._calls[work]) in self.progress
@@ -221,7 +224,7 @@ class ChunkWorkspace:
 
     @property
     def is_pause_due(self) -> bool:
-        """Whether `SLICE_STEPS` of work are done since the last pause, so that another is due."""
+        """Whether the work since the last yield to the event loop exceeds `SLICE_STEPS`."""
         return self.steps > SLICE_STEPS
 
     def run(
@@ -274,7 +277,8 @@ class ChunkWorkspace:
     def _drop_unused_progress(self) -> None:
         """Drop saved progress that this attempt did not use.
 
-        The last few entries of paused work are kept, since a retry may need them.
+        Of the unused entries whose work had paused, the last few are kept, since a retry may need
+        them.
         """
         calls = (self._calls or Counter()).items()
         used = {(work, at + 1) for work, count in calls for at in range(count)}

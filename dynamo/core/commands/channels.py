@@ -17,10 +17,10 @@ MESSAGE_BYTES_MAX: Final = 8 * 2**20
 
 SCRIPT_MESSAGES_MAX: Final = 1024
 SCRIPT_BYTES_MAX: Final = 2**20
-"""The size limit for all messages of one script, which travel with its reply."""
+"""The size limit for all messages that one script publishes. They travel with its reply."""
 
 _BYTES_PER_STEP: Final = 64
-"""Publishing this many bytes counts as one step of CPU work, which limits a MULTI's scripts."""
+"""A script is charged one unit of CPU work (about 1 us) per this many bytes that it publishes."""
 
 SENTINEL_EVENTS: Final = (
     *(b"switch-master", b"sdown", b"odown", b"sentinel", b"slave", b"slave-reconf-done"),
@@ -58,7 +58,7 @@ def require_channel_name_length(name: bytes) -> None:
 
 
 def require_publishable(channel: bytes, message: bytes) -> None:
-    """Raise a `Failure` if no user may publish this."""
+    """Raise a `Failure` if the name or message is too long, or the channel is Sentinel's."""
     require_channel_name_length(channel)
     if len(message) > MESSAGE_BYTES_MAX:
         raise unsupported_error(
@@ -102,7 +102,7 @@ def _denied(permission: Permission, channel: bytes) -> Failure:
 
 
 class ScriptChannels:
-    """Answers a script's PUBLISH and PUBSUB, and only collects its messages.
+    """Answers a script's PUBLISH and PUBSUB. Messages are collected here, and not yet sent.
 
     A script may be run again, or its write may fail. So the node of its client publishes the
     messages, once the write is acknowledged.
@@ -121,7 +121,7 @@ class ScriptChannels:
         self._size_bytes = 0
 
     def call(self, words: Words) -> Reply:
-        """`redis.call` for one of `COMMANDS`."""
+        """Answer a script's `redis.call` of PUBLISH or PUBSUB."""
         try:
             subscriptions, grants = (
                 self._cluster_subscriptions(),

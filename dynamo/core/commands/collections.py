@@ -174,7 +174,10 @@ def scan(kind: Kind) -> Planner:
 
 
 def random_members_command(kind: Kind, option: bytes | None = None) -> Planner:
-    """SRANDMEMBER key [count]; HRANDFIELD and ZRANDMEMBER, whose `option` adds the values."""
+    """SRANDMEMBER key [count], HRANDFIELD and ZRANDMEMBER.
+
+    `option` is the word that adds values to the reply: WITHVALUES or WITHSCORES.
+    """
 
     def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         if option is None and len(words) > 3:

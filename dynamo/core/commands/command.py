@@ -51,8 +51,9 @@ class CommandPlan(Struct, frozen=True):
     """A command as operations on keys, which a pipeline or MULTI can batch with other commands.
 
     Attributes:
-        steps: the operations.
-        render: makes the reply of their outcomes. It returns a `Failure`, and never raises one.
+        steps: the operations, each with its key.
+        render: builds the reply from the operations' outcomes. It returns a `Failure`, and never
+            raises one.
     """
 
     steps: Sequence[tuple[Key, Operation]]
@@ -76,7 +77,8 @@ class CommandSpec(Struct, Generic[_Caller], frozen=True):
         needs: the permissions required on the selected database. () requires only a login, and None
             not even that.
         plan: turns the command's words into operations on keys.
-        reads_with: options that also require `riak_kv.get`, and the index where options begin.
+        reads_with: the options with which the command also needs read permission (`riak_kv.get`),
+            and the index of the word at which options begin.
         keys: which words are keys: the first, the last (-1 for the end), and the step. None for a
             command whose first argument is its only key, or that reads and writes no named key.
         key_count_at: which word says how many keys follow it; 0 if none does.
@@ -106,14 +108,14 @@ class CommandSpec(Struct, Generic[_Caller], frozen=True):
 
 
 def constant_plan(reply: Reply) -> CommandPlan:
-    """The plan of a command that needs no key."""
+    """A plan that touches no key, and answers with `reply`."""
     return CommandPlan((), lambda _: reply)
 
 
 def plan_on_key(
     caller: CommandCaller, name: bytes, operation: Operation, render: Callable[[Outcome], Reply]
 ) -> CommandPlan:
-    """The plan of one operation. If that is refused, the reply is Redis's error."""
+    """A plan that runs one operation on the key `name`. A refusal becomes Redis's error reply."""
 
     def rendered(outcomes: Sequence[Outcome]) -> Reply:
         (outcome,) = outcomes
@@ -187,12 +189,15 @@ def too_many_members_error() -> Failure:
 
 
 def failing_if_exists_command(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:
-    """A command that replies `failure` only if its key exists, as Redis does for some arguments."""
+    """A command that replies `failure` if its key exists, and `otherwise` if it is missing.
+
+    Redis reports some invalid arguments only after it has found the key.
+    """
     return whole_key_read_command(kind, lambda node, _: failure if node.exists else otherwise)
 
 
 def parse_integer(word: bytes, otherwise: str = NOT_AN_INTEGER) -> int:
-    """An argument as a number of 64 bits."""
+    """Parse an argument as a 64-bit integer, or raise a `Failure` with the text `otherwise`."""
     if (number := parse_number(word)) is None:
         raise Failure(otherwise)
     return number

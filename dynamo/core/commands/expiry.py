@@ -87,7 +87,8 @@ def ttl(scale: ExpiryTimeFormat) -> Planner:
             found = outcome.found
             if found is None or found.expires_at_ms is None:
                 return -2 if found is None else -1
-            # Inside an update, count from the update's fixed time, which is in `outcome.number`.
+            # If the read was part of an update, `outcome.number` is that update's time. Count the
+            # TTL from it, and not from the current time.
             zero_ms = (outcome.number or caller.now_ms()) if scale.is_from_now else 0
             left_ms = max(found.expires_at_ms - zero_ms, 0)
             return (left_ms + scale.unit_ms // 2) // scale.unit_ms

@@ -39,7 +39,7 @@ class _Part:
 
     @cached_property
     def regex(self) -> re.Pattern[bytes]:
-        """The compiled part. It is built only once a name is long enough for the pattern."""
+        """The part as a regular expression, compiled when a name is first matched against it."""
         return re.compile(b"".join(map(_regex, self._tokens)), re.DOTALL)
 
 
@@ -62,7 +62,7 @@ class GlobPattern:
         """The names that match.
 
         Raises:
-            Failure: that would take too long.
+            Failure: matching all the names would exceed the work limit.
         """
         steps = sum(map(self.match_cost_max, names))
         self._work_counter.steps += len(names)

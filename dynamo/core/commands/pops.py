@@ -1,4 +1,7 @@
-"""The pops that name several keys or may wait, such as BLPOP and ZMPOP. `api/pops.py` runs them."""
+"""Parses the pop commands that name several keys or may block, such as BLPOP and ZMPOP.
+
+`api/pops.py` runs them.
+"""
 
 import math
 from collections.abc import Callable, Sequence
@@ -33,7 +36,7 @@ class PopRequest(NamedTuple):
         keys: the distinct keys, in order of priority.
         render: builds the reply from the key's name and the outcome of a successful pop.
         wait_s: how long it may wait for an element.
-        missing: the reply if it finds none, and does not wait.
+        missing: the reply if all keys are empty and the pop does not block.
     """
 
     keys: Sequence[Key]

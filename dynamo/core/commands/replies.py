@@ -22,7 +22,7 @@ class Failure(Exception):
 
 @dataclass(frozen=True, slots=True)
 class StatusReply:
-    """A simple string."""
+    """A status reply such as OK, which RESP calls a simple string."""
 
     text: bytes
 
@@ -65,7 +65,7 @@ class Push:
 
 @dataclass(frozen=True, slots=True)
 class ReplySequence:
-    """Any number of replies, one after the other."""
+    """Zero or more separate replies to one command, such as SUBSCRIBE's for each channel."""
 
     replies: Sequence["Reply"]
 

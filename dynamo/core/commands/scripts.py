@@ -6,7 +6,8 @@ operations that it performs:
 
 1. The first operation cannot depend on the key's content, so it acts as a plain command.
 2. Increments and expiries commute. A script that does nothing else merges like a counter update. If
-   it began with an increment, it may also read the TTL or the string, which tells it nothing new.
+   it began with an increment, this still holds if it reads the TTL or the string, since that tells
+   it nothing new.
 3. Any other change may depend on what it has read, so the script has *decided*. Among concurrent
    updates of that kind only one wins, as with SET NX: the strings that they assign are stored as
    *claims* (conditional writes). So a loser's strings never replace the winner's.
@@ -71,7 +72,10 @@ _COUNTER_READS: Final = frozenset({"get", "ttl", "pttl", "expiretime", "pexpiret
 _ROWS: Final = {row.name.encode(): row for row in ON_KEYS}
 
 Call: TypeAlias = Callable[[Words], Reply]
-"""`redis.call`. A script can handle a `Failure` that is returned, but not one that is raised."""
+"""Runs one command for a script's `redis.call`.
+
+A script can catch a `Failure` that is returned. One that is raised aborts the script.
+"""
 
 
 class Interpreter(Protocol):
@@ -81,7 +85,7 @@ class Interpreter(Protocol):
         """The encoded reply of a script. `seed` is for `math.random`.
 
         Raises:
-            Failure: it has ended with an error, or `work` has reached `STEPS_MAX`.
+            Failure: the script ended with an error, or `work` reached the CPU limit `STEPS_MAX`.
         """
 
 
@@ -91,7 +95,10 @@ def sha_of(source: bytes) -> bytes:
 
 
 def require_scripts_within_size(operations: Iterable[Operation]) -> None:
-    """Raise `BadRequest` if an update's scripts are too large, counting EVALSHA's full source."""
+    """Raise `BadRequest` if the sources of an update's scripts are too large together.
+
+    A script that was called by EVALSHA counts with its full source.
+    """
     if sum(len(one.source) for one in operations if type(one) is Script) > _SOURCES_BYTES_MAX:
         raise BadRequest(f"a MULTI's scripts for one key have at most {_SOURCES_BYTES_MAX} bytes")
 
@@ -111,7 +118,8 @@ def run_script(
     channels = ScriptChannels(script, subscriptions, work) if subscriptions else None
     seed = zlib.crc32(b"%b %d %d" % (*draft.dot, work.steps))
     caller = _Caller(script, draft, seed, offset_us, channels)
-    # Restored afterwards: a script has a time limit, so `RANKED_MAX` does not apply to its sorting.
+    # Save the count of sorted members, and restore it afterwards. A script has a time limit, so its
+    # sorting does not count towards `RANKED_MAX`.
     ranked = draft.ranked
     try:
         reply = interpreter.run(script, caller.call, seed, work)

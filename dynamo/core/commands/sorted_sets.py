@@ -182,7 +182,7 @@ def _span(by: _By, low: bytes, high: bytes) -> MemberSpan:
 def _next_name(end: bytes, skips: bytes) -> bytes | None:
     """Convert a BYLEX bound to an end of a half-open range of names; None for `+`.
 
-    A bound that starts with `skips` lies just after its name.
+    If the bound starts with the bracket `skips`, the result is the first name after the bound's.
     """
     if end in (b"-", b"+"):
         return b"" if end == b"-" else None

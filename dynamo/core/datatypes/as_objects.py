@@ -26,9 +26,9 @@ def joined_values(
 ) -> tuple[list[tuple[Dot, Value]], Content | None]:
     """A key's siblings with all data type siblings joined into one, and the joined content.
 
-    The joined value is the newest of those siblings, with the expiry of the join; its body means
-    nothing until `render_value` sets it. If nothing is left of the data type, it is expired or a
-    tombstone. For a large collection, `seen` supplies the content, already joined.
+    The joined value is the newest data type sibling, with the expiry of the joined content. Its
+    body means nothing until `render_value` sets it. If the join is empty, the joined value is
+    expired or a tombstone. For a large collection, `seen` supplies the content, already joined.
 
     Raises:
         CodecError: a value is malformed.
@@ -48,7 +48,8 @@ def joined_values(
         value = replace(value, expires_at_ms=content.expires_at_ms)
     elif value.is_alive(now_ms):
         value = replace(value, body=b"", expires_at_ms=None, deleted=True)
-    # ETags are made from the dot, so it has to change with any of the siblings.
+    # The joined value gets a made-up dot, hashed from the siblings' dots. Its ETag is made from
+    # that dot, and must change whenever any sibling does.
     name = Actor(mmh3.hash_bytes(repr([dot for dot, _ in typed]))[:ACTOR_BYTES])
     plain = [entry for entry in values if not entry[1].datatype_state]
     return [*plain, (Dot(name, len(typed)), value)], content
@@ -87,7 +88,7 @@ def as_json_value(value: Shown) -> object:
 
 
 def as_number(score: float) -> float | str:
-    """A score for `to_json`. JSON has no infinite numbers, so those are "inf" and "-inf"."""
+    """A sorted set's score as a JSON value. JSON lacks infinity, so it becomes "inf" or "-inf"."""
     if math.isinf(score):
         return str(score)
     return int(score) if score.is_integer() and abs(score) <= 2**53 else score

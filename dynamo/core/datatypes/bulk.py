@@ -31,9 +31,10 @@ from dynamo.core.datatypes.operations import Operation, Result
 from dynamo.core.datatypes.versions import pack
 
 AT_ONCE_MAX: Final = 24
-"""The most members that an update changes directly; more take a rewrite, which can pause.
+"""The most members of a large collection that an update changes one by one.
 
-Each direct change makes new chunks from the leaf up to the root.
+Each such change makes new chunks from the leaf up to the root. More members are changed by a
+`CollectionRewrite`, which can pause.
 """
 
 PLAIN_AT_ONCE_MAX: Final = 400
@@ -49,9 +50,10 @@ _APPLY_STEPS: Final = 10
 
 
 def apply_in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
-    """Apply the operations that qualify in bulk, and yield one result per operation.
+    """Apply an update's many-member operations in bulk, and yield one result per operation.
 
-    None means that the caller must apply that operation itself before it takes the next result.
+    None means that the operation was not applied: the caller must apply it before taking the next
+    result.
 
     Raises `WorkSliceExceeded`, and what `Draft.apply` raises.
     """
@@ -64,7 +66,7 @@ def apply_in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
 
 
 def may_be_bulk(draft: Draft, update: op.Update) -> bool:
-    """A quick test that spares most updates the cost of `apply_in_bulk`."""
+    """Whether an update names enough members that `apply_in_bulk` may be needed. A cheap test."""
     return (
         draft.update_context.workspace is not None
         and sum(map(_count, update.operations)) > AT_ONCE_MAX
@@ -90,8 +92,8 @@ def _group_of(operation: Operation, update: op.Update) -> tuple[Kind | None, boo
 
     The data type is None if the operation cannot be split by member.
 
-    Removals are kept apart, since a key that becomes empty loses its expiry. For pushes, the second
-    value is the end of the list.
+    Removals are kept apart, since a key that becomes empty loses its expiry. For list pushes, the
+    second value says instead whether they go to the list's tail.
     """
     match operation:
         case op.Add() | op.Assign(only_if_missing=False):
@@ -178,7 +180,10 @@ def _applied(
 
 
 def _restored(draft: Draft, operation: Operation, update: op.Update) -> Result | None:
-    """Apply a large `Restore`: create the key empty, then add its members. Otherwise None."""
+    """Apply a `Restore` with many members: create the key empty, then add the members in bulk.
+
+    Returns None, with nothing applied, for any other operation or if the key cannot be chunked.
+    """
     if type(operation) is not op.Restore or _count(operation) <= PLAIN_AT_ONCE_MAX:
         return None
     content, workspace = operation.content, draft.update_context.workspace
@@ -269,7 +274,10 @@ class _MemberParts(Struct):
         return node
 
     def totals(self, count: int) -> list[Result]:
-        """Each operation's result: the sum over its members, or a member's data or refusal."""
+        """The result of each of the `count` operations, combined from its per-member results.
+
+        The numbers are added up. If a member's result has data or a refusal, that result is used.
+        """
         numbers, others = [0] * count, {}
         for (at, _, _), result in self.results.items():
             numbers[at] += result.number

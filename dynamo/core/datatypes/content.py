@@ -66,7 +66,7 @@ FIELD_KINDS = {
 
 
 class _Entry(Struct, frozen=True, array_like=True, gc=False):
-    """The base of all entries: the dot of the update that created the entry."""
+    """The base of a data type's entries. Each has the dot of the update that created it."""
 
     actor: Actor
     counter: int
@@ -86,7 +86,8 @@ class Text(_Entry, frozen=True, tag=1):
 class Claim(Text, frozen=True, tag=4):
     """A conditional assignment, such as SET NX, that found no value. It needs feature level 3.
 
-    Several coordinators can make one at the same time, and at most one is confirmed as the winner.
+    Several coordinators can each store a claim at the same time. At most one of these is then
+    confirmed as the winner.
     """
 
     is_confirmed: bool = False
@@ -95,9 +96,9 @@ class Claim(Text, frozen=True, tag=4):
 class ActorTotal(_Entry, frozen=True, tag=2):
     """The running total of one actor's increments to a counter. No other actor changes it.
 
-    It keeps the dot of its first increment. If each increment had a new dot, it would bring back
-    the earlier ones that a concurrent delete had removed. `merging/resets.py` subtracts only the
-    increments that the delete had seen.
+    The entry keeps the dot of its first increment. If each increment gave it a new dot, it would
+    survive a concurrent delete, and bring back the increments that the delete had removed.
+    `merging/resets.py` subtracts only the increments that the delete had seen.
     """
 
     changes: int
@@ -107,14 +108,17 @@ class ActorTotal(_Entry, frozen=True, tag=2):
 class Sketch(_Entry, frozen=True, tag=3):
     """The registers of a HyperLogLog.
 
-    Any actor may raise them, and the entry keeps its first dot.
+    Any actor may raise the registers. The entry keeps the dot of the update that created it.
     """
 
     registers: bytes
 
 
 class Score(_Entry, frozen=True, tag=5):
-    """An assigned score. The highest concurrent score wins, or the lowest if all used LT."""
+    """A sorted set member's assigned score.
+
+    Among concurrent scores the highest wins, or the lowest if all were set by ZADD LT.
+    """
 
     score: float
     prefers_lower: bool = False
@@ -169,7 +173,10 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
 
     @property
     def number(self) -> int | None:
-        """The text plus all increments; None if the text is no number."""
+        """The assigned text (or 0) as an integer, plus all increments.
+
+        None if the text is not an integer.
+        """
         number = parse_number(self._assigned(b"0"))
         if number is None:
             return None
@@ -204,7 +211,7 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
         return [self.children[name].text for name in sorted(self.children)]
 
     def _assigned(self, otherwise: bytes) -> bytes:
-        """The winning text, which the join puts first; `otherwise` if there is none."""
+        """The visible string, which is the first `Text` entry; `otherwise` if there is none."""
         return next((entry.text for entry in self.entries if isinstance(entry, Text)), otherwise)
 
     @property
@@ -261,13 +268,13 @@ class ExpiryDot(Struct, frozen=True, array_like=True, gc=False):
 
 
 class Content(Struct, array_like=True, gc=False):
-    """All that a key holds in one incarnation: from when it is created until it expires.
+    """A key's content during one lifetime (*incarnation*), from its creation until it expires.
 
     Attributes:
         created_at_ms: if two kinds were created concurrently, the later one wins.
         expires_at_ms: by the cluster's time; None if never.
-        named_by: the update that set this expiry, which may be "never". None if no update has, and
-            below feature level 3. Release 0.2.0 ignores this field.
+        named_by: the update that last set or cleared the expiry. None if no update has done so, and
+            always below feature level 3. Release 0.2.0 ignores this field.
     """
 
     kind: Kind

@@ -204,7 +204,7 @@ class Draft(ListEditor):
             return Result(0, packed)
         is_claim = setting.only_if == "missing" and not self.update_context.is_ordered
         if is_claim and at_ms is not None and at_ms <= self.update_context.now_ms:
-            return Result(0, packed)  # it would store nothing, so any number of clients would win
+            return Result(0, packed)  # already expired: if this succeeded, all rivals would too
         root = ContentNode(
             (self._text(setting.text, old.root if old else ContentNode(), is_claim=is_claim),)
         )
@@ -301,8 +301,8 @@ class Draft(ListEditor):
     def _confirm(self, won: Confirm) -> None:
         """Mark a conditional write (`Claim`) as the winner, and drop the competing claims.
 
-        Also drop the key's content from before an earlier expiry. It was kept until now because a
-        delayed TTL extension could revive it.
+        Also drop content that had expired before the winner created the key anew. That content was
+        kept because a delayed TTL extension could have revived it.
         """
         incarnations, dot = [*filter(None, (*self.expired, self.content))], (won.actor, won.counter)
         for incarnation in incarnations:
@@ -350,7 +350,8 @@ class Draft(ListEditor):
         if incarnation.expiry_ms <= winner.created_ms:
             node.entries, node.children = (), {}
         elif rivals and name is None and winner.expiry_ms < incarnation.expiry_ms:
-            # Increments on top of the losing claims expire with the winner.
+            # Increments that were made to a losing conditional write's value expire together with
+            # the winner's value.
             incarnation.expires_at_ms = winner.expires_at_ms
         if name is not None and not node.exists:
             incarnation.root.children.pop(name, None)

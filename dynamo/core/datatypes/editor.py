@@ -60,8 +60,8 @@ class ContentEditor:
         is_changed: whether there is anything to store.
         has_deleted: whether the update has deleted the key.
         has_claims: whether the update has made a conditional write (`Claim`).
-        claims_texts: store each assignment as a `Claim`, because it depends on what a script has
-            read.
+        claims_texts: store each assigned string as a conditional write (`Claim`). A script sets
+            this, since its writes may depend on what it has read.
         ranked: how many members the update has sorted, to limit its work.
     """
 
@@ -111,8 +111,8 @@ class ContentEditor:
             raise OperationRefused(
                 Refusal.NOT_A_NUMBER, "the value is not a whole number of 64 bits"
             )
-        # One actor's total can overflow 64 bits while the counter does not. A new `ActorTotal` then
-        # takes the increment.
+        # One actor's total can overflow 64 bits while the sum of all totals does not. The increment
+        # then goes into a new `ActorTotal` entry.
         lasting = self._lasting(node, path)
         runs = [one for one in lasting if type(one) is ActorTotal and one.actor == self.dot.actor]
         if all(one.counter != self.dot.counter for one in runs):
@@ -122,7 +122,7 @@ class ContentEditor:
             raise OperationRefused(
                 Refusal.OVERFLOW, f"{number} + {by} does not fit a counter of 64 bits"
             )
-        if run is None:  # the total would overflow, and an ordered update has nothing to merge
+        if run is None:  # totals would overflow; a linearizable update can store the sum instead
             self._make(kind, path).entries = (self._text(b"%d" % (number + by), node),)
             return number + by
         others = [entry for entry in node.entries if entry is not run]
@@ -145,13 +145,17 @@ class ContentEditor:
         return self._put(assign.kind, assign.path, fields)
 
     def _text(self, text: bytes, old: ContentNode, *, is_claim: bool = False) -> Text:
-        """A new `Text` entry, timestamped after the texts in `old`, so it beats all they beat."""
+        """A new `Text` entry that is newer than the texts in `old`.
+
+        So it wins against every concurrent text that one of those would win against.
+        """
         times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
         is_claim = (is_claim or self.claims_texts) and not self.update_context.is_ordered
         made = Claim if is_claim and self.update_context.encoding >= 3 else Text
         self.has_claims |= made is Claim
-        # A conditional write (`Claim`, such as SET NX) is dated by its read. Otherwise one that
-        # lost its race, but was applied late, could outrank a newer one.
+        # A conditional write (`Claim`, such as SET NX) gets the time at which its read began. With
+        # the current time, a claim that lost its race but was applied late could outrank a newer
+        # claim.
         at_ms = self.update_context.read_at_ms if made is Claim else self.update_context.now_ms
         return made(*self.dot, max([at_ms, *times_ms]), text)
 
@@ -173,7 +177,7 @@ class ContentEditor:
         node.entries = (replace(first, registers=registers), *others)
 
     def _lasting(self, node: ContentNode, path: Path = ()) -> list[Entry]:
-        """The node's entries that do not expire before the key. Only these may be added to."""
+        """The node's entries that live as long as the key. Increments may go only into these."""
         ending = self._ending(path)
         return [one for one in node.entries if (one.actor, one.counter) not in ending]
 
@@ -192,7 +196,10 @@ class ContentEditor:
         return sum(name not in children for name in present)
 
     def _remove_expired(self, kind: Kind, path: Path, names: Collection[bytes]) -> None:
-        """Remove children from expired content too, so that no late TTL extension revives them."""
+        """Remove these members or fields from the key's expired, still stored content too.
+
+        Otherwise a delayed TTL extension could revive them.
+        """
         for incarnation in self.expired:
             if incarnation.kind is kind:
                 self._remove_from(incarnation.root, path, names)
@@ -316,7 +323,7 @@ class ContentEditor:
         return node
 
     def _begin(self, kind: Kind, root: ContentNode) -> Content:
-        """Create the key anew, with a time after its last creation and all earlier expiries."""
+        """Create the key anew. Its creation time follows the previous one, and earlier expiries."""
         after_ms = [incarnation.expires_at_ms or 0 for incarnation in self.expired]
         if self.content is not None:
             after_ms.append(self.content.created_at_ms + 1)

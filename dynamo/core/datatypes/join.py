@@ -83,7 +83,7 @@ def content_of(
 ) -> Content | None:
     """Join a key's siblings into content that the caller may modify; None if the key is missing.
 
-    Plain objects count only if there is no data type beside them.
+    If no data type is visible but a plain object is, the result is `plain_object_placeholder`.
 
     Raises:
         CodecError: a value is malformed.
@@ -113,7 +113,10 @@ def expiry_check_time_ms(values: Iterable[Value], cluster_ms: Callable[[], int])
 
 
 def plain_object_placeholder(values: Sequence[Value], now_ms: int) -> Content | None:
-    """A placeholder content for the plain objects among the siblings; None if none is alive."""
+    """An empty `Content` of kind `OBJECT` that stands for the siblings which are no data type.
+
+    It expires with the last of them. None if none of them is alive.
+    """
     ends = [one.expires_at_ms for one in values if not one.datatype_state and one.is_alive(now_ms)]
     if not ends:
         return None

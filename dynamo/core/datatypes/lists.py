@@ -35,7 +35,8 @@ from dynamo.errors import BadRequest
 NAME_BYTES_MAX: Final = 1024
 
 _POSITIONS: Final = range(256**POSITION_BYTES)
-# Each hex digit is mid-range, so positions on both sides share a prefix, and thus chunks.
+# The position of a new list's first element. Each hex digit is mid-range, so that positions pushed
+# on either side share a long prefix, and are stored in the same chunks.
 FIRST_POSITION: Final = 0x8888_8888_8888_8888
 _HALF: Final = b"\x80\0\0"
 _STRIDE: Final = 256
@@ -147,11 +148,12 @@ def _name_at(order: MemberOrder, index: int) -> bytes:
 def position_between(low: bytes, high: bytes) -> bytes:
     """A list position that sorts between `low` and `high`.
 
-    It stays near the longer of the two, which was inserted later. So a run of insertions in one
-    direction needs three more bytes only every 32,768 times.
+    The result is close to the longer of the two positions, which is the one inserted later. So if
+    insertions go on in one direction, positions grow by three bytes only every 32,768 insertions.
 
     Raises:
-        BadRequest: thousands of insertions have each gone between the last two.
+        BadRequest: the position would be too long, after thousands of insertions that each went
+            between the two previous ones.
     """
     width = max(len(low), len(high))
     first, last = (int.from_bytes(name.ljust(width, b"\0")) for name in (low, high))

@@ -33,7 +33,8 @@ NEEDS_ORDER: Final = (
     "needs a database that has strict majority quorums and is not shared with another region"
 )
 
-# Marks a query result: msgpack's array of one, which no `Content` is.
+# The first byte of an encoded query result: msgpack's tag for an array of one item. An encoded
+# `Content` never starts with it.
 _SELECTED_START: Final = b"\x91"
 _unpack_selected = make_unpacker(tuple[tuple[bytes, MemberQueryResult]], "members of a collection")
 
@@ -208,7 +209,7 @@ class AddScores(_Operation, frozen=True):
     Attributes:
         only_if: a member must be missing, or present. If several clients find a member missing,
             only one adds it.
-        only_to: the score of a member that is present may move only this way.
+        only_to: an existing member's score may only rise (GT), or only fall (LT).
         increments: the scores are added, and the result has the changed members in `found`.
         counts_changed: the result also counts the members that get another score.
     """
@@ -245,7 +246,7 @@ class ListOperation(_Operation, frozen=True):
 
 
 class PushElements(ListOperation, frozen=True):
-    """Puts elements at the start or the end, one by one. Result: the new length, or 0."""
+    """Pushes elements to a list's head or tail. Result: the new length; 0 if `only_if` fails."""
 
     texts: tuple[bytes, ...]
     at_end: bool = True
@@ -253,7 +254,10 @@ class PushElements(ListOperation, frozen=True):
 
 
 class InsertElement(ListOperation, frozen=True):
-    """Puts an element beside the first that equals `pivot`. Result: the new length, or -1."""
+    """Inserts an element before or after the first list element that equals `pivot`.
+
+    Result: the new length; -1 if no element equals `pivot`; 0 if the key is missing.
+    """
 
     text: bytes
     pivot: bytes
@@ -268,7 +272,10 @@ class SetElement(ListOperation, frozen=True):
 
 
 class RemoveElements(ListOperation, frozen=True):
-    """Removes `count` equal elements, from the end if negative; all if 0. Result: how many."""
+    """Removes list elements that equal `text` (LREM). Result: how many.
+
+    It removes the first `count` of them; the last ones if `count` is negative, and all if it is 0.
+    """
 
     text: bytes
     count: int
@@ -323,8 +330,8 @@ class Script(_Operation, frozen=True):
         keys: the script's KEYS, which all name the same key.
         granted: the user's permissions on the database, and the entries of its `ChannelGrants`.
         protocol: the version of RESP for its reply.
-        is_early: earlier commands of its client are under way or have failed. If it pushes to a
-            list or publishes, its whole update is refused with `TOO_EARLY`.
+        is_early: earlier commands of the client's pipeline are still under way or have failed. If
+            the script then pushes to a list or publishes, its update is refused with `TOO_EARLY`.
     """
 
     source: bytes
@@ -356,8 +363,8 @@ class ReplaceObject(ObjectOperation, frozen=True):
         returns_state: the result has the key's new state.
         conflicts: the bucket's policy.
         context: the dots that the client has seen; None if it has sent no context.
-        notfound_ok: the option of `ReadQuorum`, for the read before the write.
-        basic_quorum: the option of `ReadQuorum`, for the same read.
+        notfound_ok: `ReadQuorum.notfound_ok` for the read before the write.
+        basic_quorum: `ReadQuorum.basic_quorum` for the read before the write.
     """
 
     value: bytes
@@ -429,9 +436,9 @@ class Update(Struct, frozen=True, array_like=True):
         context: the dots that the client has seen; `Remove` and `Delete` remove only those entries.
             If None, they remove all.
         is_atomic: if one operation is refused, none has an effect.
-        confirms: a successful conditional write verifies that no concurrent one succeeded.
-            Otherwise several clients may be told that they have won, and their claims stay pending,
-            so any concurrent assignment prevails.
+        confirms: after a conditional write such as SET NX succeeds, verify that no concurrent one
+            did. If False, several clients may be told that they have won. Their writes stay
+            unconfirmed, and lose to any concurrent unconditional assignment.
     """
 
     operations: tuple[Operation, ...]
@@ -466,7 +473,7 @@ class Result(Struct, frozen=True, array_like=True):
 
     Attributes:
         number: the numeric result, as each operation's docstring defines it.
-        packed: `found`, encoded.
+        packed: the encoded data that the operation returns; `found` decodes a key's content.
         refusal: None if the operation was applied.
         reason: the refusal as a sentence.
         messages: the (channel, message) pairs that a script has published.
@@ -553,7 +560,10 @@ def touch_with_remaining_ttl(expires_at_ms: int | None, now_ms: int) -> Touch:
 
 
 def has_absolute_expiry(operation: Operation) -> bool:
-    """Whether the operation may set an expiry time, and so needs a correct clock for any key."""
+    """Whether the operation may set an expiry time.
+
+    If so, it needs a correct clock even if its key has no expiry yet.
+    """
     if type(operation) is SetIfEqual:
         operation = operation.setting
     if isinstance(operation, SetText | Touch):
@@ -625,14 +635,18 @@ def can_be_grouped(operations: Iterable[Operation]) -> bool:
 
 
 def is_list_push(operation: Operation) -> bool:
-    """Whether the operation adds a list element, such as a job that refers to other keys."""
+    """Whether the operation adds an element to a list.
+
+    The element may be a job that refers to other keys, so a pipeline's earlier writes go first.
+    """
     return type(operation) in (PushElements, InsertElement)
 
 
 def is_claim(operation: Operation, level: int) -> bool:
-    """Whether this is a conditional write, which only a region that decides them may run.
+    """Whether this is a conditional write, such as SET NX, that only one client may win.
 
-    From feature level 4 it is False for a script, which is judged by the commands that it ran.
+    Only a region that is configured to decide such writes may run it. From feature level 4 on, the
+    result is False for a script, which is judged by the commands that it actually ran.
     """
     if type(operation) is Script:
         return level < 4 and not operation.is_read_only

@@ -1,9 +1,9 @@
 """Computes the members and scores that sorted set operations change. `draft.py` stores them.
 
 A member's score is an assigned `Score` plus the `ActorScoreTotal` of each actor, as a counter's
-value is a text plus each actor's total. So concurrent increments all count. Redis rounds after each
-increment, so an `ActorScoreTotal` holds the exact distance to that rounded score, and one actor's
-increments give Redis's results.
+value is a text plus each actor's total. So concurrent increments all count. Redis rounds the score
+after each increment. To give the same results for one actor's increments, an `ActorScoreTotal`
+holds the exact amount that brings the sum to that rounded score.
 """
 
 import math

@@ -18,8 +18,9 @@ class UpdateContext(NamedTuple):
         settled_ms: an expiry up to this time is final: no update can extend that TTL any more
             (`updates.py`).
         encoding: the format of the value to write, numbered by the feature level that introduced it
-            (`versions.py`). It is the cluster's feature level, capped at 3 if each update reads all
-            acknowledged updates, since the extra merge metadata of level 4 is then not needed.
+            (`versions.py`). It is the cluster's feature level. But it is at most 3 if the quorums
+            make each update see all acknowledged ones, since the merge metadata of level 4 is then
+            not needed.
         deletes_win: a delete also cancels concurrent updates of its key (`merging/deletes.py`).
         is_remote: whether an actor is in another region. Conditional writes (such as SET NX)
             compete only within one region.

@@ -70,7 +70,8 @@ from dynamo.errors import BadRequest, NotReady
 MEMBERS_MAX = 10_000
 """The most members and fields, at all depths, in an unchunked key or in one field of a map.
 
-Each update sends these whole. It is also the most that one update adds to a large collection.
+The limit exists because each update sends such a key or field whole. It is also the most members
+that one update may add to a large collection.
 """
 
 APPENDED_BYTES_MAX = 2**30
@@ -82,12 +83,13 @@ RANKED_MAX = 2**19
 GROUP_ANSWER_BYTES_MAX: Final = 2**20
 """The size limit for all results of a `GroupUpdate`.
 
-It is small because all pops of a group are admitted before memory is reserved for any reply.
+It is small because all the grouped commands, which may be pops, are let in before memory is
+reserved for any of their replies.
 """
 
 LATE_MS: Final = 500
 SETTLED_MS: Final = 1000
-"""How long after its expiry an incarnation is settled: its TTL can no longer be extended.
+"""How long after a key's expiry time that expiry is final: no update can still extend it.
 
 This is `LATE_MS` plus the tolerated clock skew between two nodes.
 """
@@ -95,7 +97,7 @@ This is `LATE_MS` plus the tolerated clock skew between two nodes.
 CLAIMED_MS: Final = 3000
 """The deadline for acknowledging a conditional write (claim), counted from the start of its read.
 
-If a read finds it still unconfirmed `SETTLED_MS` after that deadline, it has lost.
+A conditional write that a read finds still unconfirmed `SETTLED_MS` after that deadline has lost.
 """
 
 # A smaller value cannot exceed `MEMBERS_MAX`, since each member takes at least 4 bytes.
@@ -112,7 +114,8 @@ class UpdateOutcome(NamedTuple):
         state: the same object as before if nothing changed.
         results: one for each operation.
         has_won: a conditional operation, such as SET NX, succeeded, as far as this state can tell.
-        confirm: the operation to apply once the win is verified; None if there is no `Claim`.
+        confirm: the operation that marks the update's conditional writes as winners, to apply once
+            no rival is found; None if the update stored no `Claim`.
         due_ms: the deadline for acknowledging a TTL extension or a conditional write.
         is_changed: whether the content changed; a new stamp alone does not count.
         is_stamped: the state has this update's ordering stamp (`core/versioning/stamps.py`).
@@ -266,7 +269,8 @@ class _StateBefore:
         if len(shown) > 1 and Confirm in map(type, update.operations):
             del shown[:-1]  # `Confirm` changes each incarnation separately
         self.expired = []
-        # No late TTL extension can follow an ordered update, so it drops expired incarnations.
+        # No delayed TTL extension can follow a linearizable update. So it drops the key's expired
+        # content, which other updates keep for a while.
         if update_context.is_ordered:
             self._has_expired = len(incarnations) > len(shown)
         elif len(incarnations) > len(shown):
@@ -275,7 +279,8 @@ class _StateBefore:
                 for incarnation in incarnations
                 if not any(incarnation is one for one in shown)
             ]
-        # The join ignores plain objects, so only an operation that replaces any kind may drop one.
+        # If a sibling is a live plain object, show the key as that object. Then only an operation
+        # that works on any kind, such as SET or DEL, can replace it.
         if len(versions) < len(values) and (
             plain := plain_object_placeholder(values, update_context.now_ms)
         ):
@@ -294,9 +299,10 @@ class _StateBefore:
         return reduce(join_contexts, [one.seen for one in self._versions], dict[Actor, int]())
 
     def version(self, replaced: Context, draft: Draft) -> int:
-        """The version for WATCH: a hash of version vector, generation, and whether the key exists.
+        """The key's version for WATCH.
 
-        Once the draft has replaced the content, this returns the version that the key will have
+        It is a hash of the version vector, the bucket's flush generation, and whether the key
+        exists. Once the draft has replaced the content, it is the version that the key will have
         after the update.
         """
         is_replaced, (actor, counter) = draft.content is not self.content, draft.dot
@@ -336,7 +342,8 @@ class _StateBefore:
             and (kept := _unsettled(draft.expired, update_context.settled_ms))
         ):
             surplus = max(len(kept) + len(shown) - INCARNATIONS_MAX, 0)
-            # Keep the oldest incarnation: the other side of a network split holds it too.
+            # If there are too many expired lifetimes, drop from the second oldest on. The oldest
+            # stays, since the other side of a network split holds it too, and may extend it.
             del kept[1 : 1 + surplus]
             whole = least._replace(incarnations=sorted(kept + shown, key=attrgetter("expiry_ms")))
         if self._reset_finder is not None:
@@ -494,7 +501,10 @@ def _check_growth(before: int, after: int, update_context: UpdateContext) -> Non
 
 
 def _check_member(encoded: bytes, bytes_max: int) -> None:
-    """Check one member of a large collection against the size limits of a whole unchunked key."""
+    """Raise `BadRequest` if one member of a large collection is too large.
+
+    Each member has the same size limits as a whole key that is not chunked.
+    """
     if len(encoded) > bytes_max:
         raise BadRequest(f"a member would have {len(encoded)} bytes, the most is {bytes_max}")
     is_long = len(encoded) > _UNCOUNTED_BYTES_MAX

@@ -45,7 +45,7 @@ pack = msgspec.msgpack.Encoder().encode
 
 
 def make_unpacker(shape: type[_T], what: str) -> Callable[[bytes], _T]:
-    """The inverse of `pack` for values of one shape. It raises only `CodecError`."""
+    """Return a function that decodes MessagePack as `shape`, and raises only `CodecError`."""
     decode = msgspec.msgpack.Decoder(shape).decode
 
     def unpack(data: bytes) -> _T:
@@ -58,9 +58,9 @@ def make_unpacker(shape: type[_T], what: str) -> Callable[[bytes], _T]:
 
 
 class CounterReset(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A counter reset: one actor's increments, as seen by the update that removed them.
+    """Records which of one actor's increments a delete or assignment has removed from a counter.
 
-    See `merging/resets.py`.
+    `run` is that actor's total as the removing update saw it. See `merging/resets.py`.
     """
 
     path: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=DEPTH_MAX + 1)]
@@ -104,7 +104,7 @@ class DatatypeVersion(NamedTuple):
         level: the feature level whose rules the writer followed.
         written_at_ms: the time of the write; `encode_version` takes it as an argument.
         origins: the updates that created the key; None below level 4, and in a tombstone.
-        ended: the origins that deletes have cancelled.
+        ended: the creations of the key that deletes have cancelled, with all their updates.
         resets: the removed counter totals that their actors may still add to (`merging/resets.py`).
         stamp: its ordering stamp; for an unordered write, the stamps of the values it replaced.
     """

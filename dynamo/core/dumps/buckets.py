@@ -32,7 +32,8 @@ class RestorePlan(NamedTuple):
 
     Attributes:
         missing: the types to create and the buckets to change, types first, with their properties.
-        notes: a sentence for each of these, and for each harmless difference.
+        notes: a sentence for each entry of `missing`, and for each harmless difference between the
+            dump's properties and the cluster's.
         conflicts: a sentence for each difference that forbids the restore.
     """
 
@@ -44,7 +45,10 @@ class RestorePlan(NamedTuple):
 def selected_bucket_properties(
     registry: PropertyRegistry, selection: KeySelection
 ) -> dict[Bucket, Properties]:
-    """The properties of the selected active types, and of selected buckets that have their own."""
+    """The properties of the active bucket types and the buckets that `selection` includes.
+
+    A bucket is listed only if it has properties of its own.
+    """
     found = registry.properties_in_use()
     if (
         redis := registry.properties_of((REDIS_TYPE, b""))

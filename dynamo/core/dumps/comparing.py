@@ -39,8 +39,8 @@ def can_join_without_loss(dumped: Content, live: Content, common: Context) -> bo
     """Whether joining the contents loses nothing. `common` has the dots that both have seen.
 
     A join loses data where it must choose: between two data types, between two texts or scores of a
-    member, or between the elements at one position of two lists. Also, a key without an expiry
-    would adopt the expiry of an unrelated key.
+    member, or between the elements at one position of two lists. Also, if only one side has an
+    expiry and the two were created independently, the other side would adopt that expiry.
     """
     if dumped.kind is not live.kind or live.kind is Kind.LIST:
         return False
@@ -60,7 +60,10 @@ def _keep_if_missing_live(_name: bytes, nodes: list[ContentNode | None]) -> Cont
 
 
 class _KeepIfClashing(Struct, frozen=True):
-    """A `MemberRule` that keeps a member whose dumped and live changes cannot both take effect."""
+    """Finds conflicts: a `MemberRule` that keeps only the members whose changes clash.
+
+    They clash if the dumped change and the live change cannot both take effect.
+    """
 
     common: tuple[tuple[Actor, int], ...]
 

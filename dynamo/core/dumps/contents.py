@@ -53,7 +53,7 @@ class KeySelection(Struct, frozen=True):
         """The encoded prefix that the selected keys have, and no others.
 
         Raises:
-            BadRequest: a name is too long, or is given without the one before it.
+            BadRequest: a name is too long, or a bucket lacks its type, or a prefix its bucket.
         """
         if self.bucket or self.prefix or len(self.bucket_type) > BUCKET_TYPE_BYTES_MAX:
             return encode_bucket(Bucket(self.bucket_type, self.bucket)) + self.prefix
@@ -109,7 +109,10 @@ class DumpHeader(Struct, frozen=True, kw_only=True):
 
     @property
     def format(self) -> int:
-        """The dump format. Below feature level 4 it has no chunks, and older releases read it."""
+        """The dump's format number: 2 from feature level 4 on, and otherwise 1.
+
+        Format 1 has no chunks of large collections, and older releases can read it.
+        """
         return 2 if self.level >= 4 else 1
 
 
@@ -134,9 +137,10 @@ _Pieces = Annotated[list[CollectionChunkBatch], Meta(max_length=PAGE_KEYS_MAX)]
 
 
 class PartlyDumpedKey(Struct, frozen=True):
-    """A partly dumped large collection: its key, its state with the trie roots, and chunks to come.
+    """A large collection whose chunks are only partly dumped so far.
 
-    The key and the state are encoded.
+    `key` and `state` are encoded; the state has the trie roots. `awaited` has the ids of the chunks
+    that are referred to and not dumped yet.
     """
 
     key: bytes
@@ -170,7 +174,7 @@ class DumpCursor(Struct, frozen=True):
 
 
 class DumpPage(Struct, frozen=True):
-    """Encoded keys with their encoded states.
+    """One page of a dump: encoded keys with their encoded states.
 
     Attributes:
         cursor: where the next page begins; past the last partition if this is the last page.
@@ -253,8 +257,8 @@ class RestorePageRequest(Struct, frozen=True):
     Attributes:
         undelete: also restore keys that the cluster knows as deleted.
         pieces: the chunks of the keys' large collections, as in `DumpPage`.
-        replace: whether the dump wins a conflict. `dynamo restore` before release 0.5.0 knows no
-            conflicts, and leaves it out.
+        replace: whether the dump wins a conflict with a live key. None from a `dynamo restore`
+            before release 0.5.0, which knows no conflicts.
     """
 
     origin: DumpOrigin

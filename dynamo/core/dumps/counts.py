@@ -33,7 +33,11 @@ KEY_ITEMS_MAX: Final = 2**22
 """The most MessagePack items in all siblings of a key. A hash of 10,000 fields has 90,000."""
 
 JOIN_STEPS_MAX: Final = 2**21
-"""Limits a join's work: siblings times distinct nodes and entries, as in 100 sets of 10,000."""
+"""The most work that merging a dumped key's siblings may take.
+
+Work is the number of siblings times their distinct nodes and entries. The limit allows about 100
+sibling sets of 10,000 members.
+"""
 
 _LENGTH_BYTES: Final = 4
 _REGISTERS_MAX: Final = 2**hyperloglog.PRECISION_MAX

@@ -163,7 +163,8 @@ class _DecodedState(Struct, frozen=True):
         values: its siblings.
         shown: the siblings that a read returns or joins; none if the key is missing.
         content: their join, if all are of a data type.
-        seen: its clock, without the writes that only gave a data type a new dot or stamp.
+        seen: its version vector, without the writes that stored a data type's content unchanged,
+            under a new dot or ordering stamp.
     """
 
     values: list[Value]
@@ -197,7 +198,10 @@ def _covers(one: Context, other: Context) -> bool:
 
 
 def _is_later_state(old: _DecodedState, live: _DecodedState) -> bool:
-    """Whether the live value is an update or overwrite of the dumped one, whose clock it covers."""
+    """Whether the live value is an update or overwrite of the dumped one.
+
+    The caller has checked that the live clock covers the dumped clock.
+    """
     if live.content is None or any(isinstance(one, Text) for one in live.content.root.entries):
         return True
     return old.content is not None and have_common_creation(old.content, live.content)
@@ -232,7 +236,8 @@ def _can_merge(
         )
     if any(value.datatype_state for value in old.shown + live.shown):
         return False
-    # A value that has lost to a newer one would be deleted or expire with it.
+    # Do not merge if a value written without `allow_mult` is a tombstone or expires: an older value
+    # that loses to it would be deleted or expire with it.
     if conflicts is Conflicts.SIBLINGS and any(
         value.policy is Conflicts.LATEST
         and expiry_times.dead_from_ms(value) < expiry_times.NEVER_MS
@@ -242,8 +247,9 @@ def _can_merge(
     # The dumped value is not the newer one, so it may have been deleted before the live write.
     if is_own and old.written_ms <= live.written_ms:
         return False
-    # Without siblings, merge only if each live write that the dump has not seen has counter 1. That
-    # marks a value that an earlier restore gave a new dot, as the only write of a new actor.
+    # In a bucket that keeps no siblings, merge only if each live write that the dump has not seen
+    # has the counter 1. That marks a value to which an earlier restore gave a new dot, as the only
+    # write of a new actor.
     unseen = [at for one, at in live.seen.items() if at > old.seen.get(one, 0)]
     return conflicts is Conflicts.SIBLINGS or (is_own and bool(common) and {*unseen} == {1})
 

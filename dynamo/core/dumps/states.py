@@ -47,7 +47,8 @@ class DumpedState(NamedTuple):
 
     Attributes:
         encoded: as in the dump.
-        plain_until_ms: if it is one plain object or Redis string, when that expires; otherwise 0.
+        plain_until_ms: if the state is a single plain object or Redis string, its expiry time
+            (`NEVER_MS` for none); otherwise 0.
     """
 
     encoded: bytes
@@ -140,7 +141,7 @@ def _plain_until_ms(encoded: bytes, level: int) -> int:
 
 
 def _is_string(encoded: bytes, level: int) -> bool:
-    """Whether the one value of a state is a valid Redis string, with one incarnation."""
+    """Whether a state's only value is a valid Redis string, with no earlier lifetime stored."""
     if len(encoded) > KEY_ITEMS_MAX:
         return False
     if not (value := decode_value(split_single_value(encoded)[1])).datatype_state:

@@ -69,8 +69,10 @@ CONTEXT_COUNTER_MAX = 2**48
 
 An actor lives as long as a process and needs nine years to get here at a million writes a second,
 so no genuine context is refused. A client can make up a context, and a write with it mints a dot
-above its counters. This limit keeps such dots far from overflowing 64 bits. Only the key written
-that way suffers: its contexts are refused from then on. """
+above its counters. This limit keeps such dots far from overflowing 64 bits. A made-up context harms
+only the key that is written with it: that key's contexts can exceed the limit, and are then
+refused.
+"""
 
 CONTEXT_ACTORS_MAX = 4096
 """The most actors in a context.
@@ -329,7 +331,10 @@ def split_single_value(encoded: bytes) -> tuple[bytes, bytes]:
 
 
 def with_first_value(seen: bytes, actor: Actor, value: bytes) -> bytes:
-    """Add the first value of another actor to a state that `split_single_value` has returned."""
+    """Return the encoded state `seen`, with `value` added as the first write of a new `actor`.
+
+    `seen` is a state of one actor and no value, as `split_single_value` returns it.
+    """
     clock = sorted((seen[_U32_BYTES:], _CLOCK_ENTRY.pack(actor, 1, 1)))
     return b"".join((_U32.pack(2 * _ENTRY_BYTES), *clock, _U32.pack(len(value)), value))
 
@@ -373,8 +378,9 @@ def recorded_death_ms(encoded: bytes) -> int | None:
         return None
     if at != end:
         return None
-    # One sibling may record a delete that cancels the others, or may hide them as the newest write.
-    # Hiding changes nothing if none expires or is deleted, as is usual for a busy key's writes.
+    # Siblings can end each other's lives: one may record a delete that cancels the others, or may
+    # hide them as the newest write. Hiding matters only if some sibling expires or is deleted.
+    # Usually none of a busy key's concurrent writes does, so they need no decoding.
     may_beat &= lasting_count < count
     if (may_end or may_beat) and count > 1 and (lasting_count or latest_ms):
         return UNDECIDED
@@ -382,7 +388,10 @@ def recorded_death_ms(encoded: bytes) -> int | None:
 
 
 def _match_stamped_value(encoded: bytes) -> re.Match[bytes] | None:
-    """Match, without decoding, the header of the usual Redis key: one live value with a stamp."""
+    """Match the header of a typical Redis key, without decoding it; None for other states.
+
+    Such a key has one live value with an ordering stamp. Group 1 is its expiry time, if any.
+    """
     try:
         at = _U32_BYTES + _length_at(encoded)[0]
         size, head = _lengths_at(encoded, at)
@@ -412,7 +421,7 @@ def is_single_plain_value(encoded: bytes) -> bool:
 
 
 def are_all_stamped(encoded: bytes) -> bool:
-    """Whether there are siblings, and each has a stamp. Never raises."""
+    """Whether there are siblings, and each has an ordering stamp. Never raises."""
     return _match_stamped_value(encoded) is not None or all(stamps_in(encoded) or [b""])
 
 
@@ -471,9 +480,9 @@ def with_stamp_and_version(value: Encoded, stamp: bytes, version: Dot) -> bytes:
 
 
 def consistent_version_of(value: Encoded) -> Dot | None:
-    """The version that `with_stamp_and_version` has given an encoded value; None if none.
+    """The version of a value in a consistent bucket; None for any other value. Never raises.
 
-    Never raises.
+    `with_stamp_and_version` stores it.
     """
     if not stamp_of(value):
         return None
@@ -542,7 +551,10 @@ def encode_context(context: Context) -> bytes:
 
 
 def bind_context(encoded: bytes, key_hash: bytes) -> bytes:
-    """Add a key's hash to a result of `encode_context`. An empty `key_hash` adds nothing."""
+    """Make an encoded context valid for only one key, by adding that key's hash.
+
+    If `key_hash` is empty, the context is returned unchanged.
+    """
     if not key_hash:
         return encoded
     payload = _BOUND_CONTEXT_VERSION + key_hash + encoded[:-_CHECKSUM_BYTES]

@@ -16,7 +16,7 @@ BODY_BYTES_MIN: Final = 256
 """The smallest body that is compressed. Smaller ones save too little for the 10 us it takes."""
 
 BODY_BYTES_MAX: Final = 2**18
-"""The largest body that is compressed, which blocks the event loop for a millisecond.
+"""The largest body that is compressed. Compressing it blocks the event loop for a millisecond.
 
 Larger bodies are stored uncompressed, and are copied piece by piece.
 """
@@ -35,7 +35,10 @@ _decompressors: Final[list[zstandard.ZstdDecompressor]] = []
 
 
 def compress_body(body: bytes) -> bytes | None:
-    """Compress a body within the size bounds above. Returns None unless that saves a quarter."""
+    """Compress a body. Returns None unless that saves at least a quarter of its size.
+
+    The body must have between `BODY_BYTES_MIN` and `BODY_BYTES_MAX` bytes.
+    """
     try:
         coder = _compressors.pop()
     except IndexError:

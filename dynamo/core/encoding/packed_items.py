@@ -15,8 +15,9 @@ _MAPS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 
 
 def count_packed_items(packed: bytes, items_max: int) -> int:
-    """Count the items at all depths, or the items that the headers declare if those are more.
+    """Count the items in MessagePack bytes, at all depths.
 
+    If array and map headers declare more items than are present, the declared number is returned.
     Counting stops above `items_max`.
 
     Raises:

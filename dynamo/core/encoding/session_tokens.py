@@ -38,7 +38,10 @@ Above it the oldest keys are left out, but never the newest.
 """
 
 WHOLE_ACTORS_MAX: Final = 4
-"""A context with more actors becomes a `ShortContext`, so 16 keys fit a token."""
+"""The most actors for which a token stores a key's full context.
+
+With more, it stores only the actors of live values (`ShortContext`), so that 16 keys fit.
+"""
 
 ACTORS_MAX: Final = 1024
 """The most actors of one key in all tokens of a request. Genuine tokens have one per sibling."""
@@ -57,8 +60,9 @@ class SessionEntry(NamedTuple):
     Attributes:
         context: the dots that it has read or written.
         primaries: how many primaries surely have stored them.
-        home: a prefix of the id of those primaries' region; b"" if unknown. If that region no
-            longer has the dots, they were collected, so it need not ask other regions.
+        home: a prefix of the id of those primaries' region; b"" if unknown. If a read in that
+            region does not find the dots, they were deleted and purged, so the read need not ask
+            other regions.
     """
 
     context: Context
@@ -97,7 +101,10 @@ class SessionState:
     def record_read(
         self, key: bytes, clock: DottedVersionVector, primaries: int, home: bytes = b""
     ) -> None:
-        """Record a read. Its state must include every write of the session that still exists."""
+        """Record a read that returned a state with this `clock`.
+
+        That state must include each of the session's writes of the key that still exists.
+        """
         before = self._entries.pop(_hash(key), None)
         if clock.entries:
             entry = SessionEntry(_context_of(clock), primaries, home)

@@ -35,7 +35,8 @@ def values_with_expiry(state: Siblings) -> list[tuple[Dot, Value]]:
     """The values and tombstones of a state, with the expiries that its touches set.
 
     Among concurrent touches, the latest expiry wins. Values that a higher stamp outranks are left
-    out. A value that has lost to a newer one dies no later than it (`objects/conflicts.py`).
+    out. A value that has lost a conflict to a newer one is deleted or expires no later than the
+    winner (`objects/conflicts.py`).
 
     Raises:
         CodecError: a stored value is malformed.
@@ -63,13 +64,16 @@ def dead_from_ms(value: Value) -> int:
 
 
 def newest_value_sort_key(entry: tuple[Dot, Value]) -> tuple[int, Dot]:
-    """The sort key by which the newest of concurrent values is the highest."""
+    """A sort key that orders concurrent values by write time, and breaks ties by dot."""
     dot, value = entry
     return value.modified_at_ms, dot
 
 
 def _ended_with_winners(values: list[tuple[Dot, Value]]) -> list[tuple[Dot, Value]]:
-    """Drop the values that lost to a newer tombstone; cap other losers' expiry at the winner's."""
+    """Make the values that lost a conflict end no later than the newer value that won.
+
+    If the winner is a tombstone they are dropped. Otherwise their expiry is capped at the winner's.
+    """
     if not any(value.policy is Conflicts.LATEST for _, value in values):
         return values
     left, until_ms = dict(values), NEVER_MS

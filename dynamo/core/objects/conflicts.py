@@ -34,8 +34,9 @@ For example, v is written on one side of a split, and the key is deleted later o
 If neither side had `allow_mult`, the key is deleted. If either had, it shows v. No later change of
 the properties alters that. Nothing is written for it, so states merge as they always do.
 
-A value without a recorded policy can be beaten. It hides others only while its bucket shows one
-value, so the daily scan drops those (`context_of_hidden_values`).
+A value without a recorded policy can be beaten. It hides other values only while its bucket shows
+one value. So the daily scan drops the values that a deleted or expired one hides
+(`context_of_hidden_values`).
 """
 
 import enum
@@ -163,16 +164,16 @@ class Liveness(enum.Enum):
     """A read returns no value, unless another replica holds one."""
 
     UNSETTLED = "unsettled"
-    """A read's result depends on which of the siblings other replicas have seen replaced."""
+    """The result of a read depends on whether other replicas have replaced some of the siblings."""
 
 
 def liveness_of(encoded: bytes, conflicts: Conflicts, now_ms: int) -> Liveness:
     """Whether the key of these encoded siblings is live at a cluster time.
 
-    Unsettled if reads return only the newest value and the siblings hold both a live and a dead
-    one: a write with a slow wall clock may have replaced the newest one on another replica.
-    Siblings of a data type are unsettled too, since each may have removed all entries of the
-    others.
+    The result is `UNSETTLED` if reads return only the newest value and the siblings hold both a
+    live and a dead one: a write with a slow wall clock may have replaced the newest one on another
+    replica. Siblings of a data type are unsettled too, since each may have removed all entries of
+    the others.
 
     Listing calls this for every key, so values are decoded only if there are several.
 

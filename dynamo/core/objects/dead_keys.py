@@ -30,7 +30,8 @@ from dynamo.errors import CodecError
 def death_ms(encoded: bytes) -> int | None:
     """The instant from which encoded siblings are dead: each is a tombstone or has expired.
 
-    0 if all are tombstones. None if one never expires or is malformed, or if there is none.
+    Returns 0 if all are tombstones. Returns None if a sibling never expires or is malformed, or if
+    there are no siblings.
     """
     at_ms = recorded_death_ms(encoded)
     if at_ms != UNDECIDED:
@@ -65,7 +66,10 @@ def is_dead(encoded: bytes, now_ms: int) -> bool:
 
 
 def is_collectable(encoded: bytes, now_ms: int) -> bool:
-    """Whether a key is dead, and its deletes are too old to cancel a new creation of the key."""
+    """Whether a key may be purged: it is deleted or expired, and its deletes are old enough.
+
+    A recent delete must stay, since it may still cancel a concurrent creation of the key.
+    """
     if (at_ms := single_value_death_ms(encoded)) is not None:
         return at_ms <= now_ms or not at_ms
     return is_dead(encoded, now_ms) and cancels_writes_until_ms(encoded) < max(now_ms, 0)
@@ -83,15 +87,16 @@ def cancels_writes_until_ms(encoded: bytes) -> int:
 def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     """The encoded tombstone that may take the place of all siblings of a state.
 
-    It has the time of the newest sibling, and the conflict policy among theirs that hides most. So
-    it hides exactly the concurrent values that the siblings hid. A data type's tombstone has seen
-    all entries of the siblings, present or removed, so a concurrent update revives none. It also
-    keeps their stamps, and their record of the writes that deletes have cancelled
-    (`datatypes/merging/deletes.py`). The tombstone of a consistent object keeps its stamp.
+    It has the write time of the newest sibling. Of the siblings' conflict policies, it takes the
+    one that hides the most concurrent values, so it hides exactly what the siblings hid. A data
+    type's tombstone covers the dots of all entries, present or removed, so a concurrent update
+    revives none. It also keeps the siblings' ordering stamps, and their record of the writes that
+    deletes have cancelled (`datatypes/merging/deletes.py`). The tombstone of a consistent object
+    keeps its stamp.
 
-    With `wins`, which needs feature level 4, it also cancels concurrent versions of a data type,
-    unless they recreated the key later. Without that, an older string that the tombstone has not
-    seen would become visible.
+    With `wins` (delete-wins, feature level 4), the tombstone also cancels concurrent versions of a
+    data type, unless they recreated the key later. Without that, an older string that the tombstone
+    has not seen would become visible.
 
     Raises:
         CodecError: a stored value is malformed.

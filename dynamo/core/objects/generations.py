@@ -55,7 +55,7 @@ from dynamo.core.regions.facts import RegionFacts
 from dynamo.errors import CodecError
 
 FLUSHED_BUCKETS_MAX: Final = 1024
-"""The most buckets that can ever be flushed, since each keeps its gossiped fact for ever."""
+"""The most buckets that can ever be flushed. Each one's generation is gossiped for ever."""
 
 NUMBER_MAX: Final = 2**62
 
@@ -66,8 +66,8 @@ _VERSION: Final = struct.Struct(">IQ")
 class Generation(NamedTuple):
     """A bucket's generation, which each flush advances.
 
-    `bucket` is encoded. Only `number` is stored in keys and sent to other regions; `era` is local
-    to this region.
+    `bucket` is encoded. Only `number` is stored in keys and sent to other regions. `era` is local
+    to this region: it rises when the region joins a shared bucket, and `number` then restarts at 0.
     """
 
     bucket: bytes
@@ -92,7 +92,9 @@ def decode_generation(fact: Fact) -> Generation:
 
 
 class GenerationRegistry:
-    """The generations that one node knows. Buckets and keys are encoded, unless they are a `Key`.
+    """Each bucket's generation, which a flush advances, as this node knows it.
+
+    Arguments of type `bytes` are encoded buckets or keys.
 
     Attributes:
         known: the current generation of each bucket that was ever flushed.
@@ -102,7 +104,7 @@ class GenerationRegistry:
         self.known: dict[bytes, Generation] = {}
         self._stored: dict[bytes, Generation] = {}
         self._regions = regions
-        # The bucket prefix and generation tag that `is_current` last found current. It is cached,
+        # The key prefix (bucket and generation tag) that `is_current` last accepted. It is cached,
         # since consecutive keys mostly share it.
         self._last_current_prefix: tuple[bytes, ...] = ()
 
@@ -154,12 +156,18 @@ class GenerationRegistry:
         return Generation(bucket, era, 0)
 
     def next_era(self) -> int:
-        """A new era, so that a shared bucket which this region joins restarts at generation 0."""
+        """A number above all eras so far, for a shared bucket that this region joins.
+
+        A higher era outranks every generation of a lower one, so the bucket can restart at 0.
+        """
         eras = [one.era for one in self._regions.region_config.entries.values()]
         return 1 + max([0, *eras, *(one.era for one in self.known.values())])
 
     def generation_reset_facts(self) -> Iterator[Fact]:
-        """Yield gossip facts that reset to generation 0 each bucket that is in an earlier era."""
+        """Yield a gossip fact that resets the generation to 0, for each bucket that needs one.
+
+        These are the buckets last flushed before this region began to share them (an earlier era).
+        """
         for known in [*self.known.values()]:
             if (first := self._first_generation(known.bucket)) > known:
                 yield first.to_fact()
@@ -167,7 +175,7 @@ class GenerationRegistry:
     # -- keys ------------------------------------------------------------------------------------
 
     def encode_key(self, key: Key) -> bytes:
-        """`encode_key` in the current generation: the key as replicas hold it."""
+        """Encode a key as replicas store it: with the tag of its bucket's current generation."""
         return self.add_generation_tag(encode_key(key)) if self.known else encode_key(key)
 
     def add_generation_tag(self, plain: bytes) -> bytes:

@@ -23,7 +23,9 @@ from dynamo.core.versioning.siblings import Context, Siblings
 def hidden_by_write(
     held: Siblings, value: bytes, context: Context, cluster_ms: Callable[[], int]
 ) -> list[Value]:
-    """The visible value of `held`, if a write replaces it though its context has not seen it.
+    """The value that a write overwrites although its client has not read it, in a list; else [].
+
+    Only the value that a read of `held` returns counts, and only if the write has a context.
 
     Raises:
         CodecError: a stored value is malformed.
@@ -61,7 +63,10 @@ def _hidden_values(state: Siblings, now_ms: int) -> dict[Dot, Value]:
 
 
 def _is_loss(hidden: Value, now_ms: int, *, is_key_deleted: bool) -> bool:
-    """Whether a client would miss a hidden value or tombstone. Data types merge instead."""
+    """Whether hiding this value or tombstone loses a client's write.
+
+    False for a touch, and for a data type, whose concurrent values are merged.
+    """
     if hidden.datatype_state or hidden.is_touch:
         return False
     return not is_key_deleted if hidden.deleted else hidden.is_alive(now_ms)

@@ -10,8 +10,8 @@ rules make sure that a value never loses its touch, which would restore its orig
 2. A touch replaces the touches that its coordinator holds, and keeps their expiries for the values
    that it does not change.
 3. Touches have an actor of their own, because replacing a dot replaces all earlier dots of its
-   actor. It is a new one after a key was collected, so that its next dot does not cover a touch
-   that a slower replica still holds.
+   actor. After a key's tombstone was purged, touches take a new actor, so that their next dot does
+   not cover a touch that a slower replica still holds.
 """
 
 from dataclasses import replace
@@ -63,7 +63,7 @@ def state_after_touch(
         actor: mints the coordinator's dots.
         minted_count: see `Siblings.write`.
         touch: the new expiry, as `make_touch_marker` encodes it.
-        read: what the read before the touch has seen.
+        read: the causal context of the read that preceded this change of expiry.
         conflicts: the bucket's policy.
         now_ms: the cluster time.
 

@@ -27,7 +27,7 @@ class ObjectView(msgspec.Struct, frozen=True):
             value is alive, they are shown as tombstones.
         context: encoded. It covers all siblings, even if only one of them is shown.
         exists: whether any of the values is not a tombstone.
-        state: all that the replicas hold.
+        state: the merged siblings from the replicas, including those that are not shown.
         is_from_stand_ins: no primary has answered, so older values may be missing.
         expired: how many values have expired.
         now_ms: the cluster time of the view; 0 if no value has an expiry.

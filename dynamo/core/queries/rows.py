@@ -44,7 +44,7 @@ def key_name_in(field: bytes, row: bytes) -> bytes:
 
 
 def term_prefix_in(row: bytes) -> bytes:
-    """The encoded term at the start of an index row; the whole row if it is cut off earlier."""
+    """The encoded term at the start of an index row; all of `row` if it ends inside the term."""
     return b"".join(row.partition(_END)[:2])
 
 

@@ -7,7 +7,8 @@ this way in the kv679 family of bugs).
 
 So a process that may have lost a key's state takes a new random actor, and so does every new
 process. Actors are never written down: after a lost log tail, a wiped disk or a restored backup
-there is nothing to reuse, while a counter of starts on that disk would go back with it.
+there is nothing to reuse, whereas a count of process starts on that disk would be rolled back with
+the disk, and repeat.
 
 An actor costs 20 bytes in the clock of each key that it writes, so a new one is taken only when
 state may have been lost, not for each write.
@@ -53,7 +54,7 @@ def actor_of_node(drawn: bytes, owner: str, region: str) -> Actor:
 
 
 def actor_of_region(drawn: bytes, region: str) -> Actor:
-    """Make a region's actor from random bytes, by ending them in a checksum of the region's id."""
+    """Make an actor id that shows its region: random bytes, then a checksum of the region's id."""
     start = drawn[:-_CHECKSUM_BYTES]
     return Actor(start + blake2s(start + region.encode(), digest_size=_CHECKSUM_BYTES).digest())
 
@@ -99,13 +100,16 @@ class DotGenerator:
     def could_have_issued(self, context: Context) -> bool:
         """Whether the current actor's counter in `context` is one that it may have issued.
 
-        If not, a client forged the context. A write minted without a copy of the key could get a
-        dot that such a context covers, and count as replaced.
+        If not, a client forged the context. A later write by a node that has no copy of the key
+        could get a dot that the forged context covers, and would then count as already replaced.
         """
         return context.get(self.actor, 0) <= self._minted_count
 
     def renew_actor(self) -> None:
-        """Draw a new actor. Needed when a state with dots of the current one may be lost."""
+        """Switch to a new random actor id.
+
+        Call it when this node may have lost a key's state that holds dots of the current actor.
+        """
         drawn = self.draw_extra_actor()
         self.actor = actor_of_region(drawn, self._region) if self._region else drawn
         self._minted_count = 0

@@ -29,8 +29,9 @@ class Condition(Struct, frozen=True, array_like=True):
         if_match: the object exists, and has one of these ETags.
         if_none_match: the object is absent, or has none of these ETags.
         if_unmodified_since_s: it was not written after this second. `if_match` overrides this.
-        if_not_modified: it is the version with this context (`X-Riak-If-Not-Modified`).
-        context: the same, for the context that a write carries in a consistent bucket.
+        if_not_modified: the object's current causal context is this one (`X-Riak-If-Not-Modified`).
+        context: the object's current causal context is this one, which a write to a consistent
+            bucket carries.
     """
 
     if_match: tuple[str, ...] | None = None
@@ -112,9 +113,10 @@ def _is_listed(current: ResourceState, tags: Sequence[str]) -> bool:
 def condition_in_consistent_bucket(
     given: Condition, context: Context | None, *, deletes: bool
 ) -> Condition:
-    """The whole condition of a write in a consistent bucket.
+    """The client's condition `given`, plus the conditions that a consistent bucket implies.
 
-    A context must be the current one. A put that has neither a context nor `If-Match` only creates.
+    If the write has a causal context, that must be the object's current one. A put with no context,
+    `If-Match` or `X-Riak-If-Not-Modified` succeeds only if the object is absent.
     """
     if context:
         return replace(given, context=dict(context))

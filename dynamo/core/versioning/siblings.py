@@ -55,8 +55,8 @@ _UNSEEN: Entry = (0, ())
 class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as a frozen dataclass
     """The state of one key on one replica. Immutable; the values are opaque here.
 
-    `len()` is the number of live values. A state without any may still know dots that are gone, so
-    test `is_empty`, not the truth value.
+    `len()` is the number of live values. A state without live values is falsy, but may still record
+    replaced dots. So test `is_empty` to find out whether the key is unknown.
 
     Attributes:
         entries: value i of the entry (counter, values) has the dot (actor, counter - i).
@@ -83,7 +83,7 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
     seen = version_vector
 
     def context(self) -> Context:
-        """The context for a client that receives this state."""
+        """The causal context that a client gets with this state, and sends with its next write."""
         if len(self.entries) <= WHOLE_CONTEXT_ACTORS_MAX:
             return self.version_vector()
         return ShortContext(
@@ -91,7 +91,7 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
         )
 
     def clock(self) -> "DottedVersionVector":
-        """This state without the values."""
+        """The state's clock: which dots were seen and which are still live, without the values."""
         return DottedVersionVector(
             entries={a: (counter, counter - len(v)) for a, (counter, v) in self.entries.items()}
         )
@@ -137,10 +137,10 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
         dots as seen is safe because contexts come from whole states: a client that has seen a dot
         has also seen every earlier dot, or what replaced it.
 
-        The new dot follows the actor's last dot if that one is live here. Otherwise it is also
-        above `minted_count`: a state can be gone (a collected tombstone) while clients still hold
-        its dots in contexts, and they would take a dot minted twice for one already seen. A gap
-        between dots only means that the skipped numbers are gone.
+        If the actor's last dot is live here, the new dot has the next counter. Otherwise its
+        counter is also above `minted_count`, so that no dot is used twice: a tombstone may have
+        been purged while clients still hold its dots in contexts, which would cover a reused dot. A
+        gap between dots only means that the skipped numbers are gone.
 
         The caller guarantees that `self` has seen every dot of `actor` on this key whose value may
         still be live anywhere. A node that lost such a state, dropped it (handoff, delivered hint)
@@ -249,7 +249,7 @@ def _join(ours: Entry, theirs: Entry) -> Entry:
 
 
 def _superseded(entries: Mapping[Actor, Entry], context: Context) -> dict[Actor, Entry]:
-    """The entries that change when all dots of `context` become seen and gone."""
+    """The entries that change if every dot that `context` covers is marked as seen and replaced."""
     changed: dict[Actor, Entry] = {}
     for actor, seen in context.items():
         counter, values = entries.get(actor, _UNSEEN)

@@ -43,7 +43,7 @@ TERM_BYTES: Final = _NUMBER_BYTES + _SERIAL_BYTES
 """The size of a term (Paxos round): its number, then its proposer process's first serial."""
 
 _TERM_END: Final = _ROOT_BYTES + TERM_BYTES
-# The size to which each inherited stamp is padded with zeros.
+# A value that replaces stamped ones keeps (inherits) their stamps, each zero-padded to this size.
 _INHERITED_BYTES: Final = _TERM_END + _SERIAL_BYTES + 1
 _INHERITED_MAX: Final = 255 // _INHERITED_BYTES
 _LAST_SERIAL: Final = b"\xff" * _SERIAL_BYTES
@@ -56,8 +56,8 @@ class OrderPosition(Struct, gc=False):
 
     Attributes:
         stamp: the stamp for the value that the update writes.
-        base: the highest stamp that the update read; b"" if any sibling has no stamp of this
-            cluster.
+        base: the highest stamp that the update read; b"" if some sibling lacks a stamp that this
+            cluster issued.
         is_agreed: a majority holds exactly the state that the update read.
         is_blind: the update is a plain SET over stamped values, which it need not decode.
     """
@@ -70,10 +70,10 @@ class OrderPosition(Struct, gc=False):
     def can_skip_restamping(self, *, deletes: bool) -> bool:
         """Whether an update that changes nothing may answer without writing a new stamp.
 
-        A failed write of an earlier term may remain on one replica. If that write could still
-        replace the value that was read (`base`) without being derived from it, the answer would be
-        wrong. A delete must also outrank failed writes derived from `base`, and failed SETs up to
-        the floor (the replicas' lower bound for new stamps).
+        A failed write of an earlier Paxos term (round) may remain on one replica. If that write
+        could still replace the value that was read (`base`) without being derived from it, the
+        answer would be wrong. A delete must also outrank failed writes derived from `base`, and
+        failed SETs up to the floor (the replicas' lower bound for new stamps).
         """
         has_same_root = self.base[:_ROOT_BYTES] == self.stamp[:_ROOT_BYTES]
         if term := term_of(self.base):
@@ -104,7 +104,7 @@ def term_number(term: bytes) -> int:
 
 
 def ballot_of_plain_set(cluster: bytes, instant_us: int) -> bytes:
-    """The ballot (lowest allowed stamp) of a plain SET at `instant_us`."""
+    """The lowest ordering stamp (the ballot) that a plain SET at the time `instant_us` may get."""
     return cluster + instant_us.to_bytes(_INSTANT_BYTES)
 
 
@@ -141,7 +141,10 @@ def term_of(stamp: bytes) -> bytes:
 
 
 def is_uninherited_stamp(stamp: bytes) -> bool:
-    """Whether the stamp comes from the value's own write, and is not empty or inherited."""
+    """Whether an ordering stamp was issued for the value's own write.
+
+    False for b"", and for stamps that the value took over from the values which it replaced.
+    """
     return len(stamp) % _INHERITED_BYTES > 0
 
 
@@ -175,7 +178,7 @@ def winning_stamps(stamps: Collection[bytes]) -> set[bytes]:
 
 
 def is_plausible_stamp(stamp: bytes) -> bool:
-    """Whether untrusted bytes are valid stamps, low enough that later ones cannot overflow."""
+    """Whether untrusted bytes are valid ordering stamps, with room for later stamps above them."""
     if is_uninherited_stamp(stamp):
         return len(stamp) in (_ROOT_BYTES, _TERM_END + _SERIAL_BYTES) and _is_far_from_overflow(
             stamp

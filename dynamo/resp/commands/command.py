@@ -41,7 +41,8 @@ class ConnectionTotals:
         clients: the connected clients, by their numbers.
         log_rates: keeps a mistake that clients repeat from filling the log.
         rejected: connections that were closed at once, as there were too many.
-        input_bytes: the input now buffered beyond each connection's free allowance.
+        input_bytes: the input that is currently buffered, without each connection's first
+            `FREE_BYTES`.
     """
 
     started_s: float = 0.0
@@ -87,10 +88,12 @@ class RedisClient:
 
     Attributes:
         library: the `lib-name` and `lib-ver` that CLIENT SETINFO has set.
-        outlet: the connection to which `mailbox` writes, from the first subscription on.
+        outlet: the connection to which pub/sub messages are written, through the buffer `mailbox`.
         published: how many messages the client has published.
-        deliveries: pending deliveries of its messages, which the batch's replies wait for.
-        waiter: the waiter of the client's blocking pop, until that is answered.
+        deliveries: an event for each pending delivery of messages that the client has published.
+            The replies to its current batch of commands wait for these.
+        waiter: the handle by which the client's blocking pop can be ended; None once it is
+            answered.
         on_wait: tells its connection that a blocking pop has begun.
     """
 
@@ -126,7 +129,7 @@ class RedisClient:
         return bool(self.subscriptions) and self.protocol == 2
 
     def open_mailbox(self) -> SubscriberBuffer:
-        """The client's mailbox, which is created on first use."""
+        """The buffer for the client's pub/sub messages, which is created on first use."""
         assert self.outlet is not None, "only a connection subscribes"
         self.mailbox = self.mailbox or SubscriberBuffer(self.outlet, self.totals.mailboxes)
         return self.mailbox
@@ -169,6 +172,9 @@ Runner: TypeAlias = Callable[[RedisClient, Words], Awaitable[Reply]]
 
 
 def hang_up(client: RedisClient) -> Reply:
-    """Close without a reply. Unlike an error, this makes a client try its next Sentinel."""
+    """Mark the connection for closing, and return an empty reply, which sends nothing.
+
+    A closed connection, unlike an error, makes a client try its next Sentinel.
+    """
     client.is_closing = True
     return ReplySequence(())

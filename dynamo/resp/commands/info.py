@@ -45,7 +45,10 @@ def info(client: RedisClient, words: Words) -> CommandPlan:
 def prefetch_key_counts(
     client: RedisClient, words: Words, check: Awaitable[None] | None
 ) -> Awaitable[None] | None:
-    """What INFO must await: the login check, and then the key counts if it shows them."""
+    """Return what must be awaited before INFO runs; None if nothing.
+
+    That is the login `check`, and then a refresh of the key counts if the reply shows them.
+    """
 
     async def count() -> None:
         if check is not None:

@@ -1,4 +1,4 @@
-"""The pops of `core/commands/pops.py` outside of a MULTI, where they may wait."""
+"""Runs blocking and multi-key pops, such as BLPOP, outside a MULTI, where they may wait."""
 
 from functools import partial
 
@@ -11,7 +11,7 @@ from dynamo.resp.commands.command import TIMEOUT_S, RedisClient, Runner, hang_up
 
 
 def pop_runner_for(row: CommandSpec[CommandCaller]) -> Runner | None:
-    """The runner for a blocking or multi-key pop; None for any other command."""
+    """The function that runs this command if it is a blocking or multi-key pop; else None."""
     return partial(_run, row, PARSERS[row.name]) if row.name in PARSERS else None
 
 

@@ -66,7 +66,10 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
 def prefetch_script(
     client: RedisClient, words: Words, check: Awaitable[None] | None
 ) -> Awaitable[None] | None:
-    """What EVALSHA must await: the login check, and then the fetch of an uncached script."""
+    """Return what must be awaited before EVALSHA runs; None if nothing.
+
+    That is the login `check`, and then a fetch of the script's source if it is not cached.
+    """
     scripts, sha = client.api.scripts, words[1].lower()
 
     async def fetch() -> None:

@@ -52,7 +52,10 @@ def _ranked_servers(client: RedisClient, nodes: Mapping[NodeId, Address]) -> lis
 
 
 def _subcommand_runner(render: Callable[[RedisClient, Sequence[_Server]], Reply]) -> Runner:
-    """Make the runner of a subcommand, which checks the master's name if one is given."""
+    """Make the function that runs a SENTINEL subcommand, and replies with `render`.
+
+    If the command names a master, that must be the cluster's name.
+    """
 
     async def run(client: RedisClient, words: Words) -> Reply:
         api = client.api

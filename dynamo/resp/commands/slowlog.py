@@ -1,7 +1,7 @@
 """SLOWLOG: the last slow commands of this node's clients.
 
-Unlike Redis, it keeps no arguments but keys and patterns, so it can show no value and no password.
-Each subcommand acts when its reply is rendered, which keeps their order in a pipeline.
+Unlike Redis, it keeps only the arguments that are keys or patterns, so it never shows a value or a
+password. Each subcommand acts when its reply is rendered, so those of a pipeline act in order.
 """
 
 from collections.abc import Sequence

@@ -174,7 +174,7 @@ def unsubscribe(*, is_pattern: bool) -> Runner:
 
 
 def renew_login(client: RedisClient) -> None:
-    """Make a connection's subscriptions depend on the credentials of its latest login."""
+    """After a login, give its credentials to the subscriptions that the same user has made."""
     if client.subscriptions and client.credentials:
         client.api.pubsub.renew_login(_recipient(client), client.credentials)
 

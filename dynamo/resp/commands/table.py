@@ -38,7 +38,8 @@ class Command(CommandSpec[RedisClient], frozen=True):
         run: runs the command outside any batch. Inside a MULTI, `plan` is used instead.
         is_for_all: the command needs its permissions on all databases.
         changes_connection: the command changes what later commands mean, as SELECT does.
-        waits_for: extends the login check with work that must precede planning.
+        waits_for: given the pending login check, returns what must be awaited before `plan` is
+            called, such as the fetch of a script.
     """
 
     run: Runner | None = None

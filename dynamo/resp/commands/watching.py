@@ -62,7 +62,10 @@ def with_ordered_reads(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
 
 
 def plan_if_unchanged(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
-    """The plan of an EXEC after a WATCH. Raises a `Failure` if the WATCH cannot protect it."""
+    """The plan of an EXEC after a WATCH: it takes effect only if the watched key is unchanged.
+
+    Raises a `Failure` if the WATCH has failed, or if the plan writes another key.
+    """
     if watched.version is None:
         raise Failure("EXECABORT Transaction discarded because its WATCH has failed.")
     for key, operation in plan.steps:

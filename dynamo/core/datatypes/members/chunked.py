@@ -7,8 +7,8 @@
               hash          the dot of an unconfirmed `Claim`, and the name
                             `_CONTESTED` and the name, if it has several
 
-The hash keeps the trie balanced, and makes the cursor of a scan a number. The index is derived from
-the members, so it is never joined.
+Hashing the names keeps the trie balanced, and makes the cursor of a scan a number. The index trie
+is derived from the members, so a join of siblings merges only the members.
 """
 
 import math
@@ -77,8 +77,8 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         self._open: dict[bytes, ContentNode | None] = {}
         # The trie key and stored value of each member that was looked up.
         self._stored: dict[bytes, tuple[bytes, bytes | None]] = {}
-        # How many members at the start, and at the end, of the stored list are known to be loaded
-        # into `_open`.
+        # For a list: how many stored elements are known to be in `_open` already, counted from its
+        # head and from its tail.
         self._loaded_counts_at_ends = [0, 0]
 
     @property
@@ -182,7 +182,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         return max(names) if at_end else min(names)
 
     def names_in_index(self, prefix: bytes) -> list[bytes]:
-        """The member names in the index keys that start with `prefix`."""
+        """The members whose keys in the index trie start with `prefix`, by name."""
         workspace, index = self.workspace, self.trie_roots.index
         items = trie.items_from(workspace, index, trie.count_keys_below(workspace, index, prefix))
         found = takewhile(lambda item: item[0].startswith(prefix), items)
@@ -215,7 +215,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         self._open, self._is_all_loaded = opened, True
 
     def flush_steps(self) -> Iterator[None]:
-        """The generator behind `flush`. It yields wherever it can pause."""
+        """Write all changes to new chunks like `flush`, yielding wherever the work can pause."""
         workspace, tries = self.workspace, self._tries
         members: dict[bytes, bytes | None] = {}
         index: dict[bytes, bytes | None] = {}
@@ -282,7 +282,10 @@ def lacks_chunk_source(root: ContentNode) -> bool:
 
 
 def first_dot(root: ContentNode) -> tuple[Actor, int] | None:
-    """The dot of the entry with the lowest counter; for a large collection, when it was chunked."""
+    """The dot with the lowest counter among a tree's entries; None if it has no entries.
+
+    For a large collection, this is the dot that was recorded when the collection was chunked.
+    """
     if type(root.children) is ChunkedMembers:
         return root.children.trie_roots.origin
     return min(root.dots, key=lambda dot: dot[::-1], default=None)
@@ -293,7 +296,8 @@ def children_with_possible_claims(
 ) -> Mapping[bytes, ContentNode]:
     """The children that may hold an unconfirmed conditional write (`Claim`) with this dot.
 
-    If `dot` is None, the children that may hold several. The result may include other children too.
+    If `dot` is None, returns the children that may hold several unconfirmed claims. The result may
+    include other children too.
     """
     if type(members := root.children) is not ChunkedMembers:
         return members

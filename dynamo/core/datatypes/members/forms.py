@@ -17,9 +17,9 @@ def choose_inline_or_chunked(
 ) -> None:
     """Chunk a collection that exceeds two leaf chunks, and inline it again once it fits in one.
 
-    The gap keeps a key from changing its form with every update. Where chunks are refused, a
-    collection is inlined as soon as it is within `members_max` and `bytes_max`, so that stand-ins
-    can hold it again.
+    The two thresholds differ so that a key does not switch back and forth with every update. If the
+    key may not have chunks (`ChunkWorkspace.refusal`), it is inlined as soon as it is within
+    `members_max` and `bytes_max`, so that stand-ins can hold it again.
     """
     children = incarnation.root.children
     if type(children) is ChunkedMembers:

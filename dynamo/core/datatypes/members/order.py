@@ -120,7 +120,7 @@ class InlineOrder(MemberOrder):
 
 
 class ChunkedOrder(MemberOrder):
-    """The order of a large collection, found from the item counts in its chunk references."""
+    """Access by rank to a large collection, using the item count stored for each subtree."""
 
     def __init__(self, members: ChunkedMembers) -> None:
         super().__init__(len(members))
@@ -163,9 +163,9 @@ class ChunkedOrder(MemberOrder):
 
     def without_ranks(self, ranks: range) -> Children:
         """The members without those at `ranks`, which must exist. Raises `WorkSliceExceeded`."""
-        # The range that a sliding-window rate limiter removes grows a little between retries. So a
-        # rounded-down count is removed first: a retry reuses that work, and at most a quarter is
-        # left to do.
+        # Remove a rounded-down number of ranks first, and then the rest, which is at most a
+        # quarter. If the range has grown a little when the request is retried, as that of a
+        # sliding-window rate limiter does, the retry can still reuse the first part's work.
         rest = len(ranks) % (1 << max(len(ranks).bit_length() - 3, 0))
         if not rest or 2 * len(ranks) > len(self):
             return self._without(ranks)
@@ -203,7 +203,7 @@ class ChunkedOrder(MemberOrder):
 
 
 def order_of(root: ContentNode, kind: Kind) -> MemberOrder:
-    """The order of a collection's members."""
+    """Rank-based access to a collection's members, whether they are inline or in chunks."""
     if type(root.children) is ChunkedMembers:
         return ChunkedOrder(root.children)
     return InlineOrder(root, kind)

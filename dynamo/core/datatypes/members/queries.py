@@ -43,7 +43,7 @@ class Scores(Struct, frozen=True, array_like=True, tag=True):
 
 
 class NameSpan(Struct, frozen=True, array_like=True, tag=True):
-    """The names from `first` to before `stop`. None comes after all names."""
+    """The member names from `first` up to, but excluding, `stop`. None sorts after all names."""
 
     first: bytes | None
     stop: bytes | None

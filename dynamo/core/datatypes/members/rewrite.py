@@ -24,7 +24,8 @@ from dynamo.core.datatypes.versions import pack
 BATCH_MEMBERS: Final = 16
 """About how many members can be changed between two yields to the event loop."""
 
-# Flushing rarely is cheaper: a flush rebuilds each affected chunk only once.
+# Changed members are written to chunks rarely, since each such flush rebuilds an affected chunk
+# only once, however many of its members have changed.
 _BATCHES_PER_FLUSH: Final = 128
 _FLUSH_BYTES: Final = 2**22
 _BYTES_PER_STEP: Final = 256
@@ -45,7 +46,8 @@ class CollectionRewrite(NamedTuple):
         base: the collection from which the result starts.
         changed: a superset of the trie keys in which the result differs from `base`. A None in the
             sequence marks a point where the rewrite may pause.
-        kept: a superset of the result's trie keys; None if the result must begin as `base`.
+        kept: a superset of the result's trie keys, which are visited instead of `changed` if the
+            result starts empty. None if it must start as a copy of `base`.
     """
 
     name: Hashable

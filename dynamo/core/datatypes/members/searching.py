@@ -20,7 +20,7 @@ _BYTES_PER_STEP: Final = 256
 
 
 class FoundElement(NamedTuple):
-    """An element that was found."""
+    """A list element that a search has found: its index, and its stored position (`name`)."""
 
     rank: int
     name: bytes
@@ -61,7 +61,7 @@ class _TrieSearch:
         self._passed = 0
         self._has_match = workspace.searched[text] = workspace.searched.pop(
             text, {}
-        )  # now the newest
+        )  # re-inserted, so that this search is the last to be evicted from the cache
 
     def walk(self, root: ChunkRef) -> Iterator[None]:
         """Search the trie.

@@ -1,4 +1,4 @@
-"""Answers the queries on a collection, all at once or in slices."""
+"""Answers queries for a collection's members, in one go or with pauses for the event loop."""
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
@@ -62,7 +62,10 @@ class MemberSelector:
         self._ranks: Sequence[int] = ()
 
     def advance(self, *, pauses: bool = False) -> bool:
-        """Select members, and return whether all are. `pauses` stops it when a pause is due."""
+        """Continue selecting members, and return whether the answer is complete.
+
+        With `pauses`, it returns False when it is time to yield to the event loop.
+        """
         selected, children = self.selected, self._root.children
         if type(children) is not ChunkedMembers:
             rest = self._rest()

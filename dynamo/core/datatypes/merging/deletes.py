@@ -53,10 +53,10 @@ def merge_cancellations(versions: Iterable[DatatypeVersion]) -> KeyCreations | N
 def cancellations_after_delete(
     versions: Sequence[DatatypeVersion], context: Context, until_ms: int
 ) -> KeyCreations | None:
-    """The record of cancelled key creations (`DatatypeVersion.ended`) that a new delete writes.
+    """The record that a delete stores (`DatatypeVersion.ended`) to cancel concurrent updates.
 
-    It covers the earlier records, the origins of `versions`, the dots in `context`, and every
-    creation up to `until_ms`.
+    It names the creations of the key whose updates are void: those in earlier records, those of
+    `versions`, the dots in `context`, and every creation up to `until_ms`.
     """
     found = [KeyCreations(_origins_of(one).dots, -1) for one in versions if one.incarnations]
     before = [one.ended for one in versions if one.ended]
@@ -82,8 +82,8 @@ def origins_after_update(
         return KeyCreations([dot], max(update_context.now_ms, ended.at_ms + 1 if ended else 0))
     alive = [one for one in found if update_context.read_at_ms < one.incarnations[-1].expiry_ms]
     all_origins = [*map(_origins_of, alive or found)]
-    # Keep only each actor's first and last origin: a delete that cancels any of them cancels the
-    # first, and one that cancels the last cancels all.
+    # Of each actor's dots that created the key, keep only the first and the last. A delete that
+    # cancels any of them cancels the first, and one that cancels the last cancels all.
     dots = sorted({dot for origins in all_origins for dot in origins.dots})
     kept = {*dict(dots).items(), *dict(reversed(dots)).items()}
     return KeyCreations(sorted(kept), min(origins.at_ms for origins in all_origins))

@@ -68,7 +68,8 @@ class _Group:
         incarnation: holds the group's kind, creation time and expiry.
         expiry_rank: the precedence of that expiry.
         members: the indexes of the incarnations in the group.
-        lapsed: members of other groups that had expired when a member of this group was updated.
+        lapsed: the indexes of incarnations in other groups that had already expired when a member
+            of this group was updated. Their entries are left out of this group's join.
     """
 
     incarnation: Content
@@ -95,8 +96,9 @@ class IncarnationJoiner:
         ]
         self._incarnations = [incarnation for incarnation, _ in owned]
         self._versions = [versions[at] for _, at in owned]
-        # Add each version's counter resets as a further tree. Otherwise the join would treat a
-        # reset `ActorTotal` as removed, and drop its later increments.
+        # Add each version's counter resets (the increments that a delete has subtracted) as a
+        # further tree. Otherwise the join would treat the whole `ActorTotal` as removed, and drop
+        # its later increments.
         trees = [(incarnation.root, at) for incarnation, at in owned]
         trees += [
             (resets.tree_of_reset_totals(one.resets), at)
@@ -149,7 +151,10 @@ class IncarnationJoiner:
         )
 
     def join_by_level_2_rules(self, now_ms: int) -> Content | None:
-        """Join as feature level 2 does: one content of the newest kind, without expired entries."""
+        """Join by the rules of feature level 2, where a key has a single lifetime.
+
+        Returns the content of the newest data type without expired entries; None if it is empty.
+        """
         incarnations = self._incarnations
         for kind in dict.fromkeys(
             incarnation.kind for incarnation in sorted(incarnations, key=_rank, reverse=True)
@@ -202,7 +207,8 @@ class IncarnationJoiner:
             return True
         if expiry_rank is _ExpiryRank.NAMED:
             return False
-        # A visible value never adopts the expiry of a conditional write that may have lost.
+        # A string that wins the join must not adopt the expiry of an unconfirmed conditional write,
+        # which may yet turn out to have lost.
         if does_text_win(incarnation.root, first.root) and _is_pending_expiry(first):
             return False
         if incarnation.created_at_ms == first.created_at_ms:
@@ -234,7 +240,10 @@ class IncarnationJoiner:
         )
 
     def _updated_ms(self, at: int) -> float:
-        """When an incarnation was last written; its creation time if it had expired by then."""
+        """When an incarnation (lifetime of the key) was last updated.
+
+        This is its version's write time, or its own creation time if it had expired before that.
+        """
         incarnation, at_ms = self._incarnations[at], self._versions[at].written_at_ms
         return (
             max(at_ms, incarnation.created_ms)
@@ -284,9 +293,10 @@ def _group_preference(incarnation: Content, home: _Group) -> tuple[int, bool, bo
 
 
 def _hide(incarnation: Content, whole: Content, other: Content) -> None:
-    """Empty `incarnation` if `other` has a newer kind, or cap its expiry if `other`'s text wins.
+    """Keep `incarnation` from showing, now or later, if the overlapping `other` wins against it.
 
-    This is rule 5 of the module docstring. `whole` is `incarnation` before any such change.
+    It is emptied if `other` has a newer data type. If `other`'s string wins, it expires no later
+    than `other` (rule 5 of the module docstring). `whole` is `incarnation` before any such change.
     """
     if whole.kind is not other.kind:
         is_known = not (lacks_chunk_source(whole.root) or lacks_chunk_source(other.root))

@@ -147,7 +147,10 @@ def _shared(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
 
 
 def _outline(roots: Sequence[ContentNode]) -> Children:
-    """A placeholder with a length only. Reading a member raises, so no answer is ever partial."""
+    """A placeholder for a collection whose chunks are unavailable, with only a member count.
+
+    Reading a member raises `ChunksMissing`, so no answer is ever partial.
+    """
     count = max(len(root.children) for root in roots)
     return (
         ChunkedMembers(Kind.SET, TrieRoots(ChunkRef(bytes(CHUNK_ID_BYTES), count, count)))

@@ -19,14 +19,17 @@ from dynamo.core.datatypes.versions import deep_copy_of
 SKEW_MS: Final = 1000
 """The tolerated clock skew.
 
-If an incarnation begins at most this far in the future, this node's clock is behind, and the
-previous incarnation has expired. If it begins later, its writer's clock was wrong, and the previous
-incarnation stays alive.
+If a key was recreated at most this far in the future, this node's clock is taken to be behind, and
+the key's previous lifetime (incarnation) counts as expired. If it was recreated later than that,
+the writer's clock is taken to be wrong, and the previous lifetime goes on.
 """
 
 
 def visible_incarnations(incarnations: Sequence[Content], at_ms: int, now_ms: int) -> list[Content]:
-    """The key's lifetimes that are unexpired at `at_ms`, and of the longest-lived one's kind."""
+    """The key's incarnations (lifetimes) that have not expired at `at_ms`.
+
+    If their data types differ, only those with the type of the one that expires last are returned.
+    """
     if len(incarnations) == 1:
         return [incarnations[0]] if at_ms < incarnations[0].expiry_ms else []
     begun_ms = [
@@ -40,7 +43,10 @@ def visible_incarnations(incarnations: Sequence[Content], at_ms: int, now_ms: in
 
 
 def combine_incarnations(shown: Sequence[Content]) -> Content | None:
-    """Merge the visible contents into one with the last one's expiry. Nodes are not copied."""
+    """Merge a key's visible lifetimes into one `Content`, with the expiry of the last in `shown`.
+
+    The result shares its nodes with the inputs.
+    """
     if len(shown) < 2:
         return shown[0] if shown else None
     return replace(

@@ -14,8 +14,8 @@ reset of each run.
 A run with no changes since its reset is *spent*. A version that drops the reset removes the whole
 run in a join, including later increments, as below feature level 4. That is harmless once the run's
 actor has seen the reset, so each actor drops the resets of its own spent runs. If the actor never
-writes again, others drop them a day after their time is settled (`../updates.py`), or at once while
-disk space is short.
+writes again, others drop them once they are a day older than the *settled* time, up to which all
+updates are known (`../updates.py`), or at once while disk space is short.
 
 Every update of a large collection sends all its resets. So the collection keeps only the newest
 `LARGE_SPENT_MAX` spent ones, and one update records resets for at most that many members.
@@ -76,14 +76,17 @@ def actor_totals_in(
 
 
 def latest_resets(versions: Iterable[DatatypeVersion]) -> dict[RunId, CounterReset]:
-    """For each actor's counter total (run) that was reset, the reset that covers the most."""
+    """The latest reset of each per-actor counter total: the one that covers the most increments."""
     resets = (reset for version in versions for reset in version.resets)
     ordered = sorted(resets, key=lambda reset: (reset.run.changes, reset.at_ms))
     return {_id(reset.path, reset.run): reset for reset in ordered}
 
 
 def rebase_on_resets(versions: Sequence[DatatypeVersion]) -> Sequence[DatatypeVersion]:
-    """Subtract the same resets in all versions: the latest known one of each counter total."""
+    """Make the versions' counter totals comparable, by subtracting the same resets from all.
+
+    Each total gets the latest reset (removal of increments) that any of the versions knows.
+    """
     if len(versions) < 2 or not (newest := latest_resets(versions)):
         return versions
     return [_rebased(version, newest) for version in versions]
@@ -131,8 +134,8 @@ class ResetFinder:
     ) -> tuple[list[CounterReset], list[CounterReset]]:
         """The counter resets to store, as two lists.
 
-        The first is for counter totals that were incremented since their reset, the second for
-        those that were not (spent ones).
+        The first list has the resets of counter totals that were incremented since their reset. The
+        second has the resets of totals that were not, which may be left out to save space.
 
         Args:
             left: the incarnations as the update has left them.

@@ -73,7 +73,9 @@ class SiblingTrees:
         )
 
     def join(self, chosen: Sequence[int], hidden: Collection[int] = ()) -> JoinResult:
-        """Join the chosen trees. An entry in a sibling's other trees does not count as removed.
+        """Join the trees whose indexes are in `chosen`.
+
+        A sibling has not removed an entry if it still holds it in a tree that is not chosen.
 
         Entries found only in `hidden` trees are left out, but after the winning text is chosen. So
         leaving out a text never uncovers an older one.
@@ -119,9 +121,9 @@ class SiblingTrees:
         return JoinResult(ContentNode(entries, children), holders)
 
     def _rule(self) -> Hashable:
-        """Identifies this join, so paused work can resume.
+        """A key that identifies this join, under which paused work is saved and resumed.
 
-        Dots seen by only one sibling do not affect the result, and are left out.
+        Dots seen by only one sibling do not affect the result, and are left out of the key.
         """
         known = []
         for at, seen in enumerate(self._seen):
@@ -136,7 +138,8 @@ class SiblingTrees:
     ) -> list[tuple[Entry, list[int]]]:
         """The surviving entries of the chosen trees, each with the trees that hold it.
 
-        All incarnations get an entry's latest copy, so that no actor adds to a stale counter total.
+        Each entry is returned in its newest copy from any tree, chosen or not, so that no actor
+        adds to a stale counter total.
         """
         copies: dict[tuple[bytes, int, str], dict[int, Entry]] = {}
         for tree in filter(nodes.__contains__, chosen):
@@ -244,7 +247,7 @@ def without_texts_hidden_by(node: ContentNode, other: ContentNode) -> ContentNod
 
 
 def has_removed(seen: Context, entry: Entry | ExpiryDot) -> bool:
-    """Whether a version that has seen these dots, and lacks the entry, has removed it."""
+    """Whether `seen` covers the entry's dot, so that a version which lacks it has removed it."""
     return seen.get(entry.actor, 0) >= entry.counter
 
 
