@@ -103,7 +103,8 @@ class AdminReports:
     def why_not_ready(self) -> str:
         """Why the node is not ready, or "" if it is.
 
-        While it is not, clients should prefer other nodes, and a rolling restart must wait.
+        While the node is not ready, clients should prefer other nodes, and a rolling restart must
+        wait.
         """
         return self.why_not_serving() or self._handicap()
 
@@ -156,7 +157,7 @@ class AdminReports:
         return str(self._node.links.heartbeats.peer_status(node))
 
     def ring(self) -> RingTable:
-        """The owner of each partition, and each node's share of the default bucket type."""
+        """The owner of each partition, and each node's fraction of the default bucket type."""
         n = self._buckets.properties(DEFAULT_BUCKET_TYPE, b"").n_val
         return ring_table_of(self._view.ring, n)
 
@@ -179,8 +180,7 @@ class AdminReports:
         report = await self.divergence.report(keys_max=0, timeout_s=COMPARISON_S_MAX)
         return count_compared_partitions(report, self._node.wall_ms())
 
-    # -- one key; all but `local_copy` raise `UnknownBucketType`
-    # -----------------------------------------
+    # -- one key; all but `local_copy` raise `UnknownBucketType` ---------------------------------
 
     async def locate_key(self, key: Key) -> KeyLocation:
         """The preference list of a key, and its coordinator."""
@@ -197,7 +197,10 @@ class AdminReports:
         )
 
     async def _coordinator_of(self, key: Key) -> tuple[int, NodeId | None]:
-        """The highest leadership term that any node holds for a key, and the node that holds it."""
+        """The highest Paxos term in which any node coordinates a key, and that node.
+
+        Returns (0, None) if the key's updates need no term, or no node reports one.
+        """
         is_consistent = self._buckets.properties(key.bucket_type, key.bucket).consistent
         if not (is_consistent or self._node.modes.claims_need_terms(key)):
             return 0, None

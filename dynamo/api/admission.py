@@ -8,7 +8,7 @@ is refused at once. Three situations look like overload and are not:
   take more, so requests are refused only while the event loop runs late.
 * A burst. It is over soon, and a refused client would only send its request again. So up to
   `BURST_MIN` requests are admitted until an overload has lasted `BURST_QUEUES` times `queue_s_max`.
-  The longer queue of a steep overload would make all answers late for seconds.
+  Admitting more during a steep overload would make all answers late for seconds.
 * Few requests on a machine that other programs keep busy. How many requests are completed shows the
   node's capacity only during an overload; at other times it shows the demand.
 """
@@ -26,10 +26,13 @@ An idle loop lags by 0.2 ms, even on a machine with three times as many busy pro
 """
 
 IN_FLIGHT_MIN: Final = 64
-"""This many are always admitted: one event loop iteration and one disk flush serve them all."""
+"""This many requests in flight are always admitted.
+
+One event loop iteration and one disk flush serve them all.
+"""
 
 BURST_QUEUES: Final = 2
-"""An overload counts as a burst for this many times `queue_s_max`."""
+"""An overload is tolerated as a short burst until it has lasted this many times `queue_s_max`."""
 
 BURST_MIN: Final = 1024
 """During a burst at least this many requests are admitted, as the capacity may be unknown."""
@@ -81,7 +84,7 @@ class AdmissionControl:
 
     @property
     def is_at_fixed_limit(self) -> bool:
-        """Whether the fixed limit is reached, so that all requests are refused."""
+        """Whether `in_flight_max` requests are in flight, so that all further ones are refused."""
         return self.in_flight >= self.in_flight_max
 
     @property

@@ -5,7 +5,7 @@ from dynamo.errors import BadRequest
 
 
 class AnswerMemory:
-    """A memory reservation that grows with each value read, until the client has the answers.
+    """Reserves memory for the values that one connection has read, until its client has them.
 
     It never waits for memory, because two waiting connections could deadlock.
 
@@ -21,7 +21,9 @@ class AnswerMemory:
         self._may_exceed = False
 
     def admit_pop(self) -> None:
-        """Let the next answers exceed the node's limit, since refusing one loses a popped item.
+        """Prepare for a pop by letting the next answers exceed the node's memory limit.
+
+        Refusing a pop's answer for lack of memory would lose the popped element.
 
         Raises:
             Overloaded: the limit is exceeded already, so the pop must not begin.

@@ -62,11 +62,12 @@ class Api:
         users: changes users and their grants.
         logins: decides who may make a request.
         admission: how many requests may be in flight, at all front ends together.
-        memory_bytes_max: the limit for incoming values, and separately for large answers.
-        large_answers: the answers that clients have not read yet.
+        memory_bytes_max: the most memory for values that clients are sending. Large answers may
+            take as much again.
+        large_answers: limits the memory of large answers that clients have not read yet.
         config: the node's settings.
         cluster_name: as in the settings.
-        tls: for the `Listener` of each front end.
+        tls: returns the TLS context for the `Listener` of each front end; None without TLS.
         random_bits: the node's source of randomness.
         stopwatch_s: the node's precise clock, for latencies.
     """
@@ -83,7 +84,7 @@ class Api:
 
         Args:
             node: the node to serve.
-            local_password: of the user `local-admin`; "" if there is none.
+            local_password: the password of the user `local-admin`; "" if there is none.
             certificates: for TLS.
             secret_bytes: draws passwords and salts. The node's randomness is not secret.
         """
@@ -180,7 +181,10 @@ class Api:
             self._on_idle_tick()
 
     def _on_idle_tick(self) -> None:
-        """The slow tick of an idle node: only sample the statistics, until the next request."""
+        """Sample the statistics at a slow rate while the node is idle.
+
+        The next request starts the measuring of event loop lag again.
+        """
         loop, self.admission.on_request = asyncio.get_running_loop(), self.start
         self._tick_timer = loop.call_later(time_to_next_tick_s(_IDLE_TICK_S), self._on_idle_tick)
         self._node.statistics.last_minute.take_sample(loop.time())

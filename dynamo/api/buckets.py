@@ -45,7 +45,10 @@ class BucketService:
     async def change_properties(
         self, bucket: Bucket, changes: Mapping[str, object]
     ) -> Mapping[str, object]:
-        """Change all of these properties, or none. Returns a reason for each refused property."""
+        """Change a bucket's properties. Returns the reason for each property that is refused.
+
+        If any is refused, none is changed.
+        """
         reasons = self._registry.validate_changes(bucket, changes)
         if not reasons:
             await self._changes.change(bucket, changes)
@@ -63,7 +66,7 @@ class BucketService:
     async def count_keys(
         self, bucket: Bucket, timeout_s: float, unsure: set[int] | None = None
     ) -> int:
-        """The number of keys of a bucket. `timeout_s` is for each page."""
+        """The number of keys of a bucket. `timeout_s` applies to each page, not the whole count."""
         self._regions.check_bucket_is_served(encode_bucket(bucket))
         return await self._counter.count(bucket, self.properties(*bucket), timeout_s, unsure)
 
@@ -78,7 +81,8 @@ class BucketService:
         """The keys of a bucket in pages: all, or those that begin with a prefix.
 
         Raises:
-            BadRequest: the bucket's name is too long; at once, not with the first page.
+            BadRequest: the bucket's name is too long. This call raises it, before any page is
+                requested.
         """
         properties = self.properties(*bucket)
         self._regions.check_bucket_is_served(encode_bucket(bucket))

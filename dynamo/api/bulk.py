@@ -46,7 +46,7 @@ class ObjectDelete(NamedTuple):
 class BulkRequests:
     """Requests for several objects.
 
-    They take the arguments and raise the errors of `ObjectService`.
+    The methods take the arguments and raise the errors of `ObjectService`.
     """
 
     def __init__(
@@ -120,7 +120,7 @@ class BulkRequests:
         asked: RequestOptions,
         timeout_s: float,
     ) -> list[DeleteResult | DynamoError]:
-        """Delete several keys of a bucket, each as `delete` does."""
+        """Delete several keys of a bucket, each as `ObjectService.delete` does."""
         self._checked_properties(bucket).delete_quorums(asked)
 
         def delete(at: int, left_s: float) -> Work[DeleteResult]:

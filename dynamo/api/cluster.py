@@ -22,7 +22,10 @@ class ClusterService:
         self._upgrade = node.upgrade
 
     def explain_quorum_error(self, error: QuorumError) -> None:
-        """If the quorum exceeds the cluster's size, say so in the error, since no retry helps."""
+        """Set the error's `reason` if its quorum needs more nodes than the cluster has.
+
+        No retry helps then.
+        """
         if (members := len(self._view.peers()) + 1) < error.needed:
             error.reason = (
                 f"this needs {error.needed} nodes, and the cluster has {members}:"

@@ -14,7 +14,10 @@ from dynamo.errors import ConditionFailed
 
 
 def condition_for_key(key: Key, condition: Condition) -> Condition:
-    """A client's condition for `key`. A context that was read from another key becomes empty."""
+    """A client's condition, with its `if_not_modified` context checked against `key`.
+
+    A context that was read from another key is replaced by an empty one.
+    """
     if condition.if_not_modified is None:
         return condition
     return replace(condition, if_not_modified=dict(context_for_key(key, condition.if_not_modified)))

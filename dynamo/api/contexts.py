@@ -29,13 +29,20 @@ _pack = msgspec.msgpack.encode
 
 
 class ContextBinder:
-    """Binds contexts to their keys, where the feature level of all nodes involved allows it."""
+    """Adds a hash of its key to a causal context, so that it replaces nothing in other keys.
+
+    It does so only if the feature level of all nodes involved allows it.
+    """
 
     def __init__(self, node: Node) -> None:
         self._view = node.view
 
     def key_hash_to_bind(self, key: Key) -> bytes:
-        """The key hash to bind contexts with; b"" while some node may not accept bound contexts."""
+        """The hash of `key` to add to its causal contexts, which ties them to that key.
+
+        Returns b"" while some node, here or in a region that shares the key, may not accept such
+        contexts.
+        """
         regions = self._view.regions
         config = regions.region_config
         if self._view.level < _BINDING_FEATURE_LEVEL or (
@@ -50,7 +57,7 @@ class ContextBinder:
         return mmh3.hash_bytes(_pack(key))[:KEY_HASH_BYTES]
 
     def bind_to_key(self, key: Key, encoded: bytes | None) -> bytes | None:
-        """Bind an encoded context from a report to its key, as a read of the key would."""
+        """Return a report's encoded context with the hash of `key` added, as a read adds it."""
         return encoded and bind_context(encoded, self.key_hash_to_bind(key))
 
 

@@ -55,7 +55,8 @@ class DatabaseService:
         Raises:
             NotReady: the node has not joined yet.
             LevelTooLow: the cluster is at feature level 1.
-            BadRequest: the cluster has its own bucket type `redis`, which is inactive or sloppy.
+            BadRequest: the cluster has its own bucket type `redis`, which is inactive or has sloppy
+                quorums.
         """
         node = self._node
         if not node.is_serving:
@@ -125,7 +126,7 @@ class DatabaseService:
         return await self._node.key_counter.count(database, properties, self._timeout_s)
 
     async def refresh_key_counts(self) -> None:
-        """Bring `counts` up to date.
+        """Bring `counts`, the key count of each database, up to date.
 
         Unlike `count_keys`, this costs the same at any number of keys.
         """

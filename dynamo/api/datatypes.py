@@ -50,8 +50,8 @@ class DatatypeView(NamedTuple):
         seen: the key's version vector, which covers all its dots.
         left_ms: the time until it expires; None if it does not.
         is_from_stand_ins: no primary has answered, so older updates may be missing.
-        selected: the members that the query selected, if `content` does not have all. If they were
-            too many, `content` has no members.
+        selected: the members that the query selected, if `content` does not have all. If the query
+            matched too many members, `content` has none.
     """
 
     content: Content | None
@@ -62,7 +62,7 @@ class DatatypeView(NamedTuple):
 
     @property
     def context(self) -> Context:
-        """The causal context, with which a removal keeps members that were added after this read.
+        """The causal context of this read. A removal that sends it spares members added since.
 
         A long context is cut down to the actors that occur in the content.
         """
@@ -100,7 +100,10 @@ class DatatypeService:
         session: SessionState | None = None,
         query: MemberQuery = EVERY_MEMBER,
     ) -> DatatypeView:
-        """Read members of a key. A key that holds only plain objects has the kind `OBJECT`."""
+        """Read a data type, with the members that `query` selects.
+
+        For a key that holds only plain objects, the content has the kind `OBJECT`.
+        """
         self._node.view.require_feature(Feature.DATA_TYPES)
         view = await self._objects.get(key, asked, timeout_s, trace, session, query)
         content, selected = view.content, view.selected
@@ -132,11 +135,12 @@ class DatatypeService:
     def update(
         self, key: Key, update: Update, asked: RequestOptions, timeout_s: float
     ) -> AnyUpdateRequest:
-        """Apply operations, and return the result of each.
+        """Make the request that applies an update. Its result is a list, one item per operation.
 
         One node, while it is reachable, orders the updates of a key, so that two INCRs do not
-        return the same number. A blind overwrite needs no order, so any primary may coordinate it
-        if the read and write quorums overlap. The bucket's TTL is not applied.
+        return the same number. An update that only overwrites (a plain SET) needs no order, so any
+        primary may coordinate it if the read and write quorums overlap. The bucket's TTL is not
+        applied.
         """
         view = self._node.view
         if len(update.operations) > 1:
@@ -163,7 +167,7 @@ class DatatypeService:
     def combine_updates(
         self, first: AnyUpdateRequest, later: Iterable[AnyUpdateRequest]
     ) -> AnyUpdateRequest:
-        """Combine `first` and `later` updates of its key into one write, up to a group's limits.
+        """Return one request that combines `first` with as many `later` updates of its key as fit.
 
         Starts none of the updates. See `UpdateGrouper.combine_updates`.
         """
@@ -180,11 +184,14 @@ class DatatypeService:
         *,
         return_content: bool = False,
     ) -> DatatypeView:
-        """Apply all operations or none, at any primary. A request or bucket TTL starts anew.
+        """Apply all operations or none. Any primary may coordinate the update.
+
+        If the request or the bucket has a TTL, the key's time to live starts again.
 
         Raises:
             NotPresent: something that must exist is missing.
-            BadRequest: another operation is refused, or the key would grow beyond a limit.
+            BadRequest: an operation is refused for another reason, or the key would grow beyond a
+                limit.
         """
         node, properties = self._node, self._properties(key.bucket_type, key.bucket)
         node.view.require_feature(Feature.DATA_TYPES)
@@ -256,9 +263,10 @@ def _update_quorums(
 
 
 def _only_overwrites(operation: Operation, level: int) -> bool:
-    """Whether an operation only overwrites, and so needs no ordering.
+    """Whether an operation only overwrites its key (a plain SET), and so needs no ordering.
 
-    At feature level 2 a concurrent update can drop an expiry, so setting one does not qualify.
+    At feature level 2 a concurrent update can drop an expiry, so there a SET with an expiry does
+    not count.
     """
     return is_plain_set(operation) and (
         level >= Feature.MERGED_EXPIRY.level or not has_absolute_expiry(operation)

@@ -118,7 +118,9 @@ class DumpService:
         return RestoreNotes(notes, [])
 
     async def restore_page(self, given: RestorePageRequest) -> list[Outcome]:
-        """Restore a page's keys, and return their outcomes. May stop before the page ends.
+        """Restore the keys of a dump's page, and return the outcome for each.
+
+        If time runs out, only the first keys are restored, and the list is shorter than the page.
 
         Raises:
             BadRequest: a key or state is not valid; nothing of the page was stored.

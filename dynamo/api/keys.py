@@ -29,15 +29,15 @@ Work: TypeAlias = KeyRequest[_T] | Coroutine[Any, Any, _T]
 Join: TypeAlias = Callable[[AnyUpdateRequest, Iterator[int], float], AnyUpdateRequest]
 """Groups an update with the following updates of its key, as `UpdateGrouper.combine_updates` does.
 
-Its arguments are the update, the key's remaining indexes from the update's own on, and the seconds
-left.
+Its arguments are the update, the indexes of the key's unfinished requests (the update's own comes
+first), and the seconds left.
 """
 
 AT_ONCE_MAX: Final = 64
 """The default for how many keys of one request may be in flight."""
 
 _RESERVED_FRACTION: Final = 1 / 8
-"""The last fraction of a timeout, in which no new write begins, so that running ones can finish.
+"""No new write begins in this last fraction of a timeout, so that running writes can finish.
 
 Otherwise a long pipeline would always begin a write just before the deadline, with no time to spare
 for a slow commit.
@@ -65,7 +65,7 @@ class MultiKeyRunner:
         admitted: int = 0,
         join: Join | None = None,
     ) -> list[_T | DynamoError]:
-        """The result or the error for each key, also if some fail.
+        """Run one request for each item of `keys`. Returns the result or the error of each.
 
         Args:
             keys: the key of each request; a key may occur several times.
@@ -74,8 +74,8 @@ class MultiKeyRunner:
             timeout_s: one timeout for all keys together. Work that has not begun in time fails
                 with a `definite` error: it had no effect.
             is_read: whether an index is a read. Consecutive reads of a key share one result.
-            order: required if work may raise `PipelineOrderViolation`, by pushing or publishing too
-                early. Such work is retried once the earlier requests have ended.
+            order: required if a request may push to a list or publish before the earlier requests
+                have ended. It then raises `PipelineOrderViolation`, and is retried after them.
             at_once: how many keys may be in flight.
             admitted: how many requests the front end has already counted in admission control for
                 this call.
@@ -124,7 +124,8 @@ class _MultiKeyRun(Generic[_T]):
         self._is_read = is_read
         self._order = order
         self._join = join
-        # Lanes whose next request must wait to push or publish, by that request's index.
+        # The request queues (lanes) of keys whose next request must wait before it pushes to a list
+        # or publishes. The dict's key is that request's index.
         self._waiting_lanes: dict[int, list[int]] = {}
         self._deadline_s = self._loop.time() + timeout_s
         self._no_new_writes_s = max(timeout_s, 0) * _RESERVED_FRACTION
@@ -166,7 +167,7 @@ class _MultiKeyRun(Generic[_T]):
             except PipelineOrderViolation:
                 count += self._hold_lane(lane)
             except DynamoError as error:
-                # The traceback would keep the value in memory.
+                # The traceback would keep the key's value in memory.
                 count += self._finish(lane, error.with_traceback(None))
         await work_counter.pause()
         return count
@@ -226,9 +227,10 @@ class _MultiKeyRun(Generic[_T]):
         return len(finished_indexes)
 
     def _hold_lane(self, lane: list[int]) -> int:
-        """Park a key's requests until the next of them may push or publish.
+        """Suspend a key's requests until the next of them may push to a list or publish.
 
-        Returns how many requests failed instead, because an earlier write had failed.
+        If an earlier write of the pipeline has failed, that request fails instead. Returns how many
+        requests have ended that way.
         """
         assert self._order is not None, "see `MultiKeyRunner.run_requests`"
         try:

@@ -30,7 +30,8 @@ class LargeAnswerBudget:
         """Set the limit.
 
         Args:
-            bytes_max: of all answers together. A larger answer is sent alone.
+            bytes_max: the most memory for all large answers together. An answer that is larger
+                still is admitted when no other holds memory.
         """
         self.reserved_bytes = 0
         self._bytes_max = bytes_max
@@ -47,7 +48,7 @@ class LargeAnswerBudget:
         """Reserve `size` bytes as soon as they fit; first come, first served.
 
         Raises:
-            Overloaded: not within `WAIT_S_MAX`.
+            Overloaded: they did not fit within `WAIT_S_MAX`.
         """
         turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         entry = (size, turn)

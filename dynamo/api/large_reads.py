@@ -45,7 +45,7 @@ class LargeReadLimiter:
         return bool(self._keys) and key in self._keys
 
     def remember_large(self, key: Key) -> None:
-        """Remember that the value of a key is large; the key noted longest ago may be dropped."""
+        """Remember that a key's value is large. Beyond `_KEYS_MAX`, the oldest key is forgotten."""
         self._keys[key] = None
         self._keys.move_to_end(key)
         if len(self._keys) > _KEYS_MAX:
@@ -55,7 +55,7 @@ class LargeReadLimiter:
         """Await a read once fewer than `AT_ONCE_MAX` large values are being read.
 
         Raises:
-            Overloaded: not within `WAIT_S_MAX`.
+            Overloaded: the read could not start within `WAIT_S_MAX`.
         """
         patient_s = asyncio.get_running_loop().time() + WAIT_S_MAX
         try:

@@ -97,7 +97,7 @@ class LoginChecker:
         self._refusal_counts = Counter[type[AccessRefused]]()
 
     def metrics(self) -> Sequence[Metric]:
-        """Counters of refusals, including requests that trial mode serves anyway."""
+        """Counters of refusals. They include requests that `logins = "trial"` serves anyway."""
         refused = self._refusal_counts
         return [
             CounterMetric(
@@ -171,7 +171,10 @@ class LoginChecker:
             self._refuse(refusal, credentials, origin, self.is_required)
 
     def charge_after_work(self, credentials: LoginCredentials | None) -> None:
-        """Charge the rate limit for work that is too late to refuse, such as a script's PUBLISH."""
+        """Charge the user's rate limit for one request that has run, such as a script's PUBLISH.
+
+        It is too late to refuse that request, so this never raises.
+        """
         if user := self._rate_limited_user(credentials):
             name, limit = user.info.name, user.info.requests_per_s
             self._requests.charge(name, limit, self._clock_s(), 1)
@@ -241,7 +244,8 @@ class LoginChecker:
     def known_user_name(self, credentials: LoginCredentials | None) -> str | None:
         """The login name if such a user exists, else None.
 
-        Trial mode accepts any name, which may be a password in the wrong field.
+        With `logins = "trial"` any name is served. An unknown name must not be shown, because it
+        may be a password in the wrong field.
         """
         name = credentials.user if credentials else None
         return name if name == LOCAL_ADMIN or name in self._users else None
@@ -299,7 +303,7 @@ class LoginChecker:
             raise refusal
 
     def _charge_keys(self, user: User, keys: int) -> TooManyRequests | None:
-        """Count each key as a request of a user who has a rate limit."""
+        """Charge a user's rate limit one request per key. Returns the error if it is exceeded."""
         name, limit = user.info.name, user.info.requests_per_s
         if keys and (wait_s := self._requests.try_acquire(name, limit, self._clock_s(), keys)):
             return TooManyRequests(f"{name} may make {limit} requests a second at a node", wait_s)

@@ -100,7 +100,7 @@ class ObjectService:
         return Trace(self._stopwatch_s)
 
     def session(self, tokens: str) -> SessionState:
-        """The session of a client's token.
+        """Decode a client's session token, which lets it read its own writes.
 
         Raises:
             BadRequest: the token is malformed.
@@ -118,7 +118,10 @@ class ObjectService:
         session: SessionState | None = None,
         query: MemberQuery = EVERY_MEMBER,
     ) -> Work[ObjectView]:
-        """Read an object, and count it as a hit or a miss. `query` is for a large collection."""
+        """Read an object, and count it as a hit or a miss.
+
+        If the key holds a large collection, `query` selects the members to read.
+        """
         return self.read(
             key,
             asked,
@@ -178,7 +181,8 @@ class ObjectService:
                 self._key_hash_for(request.key),
             )
         if view.expired and self._properties(*request.key[:2]).consistent:
-            # The key's coordinator found the value unexpired, and only its time counts.
+            # The key's coordinator found the value unexpired, and in a consistent bucket only its
+            # clock counts. So show the value as it was just before its expiry.
             [(_, value)] = visible_values(request.state, request.conflicts)
             last_ms, key_hash = (value.expires_at_ms or 0) - 1, self._key_hash_for(request.key)
             view = view_of(request.state, request.conflicts, lambda: last_ms, key_hash=key_hash)
@@ -228,14 +232,14 @@ class ObjectService:
         trace: Trace | None = None,
         session: SessionState | None = None,
     ) -> float:
-        """Check a condition by a read. Returns the seconds left.
+        """Read the key and check a write's condition. Returns what is left of `timeout_s`.
 
         A front end calls this so that it need not receive a value that will be refused. The write
         checks its condition again.
 
         Raises:
             ConditionFailed: the condition does not hold.
-            QuorumError: see `ObjectView.refuse_if_absence_unconfirmed`.
+            QuorumError: only stand-ins say that the key is absent, and its bucket has no siblings.
         """
         return (await self._check_by_read(key, condition, asked, timeout_s, trace, session))[0]
 
@@ -248,7 +252,10 @@ class ObjectService:
         trace: Trace | None,
         session: SessionState | None,
     ) -> tuple[float, bool]:
-        """Returns the seconds left, and whether only stand-ins say that the key is absent."""
+        """Read the key and check a write's condition, as `require_condition` does.
+
+        Returns the seconds left, and whether only stand-ins say that the key is absent.
+        """
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + timeout_s
         view = await self.read(
@@ -284,7 +291,8 @@ class ObjectService:
 
         Raises:
             ConditionFailed: `condition` does not hold. In a consistent bucket also if `context` is
-                not the current one, or the key exists and nothing names its version.
+                not the current one, or the key exists and neither `context` nor `condition` names
+                its version.
             BadRequest, LevelTooLow: as for `expires_at_ms`.
             ObjectTooLarge: the value with its metadata exceeds `object_bytes_max`.
         """
@@ -336,11 +344,13 @@ class ObjectService:
         trace: Trace | None,
         session: SessionState | None,
     ) -> PutResult:
-        """A conditional put in a bucket that is not consistent."""
+        """Store a value if a condition holds, in a bucket without the property `consistent`."""
         properties, condition = self._properties(*key[:2]), operation.condition
         is_at_one_node = self._node.view.level >= Feature.CONDITIONS_AT_ONE_NODE.level
         seems_absent, returns = False, operation.returns_state
-        if session is not None or not is_at_one_node:  # only a get searches for a session's writes
+        # Check the condition by a read first if the coordinator cannot check it (low feature
+        # level), or if there is a session token: only a read searches for the session's writes.
+        if session is not None or not is_at_one_node:
             timeout_s, seems_absent = await self._check_by_read(
                 key, condition, asked, timeout_s, trace, session
             )
@@ -453,8 +463,8 @@ class ObjectService:
                 key, operation, read, write, timeout_s, trace, session
             )
             return DeleteResult(result.existed, result.is_from_stand_ins)
-        # Store no tombstone for another key's context: in a bucket without siblings it would win
-        # against the value.
+        # The context was read from another key, so delete nothing. In a bucket without siblings, a
+        # tombstone would still win against the key's value.
         if is_foreign(context, key):
             return DeleteResult(was_there=False, is_from_stand_ins=False)
         return await self._coordinator.delete(

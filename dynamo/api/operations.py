@@ -76,9 +76,9 @@ class OperationRunner:
         memory: AnswerMemory | None,
         order: PipelineOrder | None = None,
     ) -> list[Done]:
-        """Run all these reads and updates, as `MultiKeyRunner.run_requests` does.
+        """Run these reads and updates of keys. Returns the outcomes or the error of each.
 
-        An overloaded node begins none of them.
+        They run as in `MultiKeyRunner.run_requests`. An overloaded node begins none of them.
         """
         orders = self._datatypes.has_linearizable_reads
         reads = [is_read(operations) and not orders(key) for key, operations in steps]
@@ -92,7 +92,8 @@ class OperationRunner:
 
         def later(indexes: Iterator[int], left_s: float) -> Iterator[AnyUpdateRequest]:
             first = next(indexes)
-            # On an error the group ends here. `work` raises it again when that request runs.
+            # An error ends the run of updates that are combined into one write. `work` raises the
+            # error again when that update runs by itself.
             with suppress(PipelineOrderViolation, DynamoError):
                 for count, at in enumerate(indexes, 1):
                     key, operations = steps[at]
@@ -240,7 +241,10 @@ def _queries_of(looks: Sequence[Operation]) -> list[MemberQuery]:
 def _merge_consecutive_reads(
     steps: Sequence[Step], reads: Sequence[bool]
 ) -> dict[int, list[Operation]]:
-    """Merge consecutive reads of a key. Returns all their queries, by the first read's index."""
+    """Find the runs of consecutive reads of one key, so that one read can answer each run.
+
+    Returns the operations of each run of two or more, by the index of its first read.
+    """
     looks: dict[int, list[Operation]] = {}
     firsts: dict[Key, int] = {}
     for at, (key, operations) in enumerate(steps):

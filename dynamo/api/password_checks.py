@@ -21,7 +21,10 @@ from dynamo.errors import Overloaded, TooManyRequests
 
 ATTEMPTS_MAX: Final = 5
 ATTEMPTS_S: Final = 60.0
-"""One address may try `ATTEMPTS_MAX` distinct unrecognised passwords for a user in this time."""
+"""The period in which one IP address may try `ATTEMPTS_MAX` passwords for one user.
+
+A password counts only once, and not at all if `is_known_match` accepts it.
+"""
 
 HASHES_MAX: Final = 16
 """The most slow password hashes that may be queued for the hashing thread."""
@@ -65,7 +68,7 @@ class PasswordChecker:
         If it is right, `is_known_match` accepts it from now on.
 
         Raises:
-            TooManyRequests: this address has tried too many for this user.
+            TooManyRequests: this address has tried too many passwords for this user.
             Overloaded: too many hashes wait.
         """
         keyed, subject = self._keyed_hash(password), (user, _network_of(host))

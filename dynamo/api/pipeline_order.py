@@ -21,7 +21,7 @@ class PipelineOrderViolation(Exception):
 
 
 def earlier_write_failed_error() -> DynamoError:
-    """The error for a push or message that is dropped because an earlier write has failed."""
+    """The error for a list push or PUBLISH that is dropped because an earlier write has failed."""
     return NotReady("an earlier write of its pipeline has failed; send both again")
 
 
@@ -41,17 +41,17 @@ class PipelineOrder:
         self._first_failed_write = len(ends)
 
     def may_push_or_publish(self, at: int) -> bool:
-        """Whether the key request at index `at` may push or publish now.
+        """Whether the key request at index `at` may push to a list or publish a message now.
 
-        The requests that it must follow have ended, and none of their writes has failed.
+        It may once the requests that it must follow have ended, unless one of their writes failed.
         """
         return self._has_turn(at) and self._first_failed_write >= self._ends[at]
 
     def may_push_in_group(self, first: int, count: int, at: int) -> bool:
-        """Whether request `at` may push or publish in one update with the requests before it.
+        """Whether request `at` may push to a list or publish, as part of a combined update.
 
-        The group so far has `count` requests, from index `first` on. Request `at` may join only if
-        it directly follows them, since they then all succeed or fail together.
+        That update so far combines `count` requests, from index `first` on. Request `at` must
+        directly follow them, since they then all succeed or fail together.
         """
         return at == first + count and self._ends[at] == at + 1 and self.may_push_or_publish(first)
 

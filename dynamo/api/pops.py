@@ -20,7 +20,7 @@ from dynamo.node.node import Node
 from dynamo.node.tasks import wait_for_event
 
 RETRYING_S_MAX: Final = 5.0
-"""How long a pop retries after failures that had no effect; longer than a failover takes."""
+"""How long a pop is retried after errors that had no effect. It outlasts a failover."""
 
 _RETRY_PAUSE_S: Final = 0.25
 _SLEEP_S_MAX: Final = 3600.0  # timers take no infinite delay
@@ -116,7 +116,10 @@ class PopRunner:
         return None
 
     async def _existing_keys(self, keys: Sequence[Key], client: PopClient) -> list[Key]:
-        """The keys that exist. Reads can run concurrently, whereas pops must run one by one."""
+        """Those of `keys` that exist.
+
+        Reading them first saves time: reads run concurrently, whereas pops must run one by one.
+        """
         steps, deadline_s = [(key, [READ_KEY]) for key in keys], self._clock_s() + client.timeout_s
         try:
             seen = await self._databases.run_key_operations(steps, deadline_s, client.memory)
@@ -125,7 +128,10 @@ class PopRunner:
         return [key for key, one in zip(keys, seen, strict=True) if one.found is not None]
 
     async def _pop_when_woken(self, request: PopRequest, client: PopClient) -> PopResult | None:
-        """Try the keys that became ready. As in Redis, a key of the wrong type is skipped."""
+        """Try to pop from the keys for which the blocked client was woken.
+
+        As in Redis, a key of the wrong type is skipped.
+        """
         ready = client.waiter.ready
         if ready and (check := client.check()) is not None:
             await check

@@ -26,7 +26,7 @@ class Recipient(NamedTuple):
 
     Attributes:
         receive: delivers a message to the connection.
-        close: closes the connection when its user has lost a grant.
+        close: closes the connection. It is called when the connection's user has lost a grant.
     """
 
     receive: Subscriber
@@ -61,10 +61,11 @@ class PubSub:
     def publish(
         self, channel: bytes, message: bytes, pending: list[asyncio.Event], work: WorkCounter
     ) -> int:
-        """Publish a message whose grant was checked. Returns the number of receivers.
+        """Publish a message, and return the number of receivers. The caller has checked the grant.
 
-        The client's answer waits for the events in `pending`. This slows a publisher to the speed
-        at which other nodes accept its messages, and keeps later messages from overtaking this one.
+        This adds an event to `pending`, for which the client's answer must wait. That slows a
+        publisher to the speed at which other nodes accept its messages, and keeps later messages
+        from overtaking this one.
         """
         before = self._matching_work.steps
         receivers, ended = self._broker.publish(channel, message)
@@ -105,7 +106,9 @@ class PubSub:
     def subscribe(
         self, recipient: Recipient, credentials: LoginCredentials | None, topics: Iterable[Topic]
     ) -> None:
-        """Add subscriptions whose grants were checked. Await `confirmed` until all nodes have them.
+        """Subscribe a connection to channels or patterns. The caller has checked the grants.
+
+        Await `confirmed` afterwards, to wait until the other nodes know the subscriptions.
 
         Raises:
             BadRequest: they exceed a limit, and none was added.
@@ -116,7 +119,10 @@ class PubSub:
             self._subscriptions.setdefault(recipient, held).update(new)
 
     def renew_login(self, recipient: Recipient, credentials: LoginCredentials) -> None:
-        """Replace the credentials of the subscriptions that the same user has made."""
+        """After a new login, let a connection's subscriptions use the new credentials.
+
+        Only subscriptions that were made by the same user change.
+        """
         held = self._subscriptions.get(recipient, {})
         for topic, login in held.items():
             if login and login.user == credentials.user:
@@ -132,9 +138,9 @@ class PubSub:
         return bool(ended)
 
     def _on_fact(self, fact: Fact) -> None:
-        """When a user changes, disconnect its subscribers that have lost a grant.
+        """When gossip changes a user, disconnect that user's subscribers that have lost a grant.
 
-        A subscriber sends no further command at which its grants would be checked.
+        Grants are otherwise checked at each command, and a subscriber may never send another.
         """
         if fact.name[:1] != USER or not self._logins.is_required:
             return

@@ -14,7 +14,8 @@ from dynamo.core.queries.term_patterns import TermPattern
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
 
-# A match costs (row bytes * pattern items). This much of that cost is one `WorkBudget` step.
+# Matching a row costs its bytes times the pattern's items. This much of that cost counts as one
+# step of the `WorkBudget`, about a microsecond.
 _MATCHED_PER_STEP: Final = 128
 
 

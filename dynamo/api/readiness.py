@@ -7,10 +7,12 @@ from its heartbeats, so the answer costs no message. A node passes while it can 
 quorums for most keys. Asking for all keys would fail every node once two of five are down, and
 could not tell the larger side of a split from the other. A node that reaches most storing nodes
 passes if it can serve any key, since no other side can do better. A disconnected Redis client may
-find no other node, so it is sent away only by a node that reaches fewer than half of them.
+find no other node, so it is sent away only by a node that reaches fewer than half of the storing
+nodes.
 
 *Handicaps.* A node that lags, is being refilled or has an expired certificate still serves. It
-sends clients away only while a storing peer in reach has none, because all nodes can have one.
+sends clients away only while a reachable storing peer has no such handicap, because all nodes can
+have one at the same time.
 """
 
 import enum
@@ -67,8 +69,9 @@ class ReadinessCheck:
     async def require_ready(self, front_end: FrontEnd | None) -> None:
         """Raise `NotReady` if clients should use other nodes.
 
-        Without a `front_end`, quorums do not count, and lag, a refill or an expired certificate
-        always does: a rolling restart must wait for a refill, whatever the other nodes' state.
+        Without a `front_end`, quorums are not checked. A node that lags, is being refilled or has
+        an expired certificate is then never ready, even if no other node is: a rolling restart must
+        wait for a refill.
         """
         if not (reason := self.why_not_ready(front_end)):
             return
@@ -80,11 +83,17 @@ class ReadinessCheck:
             raise NotReady(reason)
 
     def why_not_ready(self, front_end: FrontEnd | None = None) -> str:
-        """Why this node is a poor choice, or "". Quorums count only with a `front_end`."""
+        """Why clients should prefer other nodes, or "" if they need not.
+
+        Whether this node can meet the default quorums is checked only if a `front_end` is given.
+        """
         return self._admin.why_not_ready() or (self._why_not_served(front_end) if front_end else "")
 
     async def _ask_peers(self) -> set[str]:
-        """The front ends for which a peer is ready. One that does not say is taken to be ready."""
+        """The front ends (HTTP, Redis) for which at least one reachable storing peer is ready.
+
+        A peer that does not answer is taken to be ready for all.
+        """
         verdicts = await self._reports.ask("readiness", list[str], timeout_s=PEERS_S_MAX)
         peers = self._view.reachable_storage_nodes() - {self._view.me}
         return {
@@ -123,7 +132,7 @@ class ReadinessCheck:
     def redis_nodes(self) -> dict[NodeId, Address]:
         """The nodes that should get Redis clients, and where clients reach them.
 
-        If no node is fully ready, each node that can still serve returns only itself.
+        If no node is fully ready but this one can still serve, the result has only this node.
         """
         addresses, avoided = self._redis_addresses, self._view.avoided_nodes()
         ready = {
@@ -134,7 +143,11 @@ class ReadinessCheck:
         return ready
 
     def databases_to_redirect(self) -> set[Bucket]:
-        """The Redis databases whose clients should switch nodes: this one lags or has no quorum."""
+        """The Redis databases whose clients should switch to another node.
+
+        That is all of them if this node lags and another is ready. Otherwise it is those of
+        `databases_without_quorum`.
+        """
         me = self._view.me
         if me in self._view.avoided_nodes() and self.redis_nodes().keys() - {me}:
             return set(DATABASES)
@@ -151,7 +164,10 @@ class ReadinessCheck:
             return set()
 
     def _lack_of_quorum(self, bucket: Bucket) -> str:
-        """Why most keys of a bucket lack a quorum, or "". An empty name means the whole type."""
+        """Why this node cannot meet the quorums for enough keys of a bucket, or "" if it can.
+
+        A bucket with an empty name stands for its whole type.
+        """
         view = self._view
         properties = view.properties.properties_of(bucket)
         prefix = encode_bucket(bucket) if bucket.bucket else type_prefix(bucket.bucket_type)

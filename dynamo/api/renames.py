@@ -8,8 +8,8 @@ of the two keys:
    SET does not wait. It is ordered after the RENAME, which then has nothing left to delete.
 3. If the old key has changed anyway, the RENAME starts again. It overwrites its first copy only if
    nobody has changed the new key. Otherwise a list element could be popped from both copies.
-4. It writes only in the bucket generation that it has read (`core/objects/generations.py`). So if a
-   FLUSHDB empties the bucket meanwhile, the RENAME is ordered before the FLUSHDB.
+4. It writes only if the bucket has not been flushed since its read (`core/objects/generations.py`).
+   So if a FLUSHDB empties the bucket meanwhile, the RENAME is ordered before the FLUSHDB.
 """
 
 import asyncio

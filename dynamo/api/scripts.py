@@ -98,7 +98,10 @@ class ScriptStore:
         self._cache_bytes = 0
 
     def run_without_key(self, script: Script, work: WorkCounter) -> Result:
-        """Run a script without keys on this node. Raises `Overloaded`."""
+        """Run a Lua script that names no key, on this node.
+
+        Raises `Overloaded` if the node is busy with scripts, or cannot take the script's messages.
+        """
         node, own, now_ms = self._node, WorkCounter(), self._node.cluster_ms()
         dot = Dot(Actor(b""), node.rng.getrandbits(32))  # seeds `math.random`
         result = node.script_runner.run(

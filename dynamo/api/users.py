@@ -23,7 +23,7 @@ _NONCE_BYTES: Final = 8
 
 
 class UserAdmin:
-    """Requests of administrators. They raise what `UserRegistry` and `UserPublisher` raise."""
+    """Manages users. The methods raise what `UserRegistry` and `UserPublisher` raise."""
 
     def __init__(
         self, node: Node, passwords: PasswordChecker, secret_bytes: Callable[[int], bytes]

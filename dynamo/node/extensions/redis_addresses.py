@@ -29,10 +29,10 @@ PEERS_AT_ONCE: Final = 16
 """The most peers polled in one round. In a larger cluster the peers take turns."""
 
 STEADY_AT_ONCE: Final = 2
-"""How many steady peers are asked per round in a larger cluster.
+"""How many steady peers are polled per round if there are more than `PEERS_AT_ONCE` peers.
 
-A steady peer takes clients and is not leaving. One that fails or stops is left out as soon as it
-cannot be reached, so its answer hardly ever changes.
+A steady peer takes Redis clients and is not leaving, so its answer hardly ever changes. If it fails
+or stops, its address is dropped anyway as soon as it cannot be reached.
 """
 
 
@@ -65,7 +65,7 @@ class RedisAddresses(Part):
         return {"Redis addresses": self._step} if self.own else {}
 
     def ready_addresses(self) -> dict[NodeId, Address]:
-        """This node and the peers that it reaches, if they take Redis clients."""
+        """The Redis addresses of this node and its reachable peers, if they take Redis clients."""
         view = self._view
         found = {node: at for node, at in self._peer_addresses.items() if node in view.reachable}
         if self.own and self.is_ready():

@@ -1,9 +1,9 @@
 """Queues the waiting clients of all nodes, for the keys of which this node is a primary.
 
 A *ticket* stands for one client that waits for one key (`waiters.py`). If the local copy of a key
-has n elements, its n oldest tickets are woken, each once for each state of that copy. So one push
-wakes one waiter, a waiter that leaves makes way for the next, and a copy that is out of date wakes
-nobody repeatedly.
+has n elements, the clients of its n oldest tickets are woken. None is woken again until that copy
+changes. So one push wakes one waiter, a waiter that leaves makes way for the next, and a copy that
+is out of date wakes nobody repeatedly.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ from dynamo.storage.objects import ObjectStore
 RENEWAL_S: Final = 1.0
 """How often a node renews the registrations (*tickets*) of its blocked clients at the primaries.
 
-It is also the time limit for an answer.
+It is also the timeout of the messages that register or wake blocked clients.
 """
 
 LEASE_S: Final = 3 * RENEWAL_S
@@ -41,7 +41,8 @@ LEASE_S: Final = 3 * RENEWAL_S
 TICKETS_BYTES_MAX: Final = 64 * 2**20
 """The most memory that a primary uses for the registrations (*tickets*) of one node's blocked pops.
 
-A node issues only half as much, since withdrawals of old tickets may arrive after new tickets.
+That node itself stops at half this size, because its new registrations may reach the primary before
+the withdrawals of its old ones.
 """
 
 _TICKET_BYTES: Final = 512  # the memory of a blocked client's registration, not counting its key
@@ -134,11 +135,15 @@ class WaitQueues(Part):
         return None
 
     def proves_object_exists(self, key: bytes) -> bool:
-        """Always False: a waiting client is no evidence that its key was ever stored."""
+        """Always False: that a client waits for a key does not prove that the key is stored."""
         return False
 
     def mark_suspect(self, storage_key: bytes) -> None:
-        """Recheck all queues: after a failed commit, elements that a pop had taken may be back."""
+        """Check again for all keys whether a blocked client should be woken.
+
+        This is called after a failed commit or a lost record. A failed commit may bring back
+        elements that a pop had taken.
+        """
         if self._queues:
             self._are_all_due = True
             self._check_soon()
@@ -202,7 +207,9 @@ class WaitQueues(Part):
         self._check_soon()
 
     def _check_soon(self) -> None:
-        if not self._is_check_under_way:  # it may wait for the disk, and owns its keys meanwhile
+        # Only one check runs at a time: it may wait for the disk, and its keys must stay in
+        # `_due_keys` until it has handled them.
+        if not self._is_check_under_way:
             self._is_check_under_way = True
             self._loop.call_soon(self._check_due_keys)
 
@@ -248,9 +255,9 @@ class WaitQueues(Part):
         return turns
 
     def _on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
-        """Drop the waiters of a node that does not answer, so that they hold up no other waiters.
+        """If a wake-up message has failed, drop all of that node's blocked clients from the queues.
 
-        That node registers them again.
+        They would otherwise hold up the clients behind them. That node registers them again.
         """
         if isinstance(reply, DynamoError):
             self._end_lease(node)

@@ -9,8 +9,8 @@ wrong wake-up costs one empty pop. No wake-up is missed, for these reasons:
    arrive after the push.
 3. Whenever a message fails, or a primary has lost the tickets, that primary is sent all of this
    node's tickets again.
-4. While no majority can be reached, the waiter is woken at each renewal. Its pop is then routed
-   through another node, or fails.
+4. While no majority can be reached, the waiter is woken each time the tickets are renewed. Its pop
+   is then routed through another node, or fails.
 
 All tickets of one node at one primary share a lease, so idle waiters cost one message for each
 peer and second, however many they are.
@@ -76,12 +76,15 @@ class _IssuedTicket(NamedTuple):
 
 @dataclass(slots=True)
 class _TicketFeed:
-    """The tickets of blocked clients that one primary must hold. Sent one message at a time.
+    """The registrations (*tickets*) of this node's blocked clients that one primary must hold.
+
+    Changes are sent to that primary with at most one message in flight.
 
     Attributes:
         unsent: the numbers of the tickets added or removed since the last message.
         is_first: the next message replaces all earlier tickets at that primary.
-        has_failed: the last message failed, so nothing is sent before the next renewal.
+        has_failed: the last message failed, so nothing is sent until the tickets are next renewed
+            (`RENEWAL_S`).
     """
 
     tickets: dict[int, Ticket] = field(default_factory=dict)
@@ -137,10 +140,10 @@ class WaiterRegistry(Part):
 
     @contextmanager
     def register_waiter(self, waiter: Waiter, keys: Sequence[Key], kind: Kind) -> Iterator[None]:
-        """Wake a waiter whenever one of the keys has an element for it.
+        """Within the `with` block, wake a blocked pop whenever one of its keys has an element.
 
         Raises:
-            Overloaded: too many wait.
+            Overloaded: this node's clients wait for too many keys.
         """
         since_ms = self._time.now_ms()
         tickets = [Ticket(next(self._numbers), encode_key(key), kind, since_ms) for key in keys]

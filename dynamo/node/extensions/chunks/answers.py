@@ -29,7 +29,10 @@ PAGE_BYTES_MAX: Final = 256 * 2**10
 
 PIN_S_MIN: Final = 5
 PIN_S_MAX: Final = 60
-"""How long chunks are protected from freeing after a copy's last request: short and long copies."""
+"""How long chunks that are being copied are protected from freeing after the last request.
+
+`PIN_S_MIN` is for a short copy, and `PIN_S_MAX` for a long one.
+"""
 
 
 class ChunkRequestHandler(Part):
@@ -64,7 +67,8 @@ class ChunkRequestHandler(Part):
         # would release the pinned chunks. Keep that timeout short.
         pin_s = PIN_S_MIN if request.roots == chunks.newest_roots() else request.pin_s
         pin = chunks.pin(request.roots, min(pin_s, PIN_S_MAX), awaits_head=True)
-        # This copy skips the chunks that it shares with the last one, so those must stay as long.
+        # This transfer skips the chunks that the previous transfer of the key has brought. So keep
+        # those pinned for as long as this transfer's chunks.
         if (last := chunks.last_copy) is not None:
             last.until_s = max(last.until_s, pin.until_s)
         for data in request.chunks:

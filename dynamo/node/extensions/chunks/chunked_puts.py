@@ -58,7 +58,10 @@ class ChunkSupplyingSender:
     def send(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
     ) -> None:
-        """Send a request. `on_reply` is called once, as if there was only one message."""
+        """Send a request, and with a write also the chunks that the replica lacks for it.
+
+        `on_reply` is called once, even if that takes several messages.
+        """
         if type(request) is ReplicaPuts or (
             type(request) is ReplicaPut and not request.stands_in_for
         ):
@@ -104,7 +107,8 @@ class ChunkSupplyingSender:
         writes = [*_writes(request)]
         try:
             for _ in range(SENDS_MAX):
-                # Of several states of a key, the last one usually covers the others.
+                # If several states of a key were refused, copy the chunks of the last one only: it
+                # usually has replaced the others.
                 refused = [at for at, one in enumerate(outcomes) if type(one) is ChunksMissing]
                 heads = dict(writes[at] for at in refused)
                 supplied = await asyncio.gather(*map(supply, heads, heads.values()))
@@ -137,8 +141,8 @@ class ChunkSupplyingSender:
         try:
             if not (copying_s := copier.copy_age_s(node, key)):
                 await copier.copy_chunks_to(node, key, roots_of_encoded(state), until_s, pace=pace)
-            # Chunks of this key are already being copied to the node. Wait for that copy: with the
-            # chunks sent since, it is probably enough for this write.
+            # Chunks of this key are already being copied to the node, so wait for that copy.
+            # Together with the chunks sent along with later writes, it is probably enough.
             elif copying_s > timeout_s / 2 or (
                 not await copier.wait_for_copy(node, key, until_s) and self._clock_s() >= until_s
             ):
@@ -148,7 +152,8 @@ class ChunkSupplyingSender:
                 with suppress(Overloaded):
                     self._tasks.spawn(self._follow(node, key, timeout_s), "a head after its chunks")
                     self._deferred_heads.add((node, key))
-            # Chunks have no effect without their root record.
+            # If the node had no space for the chunks, the write certainly had no effect there:
+            # chunks change nothing until their root record is stored.
             error.definite |= type(error) is NoDiskSpace
             return error.with_traceback(None)
         return None

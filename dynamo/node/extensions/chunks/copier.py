@@ -1,8 +1,9 @@
 """Copies the chunks of large collections: the receiver lists what it lacks, a holder sends it.
 
 Both ends pin the collection's chunk tries, so a copy finishes however often the key is written
-meanwhile. A copy does not include the key's root record. So it is invisible to clients, and no time
-limit of `node/tombstones/collector.py` applies.
+meanwhile. A copy does not include the key's root record. So it is invisible to clients, and the
+time limits that tombstone collection sets for messages do not apply
+(`node/tombstones/collector.py`).
 
 The pacer slows a copy down only while no client waits for it (`paced_copy.py`), because a replica
 accepts no write of a key until it has the key's chunks. Even without the pacer, a long copy pauses
@@ -44,7 +45,10 @@ from dynamo.storage.objects import ObjectStore
 _T = TypeVar("_T")
 
 SHORT_PAGES: Final = 8
-"""A chunk copy of more pages is long. Catching up on a few writes takes one page per trie level."""
+"""A transfer of chunks counts as long after this many pages.
+
+A replica that catches up on a few writes needs fewer: one page for each level of the trie.
+"""
 
 READ_CHUNKS_IN_MEMORY_MAX: Final = 128
 """How many of its most recently fetched chunks a read keeps in memory.
@@ -55,7 +59,7 @@ The chunk cache is not enough, because large chunks evict others from it.
 QUICK_S: Final = 0.25
 PAUSE_S_MAX: Final = 0.01
 UNPAUSED_S: Final = 4.0
-"""A copy does not pause during this initial time, because a client's write may wait for it."""
+"""A transfer of chunks does not pause in its first seconds, because a write may wait for it."""
 
 
 @dataclass(slots=True)
@@ -190,9 +194,10 @@ class ChunkCopier(Part):
         first: Sequence[NodeId] = (),
         pace: TransferKind = TransferKind.NONE,
     ) -> None:
-        """Copy all chunks under `roots` to a node and pin them, so it accepts their root record.
+        """Copy all chunks under `roots` to a node, and protect them there from being freed.
 
-        One copy of a key to a node runs at a time, so the next sends only what differs from it.
+        The node then accepts the key's root record. Copies of one key to one node run one after
+        another, so each sends only the chunks that the previous one has not brought.
 
         Raises:
             ChunksMissing: no source has them, or the time is up (the copy then continues).
@@ -245,7 +250,10 @@ class ChunkCopier(Part):
         await self.copy_chunks_to(self._view.me, key, roots, until_s, first)
 
     async def fetch_chunks_if_quick(self, key: bytes, roots: Roots, until_s: float) -> bool:
-        """As `fetch_all_chunks`, but returns False once a copy has run for `QUICK_S` or failed."""
+        """Like `fetch_all_chunks`, but only wait briefly. Returns whether all chunks are here.
+
+        It gives up when the copy has failed or has run for `QUICK_S`.
+        """
         self.lift_rate_limit(self._view.me, key)
         if (left_s := QUICK_S - self.copy_age_s(self._view.me, key)) > 0:
             with suppress(DynamoError):
@@ -294,7 +302,11 @@ class ChunkCopier(Part):
     async def _read_ahead(
         self, key: bytes, roots: Roots, ids: Sequence[ChunkId], sources: list[NodeId], misses: int
     ) -> None:
-        """Fetch chunks into the cache. After many `misses`, also prefetch their descendants."""
+        """Fetch chunks into the cache.
+
+        `misses` says how often this read has lacked chunks. After many, the chunks below these in
+        the trie are fetched too.
+        """
         is_long = misses > SHORT_PAGES
         request = ReadChunks(
             key, [*roots], [*ids], is_long, self.page_bytes_max, PIN_S_MIN if is_long else 0

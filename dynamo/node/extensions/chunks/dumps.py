@@ -51,7 +51,7 @@ class ChunkDumper:
         The page is cut short if the chunks fill it.
 
         Raises:
-            BadRequest: the dump's format has no chunks.
+            BadRequest: the dump's format is too old to hold chunks.
             NotReady: repeated attempts found no node with all chunks of a key.
         """
         pieces: list[CollectionChunkBatch] = []
@@ -101,7 +101,7 @@ class ChunkDumper:
         awaited = begun.awaited if begun else roots
         sources = [*dict.fromkeys([*copier.chunk_sources(key), *sorted(self._view.reachable)])]
         while awaited and not have_enough_chunks_for_page(pieces):
-            # Most collections fit into the first piece, so their chunks need not be pinned.
+            # Most collections fit into the first batch of chunks, so the first read pins none.
             pin_s = 0 if is_first else PIN_S_MAX
             request = ReadChunks(key, roots, awaited, True, copier.page_bytes_max, pin_s)
             held = await copier.read_page(sources, request)
@@ -118,8 +118,8 @@ class ChunkDumper:
         A primary that lags or misses some chunks gets them later, when the key itself is restored.
 
         Raises:
-            BadRequest: a piece is malformed.
-            DynamoError: fewer than half of a key's reachable primaries have stored its pieces.
+            BadRequest: a batch of chunks is malformed.
+            DynamoError: fewer than half of a key's reachable primaries have stored its chunks.
         """
         view, errors = self._view, list[DynamoError]()
 
@@ -153,5 +153,5 @@ class ChunkDumper:
 
 
 def have_enough_chunks_for_page(pieces: Sequence[CollectionChunkBatch]) -> bool:
-    """Whether these pieces of large collections fill a page of a dump."""
+    """Whether these batches of large collections' chunks fill a page of a dump."""
     return len(pieces) >= PIECES_MAX or sum(piece.size_bytes for piece in pieces) >= PAGE_BYTES

@@ -56,7 +56,7 @@ class PacedCopy:
     async def read_page(
         self, source: Callable[[ReadChunks], Awaitable[ChunksReply]], request: ReadChunks
     ) -> list[bytes]:
-        """Read a page of chunks from the source, and record the pause that the pacers ask for."""
+        """Read a page of chunks from the source, and note how long `store_page` should pause."""
         if self._pace:
             burst_bytes = max(int(self._ctx.pacer.burst_units() * UNIT_BYTES), PAGE_BYTES_MIN)
             request = replace(
@@ -76,7 +76,10 @@ class PacedCopy:
     async def store_page(
         self, receiver: Callable[[StoreChunks], Awaitable[MissingChunksReply]], page: StoreChunks
     ) -> MissingChunksReply:
-        """Store a page at the receiver, then pause. A skipped pause makes the next pause longer."""
+        """Store a page of chunks at the receiver, then pause for as long as the rate limit asks.
+
+        If the pause is skipped, the next one is longer.
+        """
         pause_s, self._pause_ms = min(self._pause_ms / 1000, PAUSE_S_MAX), 0
         wanted = await receiver(
             replace(page, pin_s=max(page.pin_s, PACED_PIN_S_MIN)) if pause_s else page

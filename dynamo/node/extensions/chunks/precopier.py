@@ -58,7 +58,7 @@ Further copy rounds would not shrink the backlog.
 FAILED_ROUNDS_MAX: Final = 20
 """After this many failed copy rounds, the partition's move starts without the pre-copied chunks.
 
-The partition then no longer blocks the queued moves of others, and reports why it is stuck.
+It then does not block the queued moves of other partitions, and its status shows why it is stuck.
 """
 
 _KEYS_PER_PACER_UNIT: Final = 16  # checking this many collections takes about 1 ms
@@ -94,7 +94,7 @@ class ChunkPrecopier(Part):
         return {f"chunks ahead {number}": self._step for number in range(PARTITIONS_AT_ONCE)}
 
     def progress(self) -> ChunkProgress:
-        """Report which partitions have chunks here, and which of them need no more pre-copying."""
+        """Return which partitions have chunks here, and which need no more pre-copying to move."""
         sent = (
             partition
             for partition, rounds in self._rounds.items()
@@ -129,7 +129,10 @@ class ChunkPrecopier(Part):
         )
 
     async def _step(self) -> None:
-        """Pick the next queued partition, and send its chunks in rounds while it is queued."""
+        """Pick a partition that waits to move, and send its chunks to its new replicas.
+
+        Rounds of sending repeat until the partition's move starts.
+        """
         placement = self._view.ring.placement
         if placement is None or not placement.queued:
             self._changed.clear()
@@ -171,7 +174,10 @@ class ChunkPrecopier(Part):
             rounds.caught_up_until_s = self._clock_s() + ROUND_PAUSE_S + next_s
 
     def _next_key(self, partition: int, start: bytes | None) -> bytes | None:
-        """The storage key of a partition's first object with chunks from the row `start` on."""
+        """The storage key of the next object that has chunks in a partition; None at the end.
+
+        The search begins at the row `start` of the table of chunks.
+        """
         stop = prefix_range_end(partition_prefix(partition))
         while start and (rows := self._engine.scan(Table.CHUNKS, start, stop, 1)):
             if rows[0][0] < start:  # a damaged row key, which could make the scan loop forever
@@ -182,7 +188,7 @@ class ChunkPrecopier(Part):
         return None
 
     async def _send(self, partition: int, storage_key: bytes, rounds: _PrecopyProgress) -> None:
-        """Send a key's chunks to its new replicas, unless they all fit into one message."""
+        """Send a key's chunks to its new replicas. Skip a key whose chunks fit in one message."""
         run_step = self._engine.steps.run
         if (key := await run_step(self._objects.key_of, storage_key)) is None:
             return

@@ -1,7 +1,8 @@
 """Merges states from a peer that include large collections whose chunks are not here yet.
 
-A state waits in memory for its chunks at most `replica_timeout_s`, as a large state does for its
-parts. Then it is read again, and only what changed is fetched (`node/tombstones/collector.py`).
+A state waits in memory for its chunks at most `replica_timeout_s`, because an older one could bring
+back a deleted value (`node/tombstones/collector.py`). Then it is read again, and only the chunks
+that changed are fetched.
 """
 
 import asyncio
@@ -44,7 +45,10 @@ class PulledCollectionMerger:
         arrived_s: float,
         pace: TransferKind,
     ) -> None:
-        """Merge encoded keys' states durably. One that fails does not hold up the others.
+        """Fetch the chunks that a peer's states need, and merge the states durably.
+
+        `states` has pairs of an encoded key and its state. A key that fails does not hold up the
+        others.
 
         Raises:
             DynamoError: the peer or the disk has failed, or no node has a chunk.

@@ -2,8 +2,9 @@
 
 Freeing is not rate-limited, because it must keep up with the writes that leave the garbage.
 
-A damaged chunk is fetched by its id from another primary. If they all hold the key and none has
-that chunk, the local copy cannot be repaired. It then counts as lost, and their copy replaces it.
+A damaged chunk is fetched by its id from another primary. If all primaries answer and none has that
+chunk, the local copy cannot be repaired. If another primary holds a different version of the key,
+the local copy then counts as lost, and that version replaces it.
 """
 
 import asyncio
@@ -38,13 +39,16 @@ RETRY_S: Final = 5.0
 SWEPT_ROWS: Final = 64
 SWEPT_BYTES: Final = 2**18
 SWEEP_PAUSE_S: Final = 0.01
-"""The pause after a full page without garbage, so that a sweep uses little of an idle node."""
+"""The pause in a scan for unreferenced chunks, after a full page in which none was freed.
+
+It keeps the scan from using much of an idle node.
+"""
 
 SLICES_AT_ONCE: Final = 16
 """How many batches of freed chunks may wait for their commits at a time."""
 
 MISSING_MAX: Final = 4096
-"""The most damaged chunks queued for repair. Each repair starts a sweep that finds further ones."""
+"""The most damaged chunks queued for repair. The rest are found by the scan after each repair."""
 
 
 class ChunkUpkeep(Part):
@@ -81,7 +85,10 @@ class ChunkUpkeep(Part):
         ]
 
     async def check(self, key: bytes, state: bytes | None) -> None:
-        """Check the root chunks of a key that the scrubber has reached, and schedule its sweep."""
+        """Check the root chunks of a key that the scrubber has reached.
+
+        Also schedule a scan of all the key's chunks for unreferenced and damaged ones.
+        """
         if state and roots_of_encoded(state):
             chunks = self._store.chunks_of(key)
             await self._run_step(lambda: self._note(missing_roots(chunks)))
@@ -119,8 +126,8 @@ class ChunkUpkeep(Part):
     def _pin_awaits_root_record(self, chunks: KeyChunks, pin: ChunkPin) -> bool:
         """Whether a pin protects chunks that were copied here ahead of their key's root record.
 
-        Only the latest copy and unfinished copies count. Such a pin is kept until the partition
-        move or refill that will bring the root record has ended.
+        Such a pin is kept until the partition move or refill that will bring the root record has
+        ended. Only the pins of the key's latest transfer and of unfinished transfers count.
         """
         placement = self._view.ring.placement
         if placement is None or (pin.is_complete and pin is not chunks.last_copy):
@@ -166,7 +173,8 @@ class ChunkUpkeep(Part):
             lambda: (rows := engine.scan(*page), *sweep_rows(self._store, rows))
         )
         await self._run_step(self._note, missing)
-        # A damaged row key may be out of order, and must not lead backwards.
+        # A damaged row key may be out of order. The cursor must not move back to it, or the scan
+        # could loop forever.
         if rows and rows[-1][0] >= self._cursors[prefix]:
             self._cursors[prefix] = next_storage_key(rows[-1][0])
         else:

@@ -131,10 +131,15 @@ class CollectionMemberReader(Part):
         return {SelectMembers: self._select}
 
     def answer_now(self, key_request: AnyKeyRequest) -> FallbackReason | None:
-        """Answer the request's queries without waiting, or return why `answer` is needed."""
+        """Read a large collection's requested members into `query_results`, without waiting.
+
+        Returns None if that worked or was not needed. Otherwise it returns the reason for the slow
+        path, which calls `answer`.
+        """
         if key_request.queries is not None and roots_of_siblings(key_request.state):
             key, state, queries = key_request.encoded, key_request.state, key_request.queries
-            with suppress(DynamoError, PageMiss):  # `answer` runs into the same error
+            # Ignore errors here: the slow path (`answer`) repeats the read and handles them.
+            with suppress(DynamoError, PageMiss):
                 key_request.query_results = self._steps.run_once(
                     partial(self._at_once, key, state, queries, self._time.synchronised_now_ms)
                 )
@@ -143,7 +148,10 @@ class CollectionMemberReader(Part):
         return None
 
     async def answer(self, key_request: AnyKeyRequest) -> None:
-        """Answer the queries. Raises a `DynamoError` if the chunks cannot be read in time."""
+        """Read a large collection's requested members into `query_results`, waiting as needed.
+
+        Raises a `DynamoError` if the chunks cannot be read in time.
+        """
         ctx = self._ctx
         if key_request.queries is None or not roots_of_siblings(key_request.state):
             return

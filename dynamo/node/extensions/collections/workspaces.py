@@ -105,7 +105,10 @@ class ChunkWorkspaceProvider(Part):
         return [CounterMetric("collection_slices", meaning, lambda: self._slices)]
 
     def workspace_for_read(self, key: bytes, refusal: str = "") -> ChunkWorkspace:
-        """A view of a key's chunks for a read, with the saved results of background work."""
+        """A view of a key's chunks for a read.
+
+        If a background operation on the key has finished, the view includes its saved results.
+        """
         chunks = self._store.chunks_of(key)
         workspace = ChunkWorkspace(chunks, refusal=refusal)
         if self._store.engine.is_cold:
@@ -121,9 +124,10 @@ class ChunkWorkspaceProvider(Part):
         return workspace
 
     def workspace_for_update(self, key: bytes, refusal: str) -> ChunkWorkspace:
-        """Like `workspace_for_read`, for an update.
+        """A view of a key's chunks for an update, as `workspace_for_read` makes for a read.
 
-        Raises `WorkSliceExceeded` during background work on the key.
+        Raises `WorkSliceExceeded` while a background operation on the key is running, or its result
+        is reserved for another request.
         """
         if (work := self._work.get(key)) and (work.is_reserved or not work.ended.is_set()):
             raise WorkSliceExceeded(ChunkWorkspace(self._store.chunks_of(key)), iter(()))
@@ -148,9 +152,10 @@ class ChunkWorkspaceProvider(Part):
                 self._keep(key, work)
 
     def start_background_work(self, key: bytes, unfinished: WorkSliceExceeded) -> None:
-        """Continue a request's paused work in a background task, unless the key has one.
+        """Continue a request's long operation on a large collection in a background task.
 
-        Raises `Overloaded` if there are too many tasks.
+        Does nothing if the key already has such a task. Raises `Overloaded` if there are too many
+        tasks.
         """
         earlier, head = self._work.get(key), self._store.chunks_of(key).newest_roots()
         is_in_memory = self._store.engine.size.room_bytes < IN_MEMORY_CHUNK_BYTES_MAX
@@ -166,7 +171,9 @@ class ChunkWorkspaceProvider(Part):
     async def await_background_work(
         self, key: bytes, unfinished: WorkSliceExceeded, until_s: float
     ) -> None:
-        """Run a request's paused work in the background and wait for it, before a retry.
+        """Finish a request's long operation on a large collection in the background, and wait.
+
+        The caller then retries the request, which finds the saved result.
 
         Raises:
             NotReady: the time is up; the work goes on.
@@ -196,7 +203,7 @@ class ChunkWorkspaceProvider(Part):
         *,
         can_spare: bool,
     ) -> bool:
-        """Fetch the chunks under the `roots` that an update has read, and the one that it missed.
+        """Fetch the chunks that an update lacks: all under `roots`, and the first in `missing`.
 
         Returns:
             False if that takes long and the update can do without this node's copy
@@ -247,10 +254,10 @@ class ChunkWorkspaceProvider(Part):
             work.ended.set()
 
     async def _fetch_chunks(self, key: bytes, fetched_s: float) -> float:
-        """Bring a key's chunks into the page cache, unless that was done just now. Returns when.
+        """Bring a key's chunks into the page cache, unless that was done just now (`fetched_s`).
 
-        A slice of work cannot be restarted on a page miss (`storage/steps.py`), so its chunks must
-        be cached beforehand.
+        Returns when they were last fetched. A slice of work cannot be restarted on a page miss
+        (`storage/steps.py`), so its chunks must be cached beforehand.
         """
         engine, prefix = self._store.engine, self._store.chunks_of(key).prefix
         if not engine.is_cold or self._loop.time() < fetched_s + _FETCHED_S:
@@ -264,7 +271,10 @@ class ChunkWorkspaceProvider(Part):
         return self._loop.time()
 
     async def _spill(self, key: bytes, work: _LongWork, workspace: ChunkWorkspace) -> None:
-        """Store and pin on this node's disk the chunks that background work needs or has made."""
+        """Store on this node's disk the chunks that a background operation needs or has made.
+
+        They are pinned against being freed. On a nearly full disk they stay in memory instead.
+        """
         if work.is_in_memory:
             work.made_bytes = sum(len(data) for data, _ in workspace.made.values())
             self._check_memory()
@@ -315,7 +325,7 @@ class ChunkWorkspaceProvider(Part):
             chunks.add(chunk_id, *workspace.made[chunk_id])
 
     def _keep(self, key: bytes, work: _LongWork) -> None:
-        """Keep the result of finished work, and its chunks, for another `kept_s`."""
+        """Keep a finished background operation's result and chunks for another `work.kept_s`."""
         self._store.chunks_of(key).pin(work.roots, work.kept_s, awaits_head=False)
         if work.timer is not None:
             work.timer.cancel()

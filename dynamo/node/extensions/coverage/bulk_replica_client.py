@@ -66,7 +66,7 @@ class BulkReplicaClient:
     async def read(
         self, keys: Sequence[bytes], nodes_of: _NodesOf, epoch: int
     ) -> list[MergedKeyCopies]:
-        """Read the copies of the leading keys, until a page is full.
+        """Read and merge the nodes' copies of these keys, in order, stopping when a page is full.
 
         Raises:
             NotReady: a node has reported a version's clock, and then failed to send the version.
@@ -109,7 +109,7 @@ class BulkReplicaClient:
     ) -> dict[NodeId, dict[bytes, bytes]]:
         """Each node's clocks or states by key.
 
-        Keys that it skipped or failed to read are left out.
+        Keys that a node skipped or failed to read are left out of its answer.
         """
         by_node: dict[NodeId, list[bytes]] = defaultdict(list)
         for key in keys:

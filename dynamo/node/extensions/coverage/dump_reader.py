@@ -74,7 +74,11 @@ class DumpReader:
         self._clock_s = asyncio.get_running_loop().time
 
     async def wait_for_hints(self) -> list[NodeId]:
-        """Wait for the delivery of existing hints. Returns the nodes that are behind."""
+        """Wait for the delivery of existing hints. Returns the nodes that may still lack writes.
+
+        These are the nodes that do not report their hints, and those whose hints did not reach them
+        in time.
+        """
         until_s, reports = self._clock_s() + HINTS_S_MAX, await self._hints()
         silent = {node for node in self._keepers() if reports.get(node) is None}
         awaited = {(holder, target) for holder, target in _held(reports) if target not in silent}
@@ -90,7 +94,7 @@ class DumpReader:
 
         Raises:
             BadRequest: the selection is not valid.
-            NotReady: too many nodes are behind or silent.
+            NotReady: too many nodes do not answer or may lack writes, so keys could be missing.
             StaleEpoch: the replicas have changed; ask again.
         """
         until_s, needed = self._clock_s() + PAGE_S, self._copies_min(wanted)
@@ -121,7 +125,7 @@ class DumpReader:
         return DumpPage([*keys], [*states], page.cursor, page.may_lack, pieces)
 
     def _keepers(self) -> frozenset[NodeId]:
-        """The nodes that may hold one of the W copies.
+        """The nodes that may hold one of the W copies of an acknowledged write.
 
         That includes leaving nodes and new gateways, which may hold hints.
         """
@@ -132,7 +136,7 @@ class DumpReader:
         )
 
     def _copies_min(self, wanted: DumpPageRequest) -> int:
-        """The lowest W among the wanted buckets."""
+        """The fewest copies that an acknowledged write can have: the dumped buckets' lowest W."""
         if (
             self._view.replica_count_overrides.is_changing
         ):  # earlier writes met their quorums under another n_val
@@ -141,11 +145,15 @@ class DumpReader:
         return min(map(_w_of, buckets.values()), default=1)
 
     async def _part(self, wanted: DumpPageRequest, cursor: DumpCursor, needed: int) -> DumpPage:
-        """The next keys of one partition, up to the end of the nodes' shortest page."""
+        """Read the next keys and states of one partition for a dump.
+
+        Each node lists a page of its keys. The result ends where the first of these pages ends,
+        because all nodes have listed that far.
+        """
         ring, generations = self._view.ring, self._view.generations
         prefix = generations.add_generation_tag(wanted.selection.encoded_key_prefix())
         listings = await self._listings(cursor, prefix)
-        # A flush became known meanwhile.
+        # This node has learned of a flush while the keys were listed, so list them again.
         if prefix != generations.add_generation_tag(wanted.selection.encoded_key_prefix()):
             return DumpPage([], [], cursor)
         if cursor.after and cursor.after < self._generation_start(cursor.after):
@@ -158,7 +166,8 @@ class DumpReader:
         ends = [listing.last for listing in listings.values() if listing.last]
         until = min(ends, key=merge_sort_key, default=None)
         taken = {node: listing.pop_until(until) for node, listing in listings.items()}
-        # Move past the keys of earlier flushes, so that only a later flush passes the check above.
+        # Move the cursor past keys that were flushed earlier. Otherwise the next call would take
+        # the bucket for one that was flushed during the dump, and skip its keys.
         until = until and max(until, self._generation_start(until))
         holders = [node for node, (live, dead) in taken.items() if live or dead]
         types = set(wanted.bucket_types)
@@ -193,7 +202,7 @@ class DumpReader:
         return DumpPage([one.key for one in live], [one.state for one in live], after, may_lack)
 
     def _generation_start(self, key: bytes) -> bytes:
-        """The prefix of the keys in the current generation of an encoded key's bucket."""
+        """The prefix of all keys written to an encoded key's bucket since its last flush."""
         return self._view.generations.add_generation_tag(bucket_and_type_prefixes(key)[0])
 
     async def _listings(self, cursor: DumpCursor, prefix: bytes) -> dict[NodeId, ReplicaScan]:

@@ -105,7 +105,8 @@ class DumpRestorer:
             for copies in found:
                 key, group = copies.key, groups[copies.key]
                 _require_quorum(group, copies.clocks, {})
-                # In a shared bucket, the actors in the dump may still be writing in another region.
+                # Treat a shared bucket like a dump of this cluster: the actors (writer ids) in the
+                # dump may still be writing, in another region.
                 may_run = is_own or self._view.regions.region_config.share_of(key) is not None
                 outcome, state = states[key].restore_encoded(
                     copies.state,
@@ -124,8 +125,9 @@ class DumpRestorer:
                 for node in group.reachable if state else ():
                     if copies.clocks.get(node) != clock:
                         lacking[node][key] = state
-            # The keys read may since have been deleted, and their tombstones collected
-            # (`tombstones/collector.py`).
+            # Do not write back a read that is this old. Its keys may since have been deleted and
+            # their tombstones collected, and it would bring them back
+            # (`node/tombstones/collector.py`).
             if self._clock_s() > began_s + self._stragglers_s_max:
                 raise DeadlineExceeded
             await self._store(lacking, groups, epoch)

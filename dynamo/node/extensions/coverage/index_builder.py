@@ -29,7 +29,7 @@ OBJECTS_AT_ONCE: Final = 100
 BYTES_AT_ONCE: Final = 2**20
 
 PAGES_PER_S_MIN: Final = 50.0
-"""The minimum rate even on a busy node, because queries fail until the index is built."""
+"""The minimum rate of building the index, even on a busy node: queries fail until it is built."""
 
 RETRY_S: Final = 5.0
 
@@ -77,7 +77,7 @@ class IndexBuilder(Part):
             if self._lock.level < FindRows.level:
                 raise NotReady("older programs are not locked out of the data yet")
             self._terms.is_kept = True
-            # wait until all earlier changes are on disk
+            # An empty commit, to wait until all earlier changes are on disk.
             await await_commit(partial(self._terms.repair, ()))
             await self._index_all()
             while self._objects.has_lost_records:  # the index terms of damaged records are unknown
@@ -130,7 +130,8 @@ class IndexBuilder(Part):
     async def _index(self, keys: Sequence[bytes]) -> None:
         """Store the index entries of the durable states of some keys.
 
-        A key with a pending change gets its entries from that change, unless it fails.
+        A key with an uncommitted write is skipped, because that write stores its own entries. If
+        that write fails and the entries are wrong, this raises `Corrupted`.
         """
         objects = self._objects
 

@@ -107,7 +107,7 @@ class KeyCounter(Part):
     async def _agreed_count(
         self, bucket: bytes, partition: int, properties: Properties, failed: set[NodeId]
     ) -> int | None:
-        """A partition's key count if its replicas agree; None if it has to be listed."""
+        """A partition's key count if R replicas agree on it; None if its keys must be listed."""
         view, quorum = self._view, properties.read_quorum()
         prefix, needs = (
             view.generations.add_generation_tag(bucket),

@@ -50,7 +50,7 @@ from dynamo.rpc.messages.coverage import FindRows
 log = logging.getLogger(__name__)
 
 LOOK_AHEAD = 4
-"""How many partitions' first pages are requested ahead, which saves as many round trips."""
+"""For how many partitions ahead a listing requests the first page, to save round trips."""
 
 BATCH_KEYS = 100
 """Key names are gathered across partitions until there are this many to send to the client."""
@@ -68,7 +68,8 @@ _Pages = AsyncGenerator[list[bytes], None]
 class KeyRead(Protocol):
     """A quorum read that starts when it is awaited.
 
-    If `queries` is set, `query_results` afterwards holds the join of a large collection's siblings.
+    If `queries` is set and the key is a large collection, `query_results` afterwards holds what is
+    left when its siblings are merged.
     """
 
     queries: Sequence[MemberQuery] | None
@@ -182,10 +183,10 @@ class KeyLister(Part):
         coverage: ListingContext,
         find: Callable[[RangeQuery, ListingContext], _Pages],
     ) -> _Pages:
-        """Run `find` on the current generation of the query's bucket.
+        """Yield the pages of `find` for the keys written since the bucket's last flush (FLUSHDB).
 
-        A flush (FLUSHDB) that was acknowledged earlier becomes known with the first page, and
-        restarts the search. A later flush ends the search, since no key has existed throughout.
+        If this node has missed an acknowledged flush, it learns of it with the first page, and the
+        search restarts. A later flush ends the search, since no key has existed throughout.
         """
         generations, has_begun = self._view.generations, False
         while not has_begun:
@@ -195,8 +196,8 @@ class KeyLister(Part):
                 async for page in pages:
                     if not generations.is_current(prefix):
                         break
-                    # After a bucket's first flush, repair may bring keys of the new generation
-                    # before gossip announces it.
+                    # Leave out keys written after a first flush that this node has not heard of:
+                    # repair may bring them before gossip announces the flush.
                     is_mixed = query.field == KEYS and prefix == query.bucket
                     if rows := [r for r in page if not (is_mixed and r.startswith(TAG_START))]:
                         has_begun = True
@@ -357,7 +358,8 @@ class KeyLister(Part):
         read = partial(self._get, decode_key(key), coverage.read_quorum(), timeout_s=timeout_s)
         try:
             if roots_of_siblings(state := await read()) and len(state) > 1:
-                # Only the chunks show whether any member survives the join of the siblings.
+                # A large collection with siblings may turn out empty when they are merged. Only its
+                # chunks show that, so read it again with them.
                 (request := read()).queries = ()
                 state = await request
                 if request.query_results is not None and request.query_results.found is None:

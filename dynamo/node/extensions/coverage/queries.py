@@ -7,8 +7,8 @@
 4. Any other row is decided by reading its key through a quorum. The union of the answers would list
    a key under a term that a lagging replica still holds.
 
-So with R + W > N a key that matches throughout is found, since one of the R holds its value. And
-one that has lost its term is not, since one of them lacks the row or has another digest.
+So with R + W > N a key that matches throughout is found, since one of the R holds its value. A key
+that has lost its index term is not found, since one of the R lacks the row or has another digest.
 
 For example, a key's term changes from "red" to "blue", and n2 misses the write. A query for "red"
 gets the row from n2 but not from n1. So the key is read, found to be "blue", and left out.
@@ -65,7 +65,7 @@ class IndexSearch:
 
         Raises:
             QuorumError: too few primaries of some partition answer.
-            DeadlineExceeded: not in time.
+            DeadlineExceeded: the query did not finish in time.
             BadRequest: too many rows cannot be put in order (`query_answers.py`).
         """
         limit = min(wanted or ROWS_MAX, ROWS_MAX)
@@ -81,7 +81,10 @@ class IndexSearch:
             self._query = self._query._replace(start=until)
 
     async def _ask(self, limit: int) -> tuple[dict[int, int], list[RowsPage]]:
-        """How many replicas of each partition have answered, and their pages."""
+        """Ask R primaries of each partition for their next rows, replacing nodes that fail.
+
+        Returns how many replicas have answered for each partition, and their pages.
+        """
         coverage = self._coverage
         while True:
             timeout_s = min(coverage.remaining_s, coverage.replica_timeout_s)
@@ -168,7 +171,7 @@ class IndexSearch:
     ) -> list[bytes]:
         """The matching rows before `until`, sorted.
 
-        A quorum read decides where replicas disagree.
+        If the replicas disagree on a row, its key is read through a quorum to decide.
         """
         digests_by_row: dict[bytes, list[int]] = defaultdict(list)
         for page in pages:

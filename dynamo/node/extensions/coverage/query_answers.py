@@ -31,7 +31,10 @@ from dynamo.storage.secondary_index import field_prefix
 from dynamo.storage.tree_index import state_digest
 
 CANDIDATES_MAX: Final = 2 * ROWS_MAX
-"""A page ends after this many candidates, including deleted keys and other partitions' keys."""
+"""A query's page ends after this many index entries were examined, whether they match or not.
+
+Entries of deleted keys and of other partitions count too.
+"""
 
 ALIKE_MAX: Final = 2000
 ALIKE_BYTES_MAX: Final = 64 * 2**20
@@ -147,7 +150,10 @@ class _QueryPage:
         )
 
     def add(self, alike: Iterator[Candidate]) -> None:
-        """Check and add index entries that are equal in their truncated form (their `stem`)."""
+        """Check index entries against their objects, and add those that match to the page.
+
+        `alike` has the entries that are equal once truncated to the length of a storage key.
+        """
         for count, candidate in enumerate(alike):
             if count == ALIKE_MAX or (count and self._read_bytes > ALIKE_BYTES_MAX):
                 raise BadRequest(

@@ -27,12 +27,12 @@ class ReplicaScan:
     """One replica's progress in a scan.
 
     Attributes:
-        slot: the replica, and for whom it stands in.
+        slot: the node, and the primary that it stands in for, if any.
         after: the last key that it has listed; its next page starts after that.
         is_asked: its answer is awaited.
         has_page: there are keys to merge.
         has_failed: it is asked no more.
-        last: the last key of its page; b"" if that ends the partition.
+        last: the last key of its buffered page; b"" if that page ends the partition.
     """
 
     __slots__ = (

@@ -100,7 +100,7 @@ class ListingContext:
         return placement.counts if placement else {}
 
     def _changed_count(self) -> ReplicaCount | None:
-        """How many replicas the keys have, if that has changed since the listing began.
+        """The keys' replica count (n_val) if it has changed since the listing began, else None.
 
         A listing may outlast several changes of n_val, and `replica_count_overrides` has only the
         last change.
@@ -129,7 +129,7 @@ class ListingContext:
     ) -> None:
         """Ask a replica for its next page.
 
-        It refuses if the replicas have changed since `epoch`.
+        The replica refuses if the partition's replicas have changed since the placement `epoch`.
         """
         node, stands_in_for = replica.slot
         request = ListKeys(
@@ -182,7 +182,8 @@ class ListingContext:
                 slot.node in self.failed,
                 slot.node in preference.newcomers,
                 slot.node in view.lagging and not self.buckets_only,
-                # A bucket with a lower n_val than its type is only on the first primaries.
+                # Prefer this node, except when listing buckets. Then keep the primaries' order: a
+                # bucket with a lower n_val than its type is only on the first primaries.
                 self.buckets_only or slot.node != view.me,
             ),
         )
@@ -254,7 +255,7 @@ class PartitionScan:
 
         Raises:
             QuorumError: too few replicas answer. The request had no effect (`definite`).
-            DeadlineExceeded: not in time.
+            DeadlineExceeded: the replicas did not answer in time.
         """
         while not self._is_ready:
             if not self._replicas and self._refused_epoch == self.coverage.view.ring.epoch:
@@ -321,7 +322,7 @@ class PartitionScan:
         self._wakeup.set()
 
     def _restart(self) -> None:
-        """The replicas have changed: ask the new ones for what was not merged yet."""
+        """Drop all replicas after a placement change, so that the new ones continue the scan."""
         self._replicas = []
         self._refused_epoch = self._epoch
         self._tried_nodes.clear()

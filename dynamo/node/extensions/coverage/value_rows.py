@@ -25,11 +25,17 @@ _CACHED_TERMS_MIN: Final = 4
 _ENTRY_BYTES: Final = 700  # the memory of a cache entry, not counting its key and its terms
 
 _BETWEEN: Final = b"\0\2"
-"""A separator that no encoded term contains: in one, 00 precedes 01 or ends it (`rows.py`)."""
+"""A separator that cannot occur inside an encoded index term.
+
+There a 00 byte is either the last byte, or is followed by 01 (`core/queries/rows.py`).
+"""
 
 
 class EncodedTermSet:
-    """A compact set of encoded index terms. A term is the *start* of a row, and the key its end."""
+    """A compact set of encoded index terms.
+
+    An index row is a term followed by a key's name, so the code calls a term a row's `start`.
+    """
 
     __slots__ = ("_joined_starts",)
 
@@ -70,7 +76,8 @@ NO_ROWS: Final = ObjectIndexRows(EncodedTermSet(()), None)
 class _CachedRows(NamedTuple):
     """The cached index rows of one state.
 
-    `expired` says which of `expiries_ms` had passed. The entry is stale once another one passes.
+    `expired` says which of the expiry times in `expiries_ms` had passed when the rows were
+    computed. The entry is stale once another one passes.
     """
 
     rows: ObjectIndexRows
@@ -120,7 +127,8 @@ class IndexRowsCache:
                 shown = EncodedTermSet(
                     visible_term_prefixes(field, siblings, conflicts, self._now_ms)
                 )
-                # only a large collection's chunks show whether it is empty
+                # A large collection with siblings may be empty, which only its chunks show. So its
+                # row is not certain, and a quorum read decides.
                 if field == KEYS and roots_of_siblings(siblings):
                     shown = NO_ROWS.held
         except (NotReady, CodecError):  # the coordinator reads the key, and tells the client why

@@ -96,7 +96,7 @@ class Flusher(Part):
             raise NotReady("the regions of the bucket have just changed: try again")
 
     async def _store(self, generations: Sequence[Generation]) -> None:
-        """Store buckets' generation numbers on a quorum in each region that shares the bucket."""
+        """Store buckets' flush counters on a quorum, here and in each region that shares them."""
         region_config = self._view.regions.region_config
         abroad = [
             self._store_in_region(region, shared, generation, sorted(shared.among))
@@ -128,10 +128,10 @@ class Flusher(Part):
             self._confirmed_numbers[shared.origin, region, bucket] = number
 
     async def send_generations(self, origin: bytes, region: RegionId, *, is_pass: bool) -> None:
-        """Send a region the generations of shared buckets. It may be new, or have missed a flush.
+        """Send a region the flush counters (generations) of the buckets of the share `origin`.
 
-        With `is_pass` (a full comparison), confirmed generations are sent too, since a region that
-        joins again forgets them.
+        That region may be new, or have missed a flush. With `is_pass` (a full comparison), counters
+        that it has confirmed are sent too, since a region that joins again forgets them.
 
         Raises:
             NotReady: the region has not confirmed them.
@@ -194,7 +194,10 @@ async def _all(steps: Sequence[Awaitable[None]]) -> None:
 
 
 def _numbered(generation: Generation, number: int) -> Generation:
-    """A generation with the number that another region has sent. Raises `CodecError`."""
+    """A bucket's generation with the flush counter that another region has sent, validated.
+
+    Raises `ProtocolError` or `CodecError` if that number is not valid.
+    """
     if not 0 <= number <= NUMBER_MAX:
         raise ProtocolError(f"{number} is not the number of a generation")
     return decode_generation(generation._replace(number=number).to_fact())

@@ -23,7 +23,7 @@ from dynamo.rpc.messages.generations import GenerationsStored, StoreGenerations
 from dynamo.rpc.server import Respond
 
 HELD_REPLIES_MAX: Final = 4096
-"""How many replies may be held back for one peer."""
+"""How many replies to one peer may be delayed until both nodes know of the same flushes."""
 
 EXCHANGE_S_MAX: Final = 2.0
 
@@ -74,11 +74,12 @@ class GenerationGuard(Part):
 
     def guard_reply(self, request: Request[Any], asked: IncomingCall) -> IncomingCall:
         """Wrap `asked` so that its reply waits if either node may have missed a bucket flush."""
-        # The reply to a request without a placement epoch counts towards no quorum.
+        # The reply to a request without a placement epoch counts towards no quorum, so it need not
+        # wait.
         if getattr(request, "epoch", ANY_EPOCH) == ANY_EPOCH:
             return asked
-        # Only a replica request can skip the guard this early. For a forwarded write, a flush may
-        # become known while it is being coordinated here.
+        # Only for a request to a replica can it be decided now that the reply need not wait. For a
+        # forwarded write, a flush may become known while it is being coordinated here.
         if request.awaits is not Precondition.NOTHING and not self._may_differ(request):
             return asked
         return IncomingCall(asked.node, asked.deadline_s, partial(self._respond, request, asked))
@@ -111,7 +112,10 @@ class GenerationGuard(Part):
             asked.respond(self._failure(asked.node, error))
 
     async def _release(self, peer: NodeId) -> None:
-        """Send a peer's delayed replies, each after a gossip exchange begun since its delay."""
+        """Exchange gossip with a peer, so that both know the same flushes, then send its replies.
+
+        A reply that is delayed during an exchange waits for the next exchange.
+        """
         while held := self._held.pop(peer):
             self._held[peer], failure = [], None
             try:

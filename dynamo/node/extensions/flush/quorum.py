@@ -23,7 +23,10 @@ ROUND_S_MAX: Final = 3.0
 RETRY_S: Final = 0.1
 
 GRACE_S: Final = 0.25
-"""How long a flush also waits for nodes beyond its quorum, for requests with a lower R or W."""
+"""How long a flush that has its quorum still waits for the other nodes.
+
+A request with a lower R or W than its bucket's may reach only those nodes.
+"""
 
 
 def can_flush_without(view: ClusterView, bucket: bytes, missing: Set[NodeId]) -> bool:
@@ -64,7 +67,9 @@ class FlushQuorum:
         self._clock_s = asyncio.get_running_loop().time
 
     async def store(self, generations: Sequence[Generation]) -> None:
-        """Wait until a flush quorum has stored these generations, and this node knows theirs.
+        """Store these buckets' flush counters (generations) on enough nodes for a flush.
+
+        This node also learns the counters that those nodes have.
 
         Raises:
             NotReady: too few nodes have confirmed them. Some may have stored them.
@@ -89,7 +94,7 @@ class FlushQuorum:
         )
 
     def _missing(self, buckets: Sequence[bytes], may_lack: dict[NodeId, bool]) -> Set[NodeId]:
-        """The nodes that are silent or may lack data; empty if the flush can do without them."""
+        """The nodes that are silent or being refilled; empty if the flush can do without them."""
         view = self._view
         nodes = {view.me, *view.peers(), *view.placement.members} - view.removed_members()
         if nodes <= may_lack.keys():

@@ -36,7 +36,10 @@ PAUSE_S: Final = 1.0
 
 KEYS_PER_UNIT: Final = 8
 KEYS_PER_S_MIN: Final = 4000
-"""The minimum rate of a sweep, however slow requests are. It takes a few per cent of a core."""
+"""The minimum rate of removing flushed keys, even if requests are slow.
+
+It takes a few per cent of a core.
+"""
 
 
 class GenerationSweeper(Part):
@@ -93,8 +96,12 @@ class GenerationSweeper(Part):
             log.warning("flushed keys could not be removed yet", extra={"reason": str(error)})
 
     async def _sweep(self, bucket: bytes, below: int) -> bool:
-        """Drop a bucket's keys of generations before `below`. Returns whether all are gone."""
-        # Keys of generation 0 have no tag, so they sort both before and after the tagged keys.
+        """Drop a bucket's flushed keys, whose generation (flush counter) is less than `below`.
+
+        Returns whether all are gone.
+        """
+        # Keys written before the bucket's first flush have no generation tag, so they sort both
+        # before and after the tagged keys.
         before = bucket, bucket + generation_tag(below)
         behind = prefix_range_end(bucket + TAG_START) or b"", prefix_range_end(bucket) or b""
         prefixes = map(partition_prefix, range(self._partitions))
@@ -125,7 +132,8 @@ class GenerationSweeper(Part):
 
     async def _drop(self, storage_keys: StorageKeyRange, bucket: bytes, below: int) -> DroppedPage:
         def drop(on_done: OnCommit) -> DroppedPage:
-            # The generation number drops when the bucket becomes shared.
+            # Check again that these keys are flushed: the bucket's generation number drops when it
+            # becomes shared with other regions.
             if self._generations.first_unflushed_generation(bucket) >= below:
                 return drop_page(self._objects, self._trees, storage_keys, on_done)
             on_done(None)

@@ -67,7 +67,10 @@ class Acceptor(Part):
         return timestamp_us_of(ballot) > self.promises.floor_us
 
     def must_delay_read(self, request: ReplicaGet, asked: IncomingCall, handle: Handler) -> bool:
-        """Whether a read waits until its ballot is promised. If so, `handle` is called later."""
+        """Begin to promise a read's ballot if needed. Returns whether the read must wait for that.
+
+        If so, `handle` is called once the promise is on disk.
+        """
         if not (term := term_of(request.ballot)):
             return False
         promises, partition = self.promises, self._partition_of(request.key)
@@ -84,7 +87,8 @@ class Acceptor(Part):
         """Check that this replica may acknowledge a write.
 
         Raises:
-            BallotTooLow: it has promised a higher term, or to refuse plain SETs as old as this one.
+            BallotTooLow: it has promised a higher Paxos term, or has promised to refuse plain SETs
+                as old as this one.
             NotReady: it has lost its promises with its disk, and not got them back yet.
         """
         if term := term_of(stamp):
@@ -96,7 +100,10 @@ class Acceptor(Part):
             raise NotReady(f"{self._view.me} has lost its disk, and is being refilled")
 
     def knows_promises(self, key: bytes) -> bool:
-        """Whether this node has all its Paxos promises for a key, even if it has lost its disk."""
+        """Whether this node knows all Paxos promises that it has made for a key.
+
+        After losing its disk, it does once it has fetched those of all the key's other primaries.
+        """
         if not self._refill.may_have_lost(key):
             return True
         view, partition = self._view, self._partition_of(key)
@@ -137,7 +144,8 @@ class Acceptor(Part):
     async def _fetch_lost(self) -> None:
         """Fetch the promises that were lost with the disk.
 
-        This node can then acknowledge stamped writes during its refill, which can take an hour.
+        This node can then acknowledge linearizable writes during its refill, which can take an
+        hour.
         """
         for source in await self._refill.wait_for_sources():
             shared = self._refill.partitions_of(source)

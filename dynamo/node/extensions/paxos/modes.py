@@ -71,9 +71,10 @@ class UpdateModeSelector:
         """The mode of an update with these quorums.
 
         Raises:
-            BadRequest: the update cannot keep the promise of a consistent bucket.
+            BadRequest: the bucket is consistent, and the quorums are not strict majorities.
         """
-        # The operation decides, since a coordinator may not have heard of the bucket's type yet.
+        # Tell a consistent bucket by the operation, not by the bucket's properties: a coordinator
+        # may not have heard of the bucket's type yet.
         for only in update.operations[:1]:
             if isinstance(only, ObjectOperation) and is_on_consistent_bucket(only):
                 if not are_majorities(read, write):
@@ -88,10 +89,10 @@ class UpdateModeSelector:
         return UpdateMode.MERGE
 
     def claims_need_terms(self, key: Key) -> bool:
-        """Whether one-winner conditional writes of this key, such as SET NX, need a Paxos term.
+        """Whether conditional writes of this key, such as SET NX, need a Paxos term.
 
-        They do once this node has prepared for the feature level that brings ordered updates. All
-        nodes have prepared before the first of them orders an update.
+        In a Redis database they do once this node has prepared for the feature level that brings
+        ordered updates. All nodes have prepared before the first of them orders an update.
         """
         return key[:2] in _DATABASES and self._lock.level >= Feature.ORDERING.level
 

@@ -37,5 +37,8 @@ class RenameLocks:
             self.by_key.pop(key).timer.cancel()
 
     def is_overwritten(self, key: bytes, base: bytes) -> bool:
-        """Whether a plain SET has overwritten a locked key. `base` is the highest stamp read."""
+        """Whether a plain SET has overwritten a key since a RENAME locked it.
+
+        `base` is the highest ordering stamp that the current update has read.
+        """
         return key in self.by_key and base > self.by_key[key].stamp and not term_of(base)

@@ -27,16 +27,16 @@ from dynamo.rpc.messages.paxos import EndTerm, PromisesReply
 from dynamo.storage.objects import ObjectStore
 
 FLOOR_LAG_US: Final = 10_000_000
-"""The step by which the *floor* rises. Replicas refuse plain SETs stamped at or before the floor.
+"""The increment of the *floor*, the time up to which replicas refuse the stamps of plain SETs.
 
-The floor is a time. Before an update that may delete its key, the floor is raised until it is one
-to two steps behind the cluster time.
+Before an update that may delete its key, the floor is raised until it is one to two increments
+behind the cluster time.
 """
 
 HANDOVER_S_MAX: Final = 0.5
 
 FAILED_KEYS_MAX: Final = 256
-"""The most keys with a failed last write that a Paxos term tracks. With more, the term ends."""
+"""How many keys with an unacknowledged last write one Paxos term may have before it is ended."""
 
 
 class CannotCoordinate(NotReady):
@@ -70,7 +70,10 @@ class Term:
         self._running_updates[key] = self._running_updates.get(key, 0) + 1
 
     def leave_update(self, key: bytes) -> None:
-        """Count an update of `key` as ended. After the last one, call the callbacks of `end`."""
+        """Count an update of `key` as ended.
+
+        If no other update is running in this term, the `on_idle` callbacks given to `end` run.
+        """
         if others := self._running_updates.pop(key) - 1:
             self._running_updates[key] = others
             return
@@ -170,10 +173,10 @@ class TermRegistry(Part):
         return stamps.ballot_of_ordered_update(self._cluster, floor_us, term.name)
 
     def ballot_of_plain_set(self) -> bytes:
-        """The ballot of a plain SET.
+        """The ballot of a plain SET, which is made from the current time.
 
-        Replicas refuse SETs stamped at or before a time, the *floor*. If that is in the future, as
-        after clocks were set back, ballots continue above it.
+        Replicas refuse SETs stamped at or before a time, the *floor*. If the floor is in the
+        future, as after clocks were set back, the ballot gets a time after it.
         """
         clock_us = int(self._clock_s() * 1e6)
         instant_us = max(1000 * self._passed_ms(), clock_us + self._offset_us)
@@ -204,7 +207,9 @@ class TermRegistry(Part):
         async with self._locks.setdefault(partition, asyncio.Lock()):
             floor_us = 0
             if (term := self.current_term(key)) is None:
-                if self._has_disk_failed:  # try the disk before another node's term is ended
+                # Test the disk with an empty promise first, so that a node that cannot coordinate
+                # does not end another node's term.
+                if self._has_disk_failed:
                     await self._promise({}, 0)
                 highest, floor_us = await self._end_others(key, partition)
                 term = Term(partition, stamps.term_after(highest, self._process))

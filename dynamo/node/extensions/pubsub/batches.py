@@ -12,7 +12,7 @@ from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.pubsub import DeliverMessages
 
 AGE_S_MAX: Final = 3.0
-"""A node drops a batch that has been on its way for longer, as it does with every request."""
+"""The timeout of a batch of published messages. Its receiver drops a batch that is older."""
 
 
 class MessageBatch:
@@ -50,7 +50,7 @@ class BatchSender:
         self._send = send
 
     def send(self, batch: MessageBatch) -> None:
-        """Send a batch. A peer without a connection fails at once."""
+        """Send each peer its messages of a batch. Those for an unconnected peer fail at once."""
         self.unconfirmed_bytes += batch.size_bytes
         on_reply = partial(self._on_reply, batch)
         for node, messages in batch.by_node.items():

@@ -34,7 +34,7 @@ from dynamo.rpc.messages.pubsub import DeliverMessages
 BATCH_MESSAGES_MAX: Final = 256
 BATCH_BYTES_MAX: Final = 64 * 2**10
 BATCH_STEPS_MAX: Final = 2**14
-"""A batch is sent as soon as it reaches one of these limits."""
+"""A batch of published messages is sent once its count, size or matching work reaches a limit."""
 
 UNCONFIRMED_BYTES_MAX = 32 * 2**20
 """Limit for published messages that peers have not confirmed yet.
@@ -51,7 +51,8 @@ class Delivery:
     """A message for the subscribers of one topic.
 
     Attributes:
-        encoded: its bytes by protocol version. The first subscriber caches them for the others.
+        encoded: the message as sent to clients, by version of the Redis protocol. The first
+            subscriber caches it for the others.
     """
 
     topic: Topic
@@ -65,7 +66,10 @@ Subscriber: TypeAlias = Callable[[Delivery], None]
 
 
 class PublishResult(NamedTuple):
-    """How many subscriptions a message goes to, and the `ended` event of its `MessageBatch`."""
+    """How many subscriptions a message goes to, and an event for the end of its sending.
+
+    `ended` is set once each peer that gets the message's batch has confirmed it or failed.
+    """
 
     receivers: int
     ended: asyncio.Event
@@ -178,7 +182,7 @@ class Broker(Part):
         """Bring the messages of another region to the subscribers of this one.
 
         Raises:
-            RequestError: all were dropped.
+            RequestError: none of the messages was delivered.
         """
         self.cluster_subscriptions()
         self.require_capacity()

@@ -85,7 +85,7 @@ class SubscriptionFeed(Part):
             follower.changed[topic] = None
 
     async def wait_until_confirmed(self) -> None:
-        """Wait until the connected peers know all changes so far, or their time is up."""
+        """Wait, at most `CONFIRM_S_MAX`, until connected peers know this node's subscriptions."""
         until_s = self._loop.time() + CONFIRM_S_MAX
         needed = [(one, one.sent + len(one.changed)) for one in self._followers.values()]
         for follower, count in needed:
@@ -95,7 +95,7 @@ class SubscriptionFeed(Part):
                 await wait_for_event(follower.progress, left_s)
 
     def close(self) -> None:
-        """End all polls, because a stopping node would otherwise wait for them."""
+        """Fail the peers' open polls for subscriptions, or a stopping node would wait for them."""
         self._is_closed = True
         for follower in [*self._followers.values()]:
             self._drop(follower)

@@ -38,7 +38,7 @@ class SubscriptionPoller(Part):
         return {"polls for subscriptions": self._retry}
 
     def start(self) -> None:
-        """Poll from now on. Further calls do nothing."""
+        """Begin to poll the peers for their subscriptions. Further calls do nothing."""
         if not self._is_started:
             self._is_started = True
             self._poll_all()

@@ -12,10 +12,13 @@ from dynamo.errors import BadRequest
 
 SIZE_BYTES_MAX = 256 * 2**20
 SUBSCRIPTION_BYTES: Final = 512
-"""The bytes counted per subscription besides its name. A cluster can have about 500,000."""
+"""The memory counted per subscription besides its name. A cluster can have about 500,000."""
 
 PATTERN_STEPS_MAX = 2**15
-"""The most work steps to match a channel against all patterns. Allows about 5,000 usual ones."""
+"""The most work to match a channel against all patterns, in steps of about a microsecond.
+
+That allows about 5,000 typical patterns.
+"""
 
 _PARSED_BYTES_PER_STEP: Final = 4  # bounds the length of all patterns, which each node parses
 _INDEXED_BYTES_MAX: Final = 64

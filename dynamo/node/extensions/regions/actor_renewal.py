@@ -54,7 +54,8 @@ class ActorRenewer:
     def renew(self) -> None:
         """Make sure that this node writes under an actor id that names its region.
 
-        Below feature level 4, also renew the actor for each outage of another region.
+        Below feature level 4, also take a new actor for each outage of another region. Otherwise a
+        counter reset there would remove the increments that this node makes during the outage.
         """
         now_s = self._ctx.clock_s()
         region_config = self._local.config
@@ -76,8 +77,8 @@ class ActorRenewer:
     async def renew_actor_for_pause(self, rounds: Iterable[CrossRegionClockPoller]) -> None:
         """While a region is paused, switch to a new actor whose writes cannot have reached it.
 
-        The actor is published with the config hashes (*seals*) of the paused shares. Does nothing
-        if the current actor already has these.
+        For each shared bucket with a paused region, the actor is published with a hash of the
+        region configs (its *seal*). Does nothing if the current actor already has these hashes.
         """
         view = self._view
         seals = tuple(sorted(one.seal for one in rounds if one.paused))

@@ -47,7 +47,7 @@ FRESH_S: Final = 1.0
 _MISMATCH_DIGEST: Final = 1
 """The digest sent when local replicas disagree, so that the other region sees a difference.
 
-It equals the caller's digest as rarely as any other value would.
+The value is arbitrary: the caller's own digest is very unlikely to equal it.
 """
 
 

@@ -43,7 +43,7 @@ class CollectionTransfer:
     Attributes:
         arrived_bytes: the size of the chunks that the other region has accepted, including earlier
             attempts.
-        is_wanted: cleared to end the attempt.
+        is_wanted: the owner sets this to False to cancel the attempt.
     """
 
     def __init__(
@@ -142,7 +142,10 @@ async def read_chunks_for_region(chunks: ChunkCopier, asked: RegionReadChunks) -
 async def fetch_chunks_from_region(
     services: RegionServices, region: RegionId, origin: bytes, key: bytes, roots: Roots
 ) -> None:
-    """Copy a collection's chunks from the region where a session search found its root record."""
+    """Copy a large collection's chunks from another region to a primary in this one.
+
+    A read with a session token needs them when it has found the root record only there.
+    """
 
     async def read(page: ReadChunks) -> list[bytes]:
         bytes_max = services.local.page_bytes(region)

@@ -39,26 +39,27 @@ The node that receives it may have to ask its peers several times.
 """
 
 PINGS_APART_MAX: Final = 5
-"""After this many pings to a remote node that is cut off from its region, another is dialled.
+"""After this many pings in a row in which a remote node says it is cut off, another is dialled.
 
-The same node is used again if the region has no other address.
+Cut off means that it reaches fewer than half of its own region's nodes. The same node is used again
+if the region has no other address.
 """
 
 PING_S_MAX: Final = 3.0
 BYTES_PER_S_MIN: Final = 400_000
-"""The bandwidth assumed when a ping's timeout is extended for the states in flight before it."""
+"""The bandwidth assumed for the link, to extend a ping's timeout by the data ahead of it."""
 
 
 class RegionContact:
     """The state of this node's connection to one region.
 
     Attributes:
-        slot: counts the addresses that were tried.
+        slot: selects which of the region's addresses is dialled; raised to try the next one.
         problem: why the last ping has failed; "" if it was answered.
         window: limits the bytes in flight.
         turns: a lock for each size class of large keys, common to all shares
             (`sending/large_keys.py`).
-        carried: counts the messages in the window that were answered.
+        carried: counts the answered messages that went through the congestion window.
         pings_apart: consecutive pings in which the contact reported being cut off from its own
             region.
     """
@@ -151,7 +152,7 @@ class RegionLink:
     def contact(self, region: RegionId) -> RegionContact:
         """The state of the connection to a region.
 
-        Each local node first dials a different address.
+        The nodes of this region start at different addresses of that region.
         """
         if region not in self._contacts:
             slot = sum(one < self._view.me for one in self._view.peers())
@@ -205,7 +206,7 @@ class RegionLink:
     ) -> R:
         """Like `call`, for a request that the congestion window has admitted. Updates the window.
 
-        Writes time out at `stragglers_s_max`.
+        A write times out after `stragglers_s_max`, and any other request after `CALL_S_MAX`.
         """
         contact, sent_s = self.contact(region), self._clock_s()
         flight = contact.window.on_sent(lane, size_bytes)
@@ -232,7 +233,10 @@ class RegionLink:
             raise PeerUnreachable("its name was that of a removed region until now")
 
     async def ping(self, region: RegionId) -> RegionPingReply | None:
-        """Ping the contact of a linked region. If that fails, switch to the next address."""
+        """Ping the node that this one dials in a linked region. Returns its reply, or None.
+
+        If the ping fails, the region's next address is dialled, unless the link was only busy.
+        """
         contact, dialled = self.contact(region), self._contact_name(region)
         carried = contact.carried
         try:

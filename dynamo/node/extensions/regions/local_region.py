@@ -85,7 +85,10 @@ class LocalRegion:
         return self.config.share_settings_hash(share, self.removed_nodes)
 
     async def prefetch(self, keys: Sequence[bytes]) -> None:
-        """Wait until the first page of these keys can be read without blocking the event loop."""
+        """Load as many of these keys from disk as fit in one message.
+
+        Reading them afterwards then does not block the event loop.
+        """
         if self._objects.fetcher.is_fetch_needed:
             fetched = asyncio.Event()
             self._objects.prefetch(keys, self._page_bytes_max, fetched.set)
@@ -99,7 +102,10 @@ class LocalRegion:
             return b""
 
     def page_bytes(self, region: RegionId, *, is_paced: bool = False) -> int:
-        """The message size for a region. If `is_paced`, at most one second of the rate limit."""
+        """The most bytes to put in one message to a region.
+
+        With `is_paced`, that is at most what the link's rate limit allows in one second.
+        """
         size_bytes = min(self._link.contact(region).window.size_bytes // 2, self._page_bytes_max)
         return min(size_bytes, (self._bytes_per_s_max if is_paced else 0) or size_bytes)
 
@@ -114,7 +120,7 @@ class LocalRegion:
             The keys that were not stored, because the region lacks some of their chunks.
 
         Raises:
-            DynamoError: the region has not confirmed that.
+            DynamoError: the region has not confirmed that it stored the states.
         """
         if not self._link.is_open(page.origin, region, page.keys):
             raise NotReady("the link is closed")
@@ -145,7 +151,7 @@ class LocalRegion:
         """Send each given node of this region its request, and return the replies by node.
 
         Raises:
-            NotReady: one has not answered.
+            NotReady: one of the nodes cannot be reached, or has answered with an error.
         """
         if away := sorted(requests.keys() - self._view.reachable):
             raise NotReady(f"{away[0]} of {self.config.name or 'this cluster'} cannot be reached")
@@ -159,7 +165,7 @@ class LocalRegion:
         return replies
 
     async def publish(self, fact: Fact) -> None:
-        """Gossip a fact for a background job. If the disk is slow, the fact is stored later."""
+        """Store and gossip a fact. A slow disk is no error here: the fact is stored later."""
         with suppress(OutcomeUnknown):
             await self._publisher.publish(fact, peers_max=FACTS_MAX)
 
@@ -179,8 +185,8 @@ class LocalRegion:
     async def pause_after_sending(self, states: Sequence[bytes]) -> None:
         """Pause after anti-entropy has sent states, to spare client requests and the link."""
         units = state_cost_units(states)
-        # Full pages mean that a region is being filled or is catching up, so they are paced like
-        # rebalancing.
+        # Full pages mean that a region is getting its first copy of a bucket or is catching up, so
+        # they are rate-limited like rebalancing.
         pause_ms = (
             self._ctx.pacer.charge_copy_ms(units, 0)
             if units >= 2

@@ -36,10 +36,11 @@ class RemoteRegionStatus:
     """The status that a region last reported.
 
     Attributes:
-        terms: by share id (`origin`), a hash of how it shares a bucket with this region.
+        terms: for each bucket that it shares with this region, a hash of the share's settings. The
+            keys are share ids (`origin`).
         shares: the buckets that it shares with this region, by the same ids.
-        fetched_for: when `shares` was fetched, the hash of its shares, removed nodes and CA, and
-            the version of its card.
+        fetched_for: the hash of its shares, removed nodes and CA, and the version of its card, as
+            they were when `shares` was fetched. If either changes, `shares` is fetched again.
         clock_ahead_ms: its time is ahead of this region's by at least so much; behind if negative.
     """
 
@@ -77,7 +78,7 @@ class RegionPinger:
         self._on_answer = on_answer
 
     async def step(self, region: RegionId) -> None:
-        """Ping a region if it is linked, and pause."""
+        """Ping a region if it is linked, record its answer, and sleep until the next ping."""
         ctx, sent_s, level = self._ctx, self._ctx.clock_s(), self._view.level
         pong = (
             await self._link.ping(region) if region in self._local.config.linked_regions else None

@@ -31,7 +31,8 @@ class Quorum(NamedTuple):
 
     Attributes:
         primaries: in order.
-        needs: one for each of its replica sets.
+        needs: how many nodes must store the key, in each set of its replicas: one set, or the old
+            and the new while its partition moves.
     """
 
     primaries: tuple[NodeId, ...]
@@ -81,7 +82,10 @@ def quorums_of(view: ClusterView, keys: Sequence[bytes]) -> list[Quorum]:
 
 
 def quorums_by_partition(view: ClusterView, share: Share) -> list[list[NodeId]]:
-    """For each partition, reachable nodes that are a quorum of every key of a share, or []."""
+    """For each partition, reachable nodes that form a write quorum for all keys of a share.
+
+    A partition's list is empty if too few of its primaries can be reached.
+    """
     whole = Bucket(*map(str.encode, share.type_and_bucket))
     kinds = {
         (
@@ -106,7 +110,7 @@ def quorums_by_partition(view: ClusterView, share: Share) -> list[list[NodeId]]:
 async def quorum_digests(
     ctx: NodeContext, view: ClusterView, send: Send, origin: bytes, keys: Sequence[bytes]
 ) -> list[int]:
-    """For each key, the digest of the state that its quorum holds; 0 if there is none."""
+    """For each key, the digest of the state that a write quorum holds; 0 if no quorum agrees."""
     quorums = dict(zip(keys, quorums_of(view, keys), strict=True))
     asked: dict[NodeId, RegionReadDigests] = {}
     for key, quorum in quorums.items():

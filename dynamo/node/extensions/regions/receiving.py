@@ -27,7 +27,7 @@ def store_states_from_region(
 ) -> None:
     """Store another region's states, and answer once each has its write quorum (`quorums.py`).
 
-    The primaries that can be reached get the keys even if they are too few.
+    The primaries that can be reached get the states even if they are too few for a quorum.
 
     Raises:
         BadRequest: the page is malformed.

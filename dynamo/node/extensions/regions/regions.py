@@ -140,7 +140,9 @@ class RegionReplication:
         ]
 
     async def start(self) -> None:
-        """Start the jobs and listen for other regions. The stored facts must be loaded first.
+        """Start the jobs, and listen for other regions.
+
+        The gossiped facts on this node's disk must have been loaded first.
 
         Raises:
             OSError: the address for other regions cannot be used.
@@ -237,7 +239,10 @@ class RegionReplication:
     def _searches(
         self, key: bytes, entry: SessionEntry
     ) -> Mapping[str, Callable[[], Awaitable[Siblings]]]:
-        """By region name, a search of each other region that may hold a session token's writes."""
+        """For each other region that may hold a session token's writes, a function to search it.
+
+        The keys are region names.
+        """
         region_config = self._local.config
         if (share := region_config.share_of(key)) is None:
             return {}

@@ -26,8 +26,8 @@ class TombstoneRelay:
     """Asks all nodes of this region whether tombstones can go, for a collector in any region.
 
     Attributes:
-        is_asked: set when this node takes part in a collection round with another region
-            (`rollback_guard.py`).
+        is_asked: set when this node takes part in a round of tombstone collection with another
+            region. `rollback_guard.py` then raises the rollback counter, and clears this.
     """
 
     def __init__(self, ctx: NodeContext, view: ClusterView, send: Send, local: LocalRegion) -> None:
@@ -38,7 +38,9 @@ class TombstoneRelay:
         self._view = view
 
     async def poll_clocks(self, origin: bytes) -> RegionClocks:
-        """Read the clocks of all nodes. This also shows that they have stored this region config.
+        """Read the time on all nodes of this region, for one round of tombstone collection.
+
+        Their answers also show that they have stored the same region config as this node.
 
         Raises:
             NotReady: a node has not answered, or knows other members or another region config.
@@ -82,7 +84,7 @@ class TombstoneRelay:
     async def collect(self, request: RegionCollectTombstones) -> TombstonesKept:
         """Remove deleted and expired keys from this region's primaries.
 
-        Returns the keys that a primary may keep.
+        Returns the keys that some primary may still hold.
         """
         collectable = self._collectable(request.keys, request.digests)
         return TombstonesKept(

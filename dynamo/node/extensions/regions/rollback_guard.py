@@ -64,7 +64,7 @@ class RollbackGuard(Part):
             asked.respond(DONE)
 
     def remember_counter(self, region: RegionId, counter: int) -> None:
-        """Record that all nodes of a region have stored this counter."""
+        """Record that all nodes of a region have stored this value of its rollback counter."""
         if counter > self._view.regions.rollback_counters.stored.get(region, 0):
             self._view.merge_fact(RollbackCounters(stored={region: counter}).to_fact())
 

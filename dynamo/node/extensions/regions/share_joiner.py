@@ -34,13 +34,19 @@ class ShareJoiner:
         self._tickets: dict[Share, int] = {}
 
     async def on_round(self, rounds: CrossRegionClockPoller) -> None:
-        """Begin to fill a shared bucket, now that all its regions report the same settings."""
+        """Begin to accept the keys of a newly shared bucket, after a poll of all its regions.
+
+        A complete poll shows that they all have the same settings for it.
+        """
         share = self._local.config.shares[rounds.origin]
         if share.stage is ShareStage.JOINING and not rounds.paused:
             await self._advance(share, ShareStage.FILLING)
 
     async def request_sync_barriers(self) -> None:
-        """Ask the other regions to send all keys of newly shared buckets; serve these once done."""
+        """Ask the other regions to send all keys of newly shared buckets.
+
+        Once all of them confirm that a bucket is complete here, it begins to serve clients.
+        """
         region_config = self._local.config
         filling = [one for one in region_config.shares.values() if one.stage is ShareStage.FILLING]
         self._tickets = {

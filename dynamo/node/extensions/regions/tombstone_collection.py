@@ -10,8 +10,8 @@ and a *wait* lets messages in flight expire. These are the changes:
 2. A state may be forwarded by the node that receives it from another region, so it arrives up to
    one handshake later. A wait is 3 S + 2 H, where S is the largest `stragglers_s_max` of the
    regions and H is `HANDSHAKE_S_MAX`.
-3. Each region is asked about each key, and judges by its own time whether it is dead. Then the
-   other regions collect it, and this one last.
+3. Each region is asked about each key, and judges by its own time whether it is deleted or expired.
+   Then the other regions collect it, and this one last.
 4. A region that is added gets nothing until all nodes of all others have it in their region
    configs, and is empty until then (`share_joiner.py`). A removed one is refused for ever.
 5. A paused region is not asked. So a key is collected only if that region cannot have it, because
@@ -174,7 +174,7 @@ class CrossRegionClockPoller(ClockPoller):
     def new_inquiry(
         self, _partitions: Sequence[int], settled: ClockPoll
     ) -> "CrossRegionTombstoneCheck":
-        """The checks that all regions must pass before dead keys are collected."""
+        """Make the object that asks all regions about deleted keys, and then collects them."""
         return CrossRegionTombstoneCheck(self._local, self._link, self._relay, self, settled)
 
 

@@ -88,11 +88,12 @@ class Evictor:
     async def replace_with_tombstones(
         self, victims: Sequence[Victim], *, evicts_small: bool
     ) -> bool:
-        """Replace by tombstones the keys that may still be evicted.
+        """Replace the chosen keys' values by tombstones, if their replicas show that they may go.
 
-        Returns whether any was stored.
+        Returns whether any tombstone was stored.
         """
-        # Take the times before the other replicas are asked about extended TTLs.
+        # Take the cut-off time for final expiries before the other replicas are asked. With a later
+        # cut-off, their answers could miss a TTL extension that is still acknowledged.
         by_ms, commits = self._victims.expired_by_ms(), _Commits()
         final_ms = {
             victim: self._victims.expiry_final_by_ms(victim.key, by_ms) for victim in victims
@@ -148,7 +149,8 @@ class Evictor:
 
         Returns the encoded state.
         """
-        # A cache may lose a concurrent write, but must not show a stale one.
+        # In a bucket with eviction (a cache), the tombstone also wins against concurrent writes of
+        # a data type. A cache may lose a write, but must not show a stale value.
         is_cache = eviction_policy_of(self._view, key) is not EvictionPolicy.NONE
         tombstone = tombstone_for(
             merged, wins=is_cache and self._view.level >= Feature.WINNING_DELETES.level

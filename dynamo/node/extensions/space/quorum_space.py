@@ -64,7 +64,10 @@ class QuorumDiskSpaceChecker(Part):
     # -- the coordinator -------------------------------------------------------------------------
 
     def may_lack_space(self, key: bytes, quorum: WriteQuorum) -> bool:
-        """Whether a quorum may lack space for a key, so that `ask_free_space` must come first."""
+        """Whether too many replicas may lack disk space for a write of a key to meet its quorum.
+
+        If so, the caller must call `ask_free_space` before the write.
+        """
         if self._space.is_low and not self._objects.has_free_space:
             return True
         return bool(self.full) and self._refusal(key, quorum, self.full) is not None
@@ -87,7 +90,7 @@ class QuorumDiskSpaceChecker(Part):
         *,
         is_removal: bool,
     ) -> None:
-        """Raise a definite `OutOfSpace` unless a quorum can hold the key at this size."""
+        """Raise `OutOfSpace`, before any write, unless a quorum can hold the key at this size."""
         full = [
             node
             for node, one in spaces.items()

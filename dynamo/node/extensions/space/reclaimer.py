@@ -35,7 +35,7 @@ PAUSE_FACTOR: Final = 10
 PAUSE_S_MAX: Final = 60.0
 """A list of keys to evict is reused for `PAUSE_FACTOR` times as long as it took to build.
 
-The pause after a list that has freed nothing is equally long. `PAUSE_S_MAX` limits both.
+If it frees nothing, the job sleeps for that long. Neither time exceeds `PAUSE_S_MAX`.
 """
 
 MARGIN: Final = 1 / 8
@@ -48,7 +48,10 @@ KEYS_AT_ONCE: Final = 64
 BYTES_AT_ONCE: Final = 4 * 2**20
 
 CHOICES_MAX: Final = 3
-"""How many lists of keys to evict may free nothing in a row, as when TTLs were just extended."""
+"""Freeing space is given up after this many lists of keys to evict in a row freed nothing.
+
+A list frees nothing if, for example, the TTLs of its keys were just extended.
+"""
 
 
 class SpaceReclaimer(Part):

@@ -35,7 +35,10 @@ from dynamo.rpc.messages.replicas import ClocksReply, CopyReply, FindCopies, Rep
 
 ASK_S_MAX: Final = 0.5
 SILENT_S: Final = 5.0
-"""How long a peer that has timed out is asked only as a last resort: writes may wait for space."""
+"""For this long after a timeout, a peer is asked only if the other replicas are not enough.
+
+Clients' writes may be waiting for space, so eviction must not wait for that peer each time.
+"""
 
 HintReports = Mapping[NodeId, Hints | None]
 """For each member, the nodes for which it keeps hints; None if it has not answered."""
@@ -60,7 +63,8 @@ def rule_out_ttl_extension(view: ClusterView, key: bytes, nodes: Set[NodeId]) ->
         return False
     try:
         quorum = properties.write_quorum()
-    except BadRequest:  # its W exceeds its n_val, so each request has named its own
+    # The bucket's W exceeds its n_val, so each write has chosen its own W, which may be 1.
+    except BadRequest:
         return False
     others = {*preference.primaries, *(preference.stand_ins if quorum.sloppy else ())} - nodes
     tally = Tally(
@@ -132,7 +136,7 @@ class EvictionReplicaReader:
         """The merge of what this node and the primaries that have answered hold of a key.
 
         Raises:
-            NotReady: a stand-in has a write that they lack.
+            NotReady: a stand-in has a write that none of these copies has.
             DynamoError: a disk or a peer has failed.
         """
         fetcher, theirs = self._stores.objects.fetcher, EMPTY
@@ -175,7 +179,10 @@ class EvictionReplicaReader:
     async def _ask_stand_ins(
         self, key: bytes, nodes: Set[NodeId], reports: HintReports
     ) -> list[bytes] | None:
-        """The clocks of their hints for a key; None if one that may have a hint is silent."""
+        """The clocks of the hints that `nodes` hold for a key.
+
+        Returns None if a node that may have such a hint does not answer.
+        """
         if not self._has_stand_ins(key):
             return []
         view, primaries = self._view, self._view.primaries(key)

@@ -5,7 +5,7 @@
     evicted    live keys of buckets with eviction: the nearest expiries, or keys at random
 
 One scan chooses an eighth of the keys that may be evicted, so the work per key does not depend on
-the size of the store. Buckets of both policies lose the same fraction of their keys.
+the size of the store. Buckets of both eviction policies lose the same fraction of their keys.
 """
 
 import asyncio
@@ -83,18 +83,21 @@ class VictimSelector:
         self._rng = ctx.rng
 
     def expired_by_ms(self) -> int:
-        """Expiries up to this instant are final: no TTL extension can still be acknowledged."""
+        """The time up to which expiries are final: no TTL extension can still be acknowledged."""
         return self._passed_ms() - SETTLED_MS
 
     def expiry_final_by_ms(self, key: bytes, by_ms: int) -> int:
-        """Like `expired_by_ms`, for one key. Without eviction, other regions may extend its TTL."""
+        """The time up to which one key's expiry is final, given `by_ms` from `expired_by_ms`.
+
+        It can be earlier in a shared bucket without eviction, as other regions may extend the TTL.
+        """
         evicts = eviction_policy_of(self._view, key) is not EvictionPolicy.NONE
         return by_ms if evicts else self._view.regions.expiry_settled_ms(key, by_ms)
 
     def _is_replaceable(self, key: bytes, at_ms: float, by_ms: int) -> bool:
         """Whether an expired key may be removable, so that it is worth asking its replicas.
 
-        Other expired keys must not crowd such keys out of the list of keys to evict.
+        Expired keys that cannot be removed now would otherwise fill the list of keys to evict.
         """
         view = self._view
         return eviction_policy_of(view, key) is not EvictionPolicy.NONE or (
@@ -107,7 +110,8 @@ class VictimSelector:
 
         Args:
             only_hints: the space for hints is short, and not the disk. No live key is chosen then.
-            evicts_small: also keys whose space is freed only when their tombstones are collected.
+            evicts_small: also choose small keys, whose space is freed only when their tombstones
+                are collected.
 
         Raises:
             StorageError: the disk cannot be read.
@@ -157,9 +161,9 @@ class VictimSelector:
         )
 
     def _own_first(self, ranked: list[tuple[float, Victim]]) -> list[Victim]:
-        """Move forward the keys of which this node is the first reachable primary.
+        """Return the keys to evict, starting with those whose first reachable primary is this node.
 
-        Replicas often run out of space together, and so each begins with different keys.
+        Replicas often run out of space together, and this makes each begin with different keys.
         """
         view = self._view
 
@@ -173,7 +177,7 @@ class VictimSelector:
         return self._stores.trees.proves_object_exists(key)
 
     async def _listed(self, *, only_hints: bool) -> AsyncIterator[tuple[bytes, float, int]]:
-        """Key, expiry and size of hints with values, and of copies that expire."""
+        """Yield key, expiry time and size of each hint with a value, and each copy with a TTL."""
         hints, expiring = self._stores.hints, self._stores.deleted.expiring
         run, rows = self._steps.run, hints.oldest_rows()
         while row := await run(next, rows, None):
@@ -208,7 +212,10 @@ class VictimSelector:
                 await asyncio.sleep(0)
 
     def _eviction_page(self, partition: int, after: bytes) -> tuple[list[bytes], bytes] | None:
-        """A partition's next page of randomly evictable keys, and its end; None after the last."""
+        """A partition's next keys in buckets with random eviction, and the position to go on from.
+
+        Returns None at the end of the partition.
+        """
         storage_keys = self._stores.objects.storage_keys(partition, after, _PAGE)
         self._steps.require_cached(Table.TOMBSTONES, storage_keys)
         keys = []

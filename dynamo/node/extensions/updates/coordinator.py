@@ -69,7 +69,8 @@ class DeleteResult(NamedTuple):
 
     Attributes:
         was_there: False if no context was given and no value found.
-        is_from_stand_ins: no primary has answered the read before the delete, or stored it.
+        is_from_stand_ins: no primary has answered the read before the delete, or no primary has
+            stored the tombstone.
     """
 
     was_there: bool
@@ -139,7 +140,9 @@ class DataTypeCoordinator(Coordinator):
             self._regions.check_conditional_writes(encoded)
         modes = self._modes
         if (ordered := modes.ordered.get(key[:2])) is not None and write.n != ordered.n_val:
-            read, write = ordered.read_quorum(), ordered.write_quorum()  # of all replicas
+            # These quorums are for another n_val. An ordered database needs quorums of all
+            # replicas.
+            read, write = ordered.read_quorum(), ordered.write_quorum()
         read, write = quorums_for(update, read, write)
         request = UpdateRequest(
             self._begin,
@@ -174,9 +177,10 @@ class DataTypeCoordinator(Coordinator):
         trace: Trace | None = None,
         session: SessionState | None = None,
     ) -> tuple[bool, bool]:
-        """Set the expiry of a key's values; None for never. Returns the fields of `DeleteResult`.
+        """Set the expiry of a key's values; None for never.
 
         The key is read, and then a primary writes the new expiry (`core/objects/touches.py`).
+        Returns whether a value got that expiry, and whether only stand-ins answered the read.
 
         Raises:
             NotReady: no primary that can be reached holds the key's newest value. The request had
@@ -297,7 +301,7 @@ class DataTypeCoordinator(Coordinator):
                 if result.refusal is None:
                     return result_of(updating)
             except DynamoError as error:
-                # After a definite error, try a plain tombstone, which needs no read.
+                # If the update certainly had no effect, try a plain tombstone, which needs no read.
                 if not error.definite:
                     raise
         tombstone = Value(body=b"", content_type="", modified_at_ms=ctx.wall_ms(), deleted=True)

@@ -60,8 +60,8 @@ class CollectionSiblingMerger(Part):
             request.is_counted = False
             await request
             if request.query_results is not None:
-                # Any update stores the merged siblings. One without operations removes no
-                # concurrent write.
+                # Any update stores the merge of the siblings. Use one without operations, which
+                # removes no concurrent write.
                 timeout_s = ctx.config.request_timeout_s
                 update = self._coordinator.update(key, Update(()), read, write, timeout_s=timeout_s)
                 update.is_counted = False

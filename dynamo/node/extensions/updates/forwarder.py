@@ -34,7 +34,10 @@ from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.messages.replicas import ForwardUpdate
 
 PROBE_S_MAX: Final = 1.0
-"""A probed node is skipped unless it answers within this time and a third of the time left."""
+"""The longest wait for a node to answer a heartbeat before a conditional write is sent to it.
+
+The wait is also at most a third of the request's remaining time. A silent node is skipped.
+"""
 
 
 def to_message(
@@ -69,7 +72,7 @@ class UpdateForwarder:
         self._forwarder = forwarder
 
     async def forward(self, request: AnyUpdateRequest) -> bool:
-        """Forward an update if another node should coordinate it. Returns True if that happened."""
+        """Forward an update if another node should coordinate it. Returns whether one did."""
         if (route := self._forwarder.route_to_forward(request)) is None:
             return False
         bytes_max, quorum = self._ctx.config.siblings_bytes_max, request.write
@@ -85,7 +88,10 @@ class UpdateForwarder:
         )
 
     async def _without_silent_nodes(self, route: Route, deadline_s: float) -> Route:
-        """The route from its first node that answers, with stand-ins in the role of primaries."""
+        """Probe the nodes that rank before this one, and return the route without those that fail.
+
+        Stand-ins count as primaries in that route, so that they can coordinate the write.
+        """
         me, newcomers = self._ctx.me, route.preference.newcomers
         slots = sorted(route.slots, key=lambda slot: slot.stands_in_for is not None)
         earlier = [*takewhile(me.__ne__, (node for node, _ in slots if node not in newcomers))]
@@ -124,8 +130,8 @@ class UpdateForwarder:
     async def offer_to_other_primaries(self, request: AnyUpdateRequest, route: Route) -> bool:
         """Offer an update that this node cannot coordinate to the later primaries.
 
-        Only the client's node may do so, or the update could go round in a circle. Returns False if
-        certainly no primary has tried the update.
+        Only the node that received the update from the client may do so, or the update could go
+        round in a circle. Returns False if certainly no primary has tried the update.
         """
         later = [
             *dropwhile(

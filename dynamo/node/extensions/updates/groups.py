@@ -39,10 +39,16 @@ from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.observers import RequestObservers
 
 OPERATIONS_MAX: Final = 64
-"""The most operations in a group of updates. One timeout leaves all their outcomes unknown."""
+"""The most operations that are combined into one update of a key.
+
+It is kept low because one timeout leaves the outcomes of all of them unknown.
+"""
 
 WAIT_S_MAX: Final = 0.02
-"""How long an update waits at most for an earlier update's read of its key, to join a group."""
+"""The longest that an update waits for an earlier update's read of the same key.
+
+Updates that have waited for the same read are then combined into one.
+"""
 
 DEADLINES_APART_S_MAX: Final = 0.05
 """The most by which deadlines in one group of updates may differ. The group uses the earliest."""
@@ -125,7 +131,10 @@ class UpdateGrouper:
             self._batcher.resume(requests)
 
     def finish_group(self, group: AnyUpdateRequest) -> None:
-        """Give each member of a finished group its result, or rerun each alone after a refusal."""
+        """Give each update that was combined into `group` its result.
+
+        If the group was refused without effect, each of its updates is run again alone.
+        """
         members, reply_trace, group.reply_trace = group.members, group.reply_trace, None
         if group.on_done is None:  # nobody waits for this pipeline
             return
@@ -224,7 +233,10 @@ class UpdateGrouper:
 
 
 def _grouping_key(request: AnyUpdateRequest) -> tuple[object, ...]:
-    """The key and quorums that a group's members must share. PR and PW are at least a majority."""
+    """The key and the quorums, which must be equal for updates to be combined into one.
+
+    A PR or PW below a majority counts as a majority.
+    """
     read, write = request.read, request.write
     least = majority(write.n)
     primaries = max(read.pr, least), max(write.pw, least)

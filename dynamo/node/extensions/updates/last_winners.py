@@ -1,9 +1,9 @@
-"""Makes a coordinator check each conditional write against the last one that it has let through.
+"""Makes a coordinator check each conditional write against the key's last successful one.
 
-Its own copy usually has that write. But if its disk has refused it, the write may be only on
-stand-ins, which a read does not ask while the primaries answer. So the coordinator remembers the
-dot of each key's last successful conditional write (its *winner*), and searches for that write as a
-read with a session token does.
+The coordinator's own copy usually has that write. But if its disk has refused the write, it may be
+only on stand-ins, which a read does not ask while the primaries answer. So the coordinator
+remembers the dot of each key's last successful conditional write (its *winner*), and searches for
+that write as a read with a session token does.
 """
 
 from collections import OrderedDict
@@ -47,7 +47,10 @@ class LastConditionalWrites:
             winners.popitem(last=False)
 
     def record_end(self, request: AnyUpdateRequest) -> None:
-        """Note that a write has ended, so that a search finds it unless it is stored nowhere."""
+        """Note that a conditional write has ended. Later writes of the key may then search for it.
+
+        A search from now on finds the write, unless no node has stored it.
+        """
         winner = self._by_key_hash.get(name := hash(request.encoded))
         if winner is not None and winner.running is request.attempt:
             self._by_key_hash[name] = _Winner(winner.dot, None)

@@ -56,7 +56,9 @@ class ObjectRequests:
         trace: Trace | None,
         session: SessionState | None,
     ) -> AnyUpdateRequest:
-        """Apply an operation. The request's result is that of `object_result`.
+        """Make the request that runs a read, conditional write or touch of an object as an update.
+
+        Awaiting the request returns an `ObjectResult` (see `object_result`).
 
         Raises:
             LevelTooLow: the bucket is consistent, and the cluster is below feature level 6.
@@ -116,7 +118,7 @@ def object_result(request: AnyUpdateRequest) -> ObjectResult:
     """The result of an update with an `ObjectOperation` that has ended without an error.
 
     Raises:
-        ConditionFailed: the update had no effect.
+        ConditionFailed: the write's condition did not hold, so the update had no effect.
         OutcomeUnknown: the coordinator's answer is malformed.
     """
     try:

@@ -43,12 +43,12 @@ class ObjectUpdater:
         minted_count: int,
         update_context: UpdateContext,
     ) -> UpdateOutcome:
-        """Apply the request's operation to `before`: what it has read, and this node's copy.
+        """Apply the request's operation to `before`, the merge of its read and the local copy.
 
         Raises:
             BadRequest: the key would have too many siblings, or too large ones.
             BallotTooLow: `before` lacks the key's last conditional write.
-            QuorumError: see `ObjectView.refuse_if_absence_unconfirmed`.
+            QuorumError: only stand-ins say that the key is absent, and its bucket has no siblings.
         """
         operation = request.object_operation
         assert operation is not None, "the caller has checked it"
@@ -95,9 +95,10 @@ class ObjectUpdater:
         deletes = is_tombstone(operation.value)
         if deletes and context is None and not (update_context.deletes_win or is_live(before)):
             return UpdateOutcome(before, [result.to_result()])
-        # The write replaces what it was checked against, so no clock decides between them. Only a
-        # condition such as `If-Match: *` says nothing of the values outside the client's context.
-        # It leaves them alone if they are siblings, and hides them otherwise.
+        # The write replaces the values that its condition was checked against, so timestamps never
+        # decide between it and them. The exception is a condition such as `If-Match: *`, which says
+        # nothing of values outside the client's context. In a bucket with siblings those values
+        # stay; in other buckets they are replaced unseen.
         may_miss_values = view.exists and not (
             operation.condition.requires_exact_version or (deletes and context is None)
         )

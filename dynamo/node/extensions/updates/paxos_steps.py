@@ -33,7 +33,10 @@ PREPARE_S_MAX: Final = 1.0
 
 
 class NeedsWriteBack(BallotTooLow):
-    """A majority must store the state that an update has found before it is replaced (rule 7)."""
+    """The state that an update has read must be written back to a majority first.
+
+    Until then the update may not replace its unstamped values (rule 7 in `../paxos/__init__.py`).
+    """
 
     def __init__(self, found: Siblings) -> None:
         super().__init__()
@@ -41,7 +44,10 @@ class NeedsWriteBack(BallotTooLow):
 
 
 def take_ballot(terms: TermRegistry, request: AnyUpdateRequest) -> bool:
-    """Give an update its Paxos ballot, if it needs one. False if `await_ballot` is needed."""
+    """Give an update its Paxos ballot if it needs one, without waiting.
+
+    Returns False if that takes waiting, so that the caller must use `await_ballot`.
+    """
     attempt = request.attempt
     if request.mode.needs_term:
         if (term := terms.current_term(request.encoded)) is None:
@@ -77,9 +83,10 @@ async def await_ballot(terms: TermRegistry, request: AnyUpdateRequest) -> None:
 def assign_stamp(
     terms: TermRegistry, request: AnyUpdateRequest, found: Siblings
 ) -> OrderPosition | None:
-    """Give an update its ordering stamp. `found` is what it read, merged with the local copy.
+    """Give an update its ordering stamp, and return its position in the key's order.
 
-    In `UpdateMode.CLAIM` the replicas check the stamp, but it is not stored with the value.
+    `found` is what it read, merged with the local copy. In `UpdateMode.CLAIM` this returns None:
+    the replicas check the stamp, but it is not stored with the value.
     """
     attempt, ballot = request.attempt, request.attempt.read_condition
     base, unstamped = _base_of(found, cluster_of(ballot))
@@ -114,7 +121,9 @@ def _check_term(terms: TermRegistry, request: AnyUpdateRequest, term: Term, base
     if term_of(base) > term.name:  # repair has brought a write of a higher term
         terms.acceptor.promises.promise({term.partition: term_of(base)}, 0, _ignore)
     if request.mode.is_stamped and base < term.last_stamps.get(request.encoded, b""):
-        term.is_over = True  # the local copy lost a write (rule 3); a new term finds it (rule 2)
+        # The local copy has lost a write of this term, so end the term. The next term's majority
+        # read finds that write (rules 3 and 2 in `../paxos/__init__.py`).
+        term.is_over = True
     if not terms.is_current(term) or (term.holds.by_key and _is_locked_by_other(request, term)):
         raise BallotTooLow
 

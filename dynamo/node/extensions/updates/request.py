@@ -48,7 +48,7 @@ class UpdateAttempt(WriteAttempt):
         is_final: the update changed nothing, and need not send the state that it read.
     """
 
-    # Set on the way to ROUTED.
+    # Set while the update is prepared for its read, before its phase becomes ROUTED.
     settled_ms: int = 0
     term: Term | None = None
     hold: RenameLock | None = None
@@ -75,7 +75,7 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         members: the updates that it combines, if it is a group made by this node (`groups.py`).
         is_pipeline: its members are pipelined commands of one client, not started individually.
         has_waited: it has waited for the read of another update, and does not wait again.
-        is_alone: its group was refused, so it now runs outside any group.
+        is_alone: the group that combined it with other updates was refused, so it runs by itself.
         has_missed_winner: its read has lacked the key's last conditional write (`last_winners.py`).
         results: the result of each operation.
         clock: the encoded clock of the key afterwards.
@@ -103,7 +103,10 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         return only if len(operations) == 1 and type(only := operations[0]) is MergeDumped else None
 
     def require_group_intact(self) -> None:
-        """Refuse a group if one of its updates was cancelled, as a popped element would be lost."""
+        """Raise `NotReady` if a client has cancelled one of the updates that this one combines.
+
+        A pop that ran for that client would lose its element.
+        """
         if not self.is_pipeline and None in map(attrgetter("on_done"), self.members):
             raise NotReady("a client of the group has left")
 

@@ -13,12 +13,15 @@ from dynamo.errors import Overloaded
 from dynamo.lua.sandbox import Sandbox
 
 TURN_STEPS_MAX: Final = STEPS_MAX
-"""The work steps that scripts get per loop iteration: one endless script, or about 2,000 usual."""
+"""The work that all scripts together may do in one event loop iteration, in steps of about 1 µs.
+
+That is enough for one endless script, or about 2,000 typical ones.
+"""
 
 GROUP_STEPS_MAX: Final = TURN_STEPS_MAX // 2
-"""Groups of commands are refused once scripts have used this many steps in one loop iteration.
+"""The limit on script work per event loop iteration for commands combined into one update.
 
-The remaining steps are left to scripts that run alone.
+Beyond it such a group is refused. The rest of the budget is left to scripts that run alone.
 """
 
 
@@ -54,9 +57,10 @@ class ScriptRunner:
         return result
 
     def run_in_group(self, script: Script, draft: Draft, work: WorkCounter) -> Result:
-        """Like `run`, for a script in a group of commands. Raises `Overloaded` at a lower limit.
+        """Like `run`, for a script that is combined with other commands into one update.
 
-        The group's commands then run alone, so no script fails because another used up the budget.
+        It raises `Overloaded` already at `GROUP_STEPS_MAX`. Those commands then run one by one, so
+        no script fails because another used up the budget.
         """
         if self._turn_steps < GROUP_STEPS_MAX:
             result = self.run(script, draft, work)

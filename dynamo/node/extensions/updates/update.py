@@ -157,7 +157,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
             request.error = None
         try:
             try:
-                if request.error is not None:  # set by a batch that had only this key request
+                # A batch that had only this request may have left an error in it. Raise that error.
+                if request.error is not None:
                     request.result()
                 # 2. Read with a ballot: the first phase of Paxos.
                 if not isinstance(request.phase, WritingPhase):
@@ -208,7 +209,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     # -- 2. the ballot and the read ----------------------------------------------------------------
 
     async def _read(self, request: AnyUpdateRequest) -> None:
-        if request.phase is QUEUED:  # otherwise a batch has done these steps
+        # In any later phase, the fast path (a batch) has already done this.
+        if request.phase is QUEUED:
             self._writer.check_route(request.encoded, request.write, request.trace)
             await paxos_steps.await_ballot(self._terms, request)
             self._updater.begin_read(request)
@@ -288,8 +290,9 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     ) -> bytes:
         versions = self._writer.versions
         known = versions.known(request.encoded)
-        # An ordered update builds only on what a majority has shown under its ballot. The chunks of
-        # a large collection may be missing here.
+        # Start from an empty state in two cases. An ordered update may build only on what a
+        # majority has returned under its ballot. And a large collection's chunks may be missing on
+        # this node.
         if request.attempt.read_condition or roots_of_siblings(known):
             known = EMPTY
         return versions.change_without_local_copy(

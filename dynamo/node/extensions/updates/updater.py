@@ -46,7 +46,7 @@ from dynamo.node.requests.key_request import make_extra_read
 from dynamo.node.requests.phases import HAS_READ
 
 SETTLING_S_MAX: Final = 0.25
-"""The timeout of the optional read of all primaries in `confirm_expiry`."""
+"""The timeout for reading all primaries to confirm an expiry. A timeout fails no update."""
 
 
 def quorums_for(
@@ -70,7 +70,10 @@ def _as_get(read: ReadQuorum, notfound_ok: bool, basic_quorum: bool) -> ReadQuor
 
 @lru_cache(maxsize=64)
 def _for_update(read: ReadQuorum) -> ReadQuorum:
-    """An update's read quorum: a missing key is an answer, and if sloppy, refilling nodes count."""
+    """Adapt a read quorum for an update: "not found" counts as an answer.
+
+    In a sloppy quorum, the answers of nodes that are being refilled count too.
+    """
     return replace(read, notfound_ok=True, counts_refilling=read.sloppy)
 
 
@@ -176,8 +179,8 @@ class Updater:
     async def read_all_if_incomplete(self, request: AnyUpdateRequest, until_s: float) -> None:
         """Read all reachable replicas, if the quorum read missed writes that the client saw.
 
-        Only a removal fails if its context is still not found. Any other operation counts as
-        concurrent with the missed writes.
+        If those writes are still not found, a removal whose context names them fails. Any other
+        operation goes on, and counts as concurrent with them.
         """
         update = request.change
         share = self._view.regions.region_config.share_of(request.encoded)
@@ -204,7 +207,10 @@ class Updater:
     def apply(
         self, request: AnyUpdateRequest, held: Siblings, actor: Actor, minted_count: int
     ) -> Siblings:
-        """The state of a key after an update that has read `request.state`. It may run twice."""
+        """Apply an update to the local copy `held` merged with its read. Returns the new state.
+
+        This may be called twice for one update.
+        """
         if request.members:
             request.require_group_intact()
         time, update, before = self._time, request.change, held.merge(request.state)
@@ -273,7 +279,9 @@ class Updater:
             self._require_time(request)
         if updated.has_won and share is not None:
             regions.check_conditional_writes(request.encoded)
-        # In an unordered bucket, a failed condition is only a read, and needs no write quorum.
+        # An update that changed nothing need not be sent in two cases: it is ordered and a majority
+        # holds what it read, or it is an unordered operation on a plain object, whose failed
+        # condition is only a read.
         is_final = updated.state is before and (
             request.object_operation is not None if stamping is None else stamping.is_agreed
         )
@@ -290,7 +298,10 @@ class Updater:
         return updated.state
 
     def _generation_of(self, key: bytes) -> int:
-        """The bucket generation of an encoded key. Raises a retryable error if it was flushed."""
+        """The generation (flush counter) in an encoded key.
+
+        Raises a retryable error if the bucket was flushed after the key was encoded.
+        """
         bucket, generation = generation_of(key)
         if (known := self._view.generations.known.get(bucket)) and generation < known.number:
             flushed = RequestError("the bucket was flushed meanwhile; try again")
@@ -321,12 +332,12 @@ class Updater:
     def _dot_counter_base(
         self, workspace: ChunkWorkspace, before: Siblings, own: tuple[Actor, int, float]
     ) -> int:
-        """The counter above which an update of a large collection takes its dot.
+        """The counter after which an update of a large collection numbers its write (its dot).
 
-        `own` has this attempt's actor, counter and send deadline. The counter of an earlier, paused
-        attempt is reused if its dot is still free, because the saved work has entries with that
-        dot. Any write since then shows in the key's clock, as no key is collected before that
-        attempt's deadline.
+        `own` has this attempt's actor, counter and send deadline. If an earlier attempt was
+        continued in the background, its saved work has entries with that attempt's dot. So its
+        counter is reused if no write has taken that dot since. Such a write would show in the key's
+        clock, as no key is collected before that attempt's deadline.
         """
         if workspace.minted is not None:
             actor, minted_count, until_s = workspace.minted
@@ -342,7 +353,10 @@ class Updater:
     def _workspace_for(
         self, request: AnyUpdateRequest, update: Update, held: Siblings, before: Siblings
     ) -> ChunkWorkspace | None:
-        """The view of the key's chunks that an update works on; None for usual string updates."""
+        """The view of the key's chunks that an update works on.
+
+        Returns None if the key has no chunks and the update makes no members, as with most strings.
+        """
         if all(map(makes_no_members, update.operations)) and not roots_of_siblings(before):
             return None
         refusal = ""
@@ -384,7 +398,7 @@ class Updater:
 
         try:
             check_alone(found := await make_extra_read(request, request.read, request.deadline_s))
-            # The cluster began to order updates during this write, so check again with a ballot.
+            # If the cluster began to order updates during this write, check again with a ballot.
             if not request.attempt.read_condition and self._modes.claims_need_terms(request.key):
                 fenced = request.make_follow_up(Update(()))
                 fenced.mode = UpdateMode.CLAIM

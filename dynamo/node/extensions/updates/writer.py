@@ -1,7 +1,7 @@
 """Stores and sends an update on the slow path, with retries for large collections and full disks.
 
-A put needs no such retry. It keeps or drops the large collections in the local copy and never adds
-one, so it reads no chunk (`KeyChunks.plan_batch_for_roots`).
+A put needs no retry for chunks. It keeps or drops the large collections in the local copy and never
+adds one, so it reads no chunk (`KeyChunks.plan_batch_for_roots`).
 """
 
 from collections import deque
@@ -124,7 +124,9 @@ class UpdateWriter:
         while left and self.replicas_lacking_chunks(request, route):
             node, turn_s = left.popleft(), min(until_s, clock_s() + QUICK_S)
             try:
-                with suppress(NoDiskSpace):  # left to `_check_space`: a removal needs no space
+                # A full disk is not yet an error, as a removal needs no space. `_check_space`
+                # decides later.
+                with suppress(NoDiskSpace):
                     await self._copier.copy_chunks_to(
                         node, key, roots_of_siblings(request.state), turn_s
                     )
@@ -156,7 +158,11 @@ class UpdateWriter:
         )
 
     async def _wait_for_quorum(self, request: AnyUpdateRequest) -> None:
-        """Wait for the quorum. A removal refused for lack of space is resent to use the reserve."""
+        """Wait for the write quorum.
+
+        If replicas refuse a removal for lack of space, they are allowed to use their reserved disk
+        space, and the removal is sent again.
+        """
         attempt, writer = request.attempt, self._writer
         try:
             await writer.wait_for_quorum(request)
@@ -199,7 +205,9 @@ class UpdateWriter:
             return not await workspaces.fetch_missing_chunks(
                 key, roots, obstacle, until_s, can_spare=can_spare
             )
-        except ChunksMissing:  # they may belong to a write without a local copy that no node stored
+        # The chunks may belong to an earlier write that this node only remembers and that no node
+        # stored. Forget that write, so that later updates do not build on it.
+        except ChunksMissing:
             self._writer.versions.forget(key)
             raise
 

@@ -53,7 +53,10 @@ class RegionReporter(Part):
         self._started_s = ctx.clock_s()
 
     def report(self, *, names_keys: bool = False) -> Regions:
-        """The status of the regions. Key names may be secret, so they are left out by default."""
+        """The status of the regions.
+
+        Key names may be secret, so they are left out unless `names_keys` is set.
+        """
         region_config = self._local.config
         regions = sorted(
             map(self._status_of, region_config.regions), key=lambda one: (one.name, one.state)
@@ -108,9 +111,9 @@ class RegionReporter(Part):
         return f"{name} has other regions, pauses or claims for it: run the same commands there"
 
     def _own_problem(self, share: Share) -> str:
-        """The problem to report if settings have changed a share's conflict policy or data type.
+        """The problem to report if a shared bucket's conflict policy or data type has changed.
 
-        Requests cannot change those.
+        Returns "" if neither has. Only the settings can change them; requests cannot.
         """
         properties = self._view.properties.properties_of(
             Bucket(*map(str.encode, share.type_and_bucket))

@@ -2,8 +2,8 @@
 
 A region that was left out of a share may hold values whose tombstones were collected since, so it
 can rejoin only empty. But no tombstone is collected while the regions differ in the share's
-settings (`tombstone_collection.py`). So the mistake can be undone as long as another region of the
-share still has the former settings.
+settings (`tombstone_collection.py`). So leaving a region out can be undone as long as another
+region of the share still has the former settings.
 """
 
 import asyncio
@@ -70,8 +70,9 @@ class ShareChanger:
 
         Raises:
             BadRequest: the request is invalid, and nothing was changed.
-            NotReady: a node of this region, or a linked region of the share, does not answer; or
-                this region is to decide conditional writes (claims), and may lack earlier ones.
+            NotReady: a node of this region, or a linked region of the share, does not answer. Or
+                this region is to take over deciding conditional writes such as SET NX, and may
+                still lack some that succeeded elsewhere.
         """
         before, fences = self._local.config, self._view.regions.fences
         if not asked.among and asked.prefix in fences.prefixes_fenced_by_restore:
@@ -102,7 +103,7 @@ class ShareChanger:
         """Try once to enter a shared bucket in the region config.
 
         Returns False if the region config changed while other nodes were asked, as when another
-        share finished filling.
+        shared bucket finished its first copy.
         """
         ctx, region_config = self._ctx, self._local.config
         share = changes.draft_share(
@@ -166,7 +167,10 @@ class ShareChanger:
         return False
 
     async def _catch_up(self, share: Share, regions: list[RegionId]) -> None:
-        """Wait for the conditional writes won in these regions, so none is won again here."""
+        """Wait until this region has the conditional writes that succeeded in `regions`.
+
+        Otherwise a second client could win the same SET NX here.
+        """
         ctx, barrier = self._ctx, RegionBarrier(share.origin, 1 + self._rng.getrandbits(62))
         until_s = ctx.clock_s() + CATCH_UP_S_MAX
         for region in regions:
@@ -208,7 +212,10 @@ class ShareChanger:
         return properties
 
     async def _offered_share(self, region: RegionId, prefix: bytes) -> Share | None:
-        """The share that a region offers this one for a key prefix. The prefix is not sent."""
+        """How another region shares a key prefix with this one; None if it does not.
+
+        All its shares are fetched, so that the prefix is not revealed to it.
+        """
         link, until_s = self._link, self._ctx.clock_s() + DIAL_S_MAX
         while not link.is_up(region) and self._ctx.clock_s() < until_s:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)

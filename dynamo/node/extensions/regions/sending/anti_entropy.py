@@ -76,7 +76,8 @@ class ComparisonPartner(NamedTuple):
 class _FinishedPass(NamedTuple):
     """A full comparison that has ended, but whose large keys are still being sent.
 
-    `at_s` is its end time, and `losses` was `LargeKeySender.losses` at its start.
+    `at_s` is its end time. `losses` is `LargeKeySender.losses` at its start: if that has risen
+    since, a large key was not delivered, and the comparison does not count.
     """
 
     at_s: float
@@ -86,9 +87,10 @@ class _FinishedPass(NamedTuple):
 class RegionAntiEntropy:
     """Anti-entropy for one shared bucket with one other region.
 
-    Periodically, this node compares the partitions that it owns with their owners in the other
-    region. When a sync barrier asks for it (`sync_barriers.py`), a *pass* follows, which compares
-    all partitions that the node holds with a write quorum there (`quorums.py`).
+    Periodically, this node compares the partitions whose first reachable replica it is with their
+    first reachable replicas in the other region. When a sync barrier asks for it
+    (`sync_barriers.py`), a *pass* follows, which compares all partitions that the node holds with a
+    write quorum there (`quorums.py`).
 
     Attributes:
         passes_begun: the number of full comparisons (passes) that were begun.
@@ -132,7 +134,10 @@ class RegionAntiEntropy:
         return waits if self._ending_pass else self.problem
 
     def request_full_comparisons(self, number: int) -> None:
-        """Update `passes_done`, and schedule full comparisons until it reaches `number`."""
+        """Schedule full comparisons with the other region until `number` of them are complete.
+
+        This also counts the last one in `passes_done`, once its large keys have arrived.
+        """
         large = self._outbox.large_keys
         if self._ending_pass and large.oldest_write_s > self._ending_pass.at_s:
             self.passes_done = (
@@ -158,9 +163,10 @@ class RegionAntiEntropy:
             await asyncio.sleep(RETRY_S * self._rng.uniform(1, 3))
 
     async def _compare(self, *, is_pass: bool) -> bool:
-        """Compare the partitions that this node owns or, with `is_pass`, all that it holds.
+        """Compare partitions with the other region, and send it the keys that differ.
 
-        Returns whether each differing key was delivered or queued as a large key.
+        These are the partitions whose first reachable replica is this node or, with `is_pass`, all
+        that it holds. Returns whether each differing key was delivered or queued as a large key.
         """
         ctx, view, began_s = self._ctx, self._view, self._ctx.clock_s()
         self.passes_begun, losses = self.passes_begun + is_pass, self._outbox.large_keys.losses
@@ -196,7 +202,10 @@ class RegionAntiEntropy:
     async def _group_by_partner(
         self, partitions: Iterable[int], request: RegionOwners
     ) -> dict[ComparisonPartner, list[int]]:
-        """Group partitions by the remote nodes to compare them with; named "" if none is up."""
+        """Group partitions by the nodes in the other region to compare them with.
+
+        Partitions for which too few of those nodes are up get a partner whose name is "".
+        """
         owners = await self._link.call(self._region, request)
         names = dict(enumerate(owners.nodes))
         if len(owners.places) != self._view.ring.partitions:
@@ -232,7 +241,7 @@ class RegionAntiEntropy:
     async def _differing_tree_nodes(
         self, partner: ComparisonPartner, partitions: list[int]
     ) -> list[int]:
-        """Tree nodes that together cover every key that differs."""
+        """The nodes of the hash tree that together cover every key on which the regions differ."""
         if not partner.name:
             name = self._local.config.name_of(self._region)
             raise NotReady(f"too few primaries in {name} are up: see `dynamo status` there")

@@ -40,7 +40,7 @@ class _UnsentKey:
     """A large key that waits to be sent to another region.
 
     Attributes:
-        size_bytes: of its state, when that was last read.
+        size_bytes: the size of its state when that was last read.
         since_s: the time of its oldest write that may not have arrived.
         is_paced: anti-entropy has found the key, so sending it is rate-limited.
         again_s: the time of its oldest write after the state was last read.
@@ -240,13 +240,17 @@ class LargeKeySender:
         return state
 
     async def _region_has_key(self, key: bytes, waiting: _UnsentKey) -> bool:
-        """Whether a remote quorum has the current state, which another node may have sent."""
+        """Whether a quorum in the other region already has this node's state of the key.
+
+        Another node may have sent it.
+        """
         digest = state_digest(key, await self._local.run_step(self._read, key, waiting))
         if not (digest and self._link.is_open(self._origin, self._region, [key])):
             return False
         try:
             held = await self._link.call(self._region, RegionReadDigests(self._origin, "", [key]))
-        except DynamoError:  # release 0.3.0 refuses this request, too
+        # Besides a failed link, this may be release 0.3.0, which refuses the request.
+        except DynamoError:
             return False
         return held.digests == [digest]
 

@@ -36,17 +36,20 @@ LARGE_KEYS_MAX: Final = 8192
 """The most large keys queued at once. Anti-entropy finds the others later."""
 
 _KEY_BYTES: Final = 256
-"""A longer key counts as several keys, so that the queue's memory is bounded."""
+"""A key counts towards the queue's limit once more for every this many bytes of its name.
+
+That bounds the queue's memory even with long keys.
+"""
 
 
 class Outbox:
     """The queue of written keys of one shared bucket that are still to be sent to one region.
 
     Attributes:
-        keys_max: the size of the queue.
+        keys_max: the most keys that the queue may hold.
         needs_resync: set while the queue may have missed writes.
         problem: why a page has last failed.
-        large_keys: the keys that do not go in pages.
+        large_keys: sends the keys that are too large for a page, or whose chunks the region lacks.
     """
 
     def __init__(
@@ -159,7 +162,8 @@ class Outbox:
         Returns whether each key has arrived or was handed to the sender of large keys.
         """
         is_whole, is_paced = True, lane is TrafficLane.COMPARISON
-        if is_paced:  # every comparison finds the queued large keys again; do not read them
+        # Anti-entropy keeps finding the large keys that are already queued. Skip them unread.
+        if is_paced:
             for key in filter(self.large_keys.__contains__, keys):
                 self.large_keys.on_rewrite(key, since_s)
             keys = [key for key in keys if key not in self.large_keys]

@@ -7,8 +7,9 @@ Why an old state cannot arrive after its tombstone was collected (`node/tombston
 explains the *rounds* of clock polls and the *waits* between them):
 
 1. Pieces have no effect, except the last one. That has the time limit of any message.
-2. When the sender reads the state, and before each piece, it records the key like a removed value.
-   It abandons the transfer if two records are more than one wait (`in_flight_wait_s`) apart.
+2. When the sender reads the state, and before each piece, it records the key as if a value had been
+   removed, which delays collecting its tombstone. It abandons the transfer if two records are more
+   than one wait (`in_flight_wait_s`) apart.
 3. If the state is stale, it was read before the sender answered the last round. The key is
    collected only if the sender has no record since the first round, two waits earlier. So by step 2
    its last piece was sent before the first round, and has had its effect before the last.
@@ -61,7 +62,7 @@ class PieceTransfer:
 
     Attributes:
         arrived_bytes: how much of it the other region has.
-        is_wanted: cleared to end the attempt.
+        is_wanted: the owner sets this to False to cancel the attempt.
     """
 
     def __init__(
@@ -217,7 +218,8 @@ class PieceAssembler(Part):
         ctx, state = self._ctx, self._incoming_states.get(piece.key)
         lately_s, name = ctx.clock_s() - ctx.cluster.stragglers_s_max, piece.checksum + piece.key
         is_sent_by_other = state and state.heard_s > lately_s and state.sender != piece.sender
-        # Also refuse a state that was just stored. Its sender then checks again, and finds it here.
+        # Refuse the piece if another node is sending this key, or if this very state was just
+        # stored. The sender asks again later, and stops once this region has the state.
         if is_sent_by_other or self._stored_s.get(name, lately_s) > lately_s:
             asked.respond(LargeStateProgress(0, is_taken=True))
             return

@@ -77,7 +77,10 @@ class ReplicationStreams(Part):
         return iter(self._channels.values())
 
     def follow_config(self) -> list[Tasks]:
-        """Make the streams match the region config. Returns the dropped streams' tasks."""
+        """Create and drop replication streams to match the region config.
+
+        Returns the tasks of the dropped streams, which the caller must close.
+        """
         region_config, before = self._services.local.config, self._channels
         self._channels = {
             (origin, region): before.pop((origin, region))
@@ -115,7 +118,11 @@ class ReplicationStreams(Part):
                     outbox.enqueue(key)
 
     def request_comparison_for_key(self, key: bytes) -> None:
-        """Request a full comparison for a key written or restored here without a local copy."""
+        """Request a full comparison with the regions that share a key, so that they get the key.
+
+        It is for a key that was written or restored through this node without a local copy. The
+        outbox sends only local copies.
+        """
         now_s = self._ctx.clock_s()
         for prefix, outbox in self._outboxes:
             if key.startswith(prefix):

@@ -57,19 +57,22 @@ class SyncBarriers:
         self._ticket = 0, 0.0
 
     def has_synced(self, since_s: float) -> bool:
-        """Whether a sync barrier that began after this time has ended. If not, request one."""
+        """Whether the other region is proven to have all writes acknowledged before `since_s`.
+
+        If not, this requests a full comparison (a sync barrier) that will prove it.
+        """
         if self.synced_s <= since_s:
             self._outbox.require_resync(math.inf, since_s)
         return self.synced_s > since_s
 
     def has_synced_since_request(self, ticket: int) -> bool:
-        """Whether a sync barrier has run since the other region first sent this request id."""
+        """Like `has_synced`, for the time at which the other region first sent this request id."""
         if self._ticket[0] != ticket:
             self._ticket = ticket, self._ctx.clock_s()
         return self.has_synced(self._ticket[1])
 
     async def step(self) -> None:
-        """Wait until a sync barrier is needed, and make one."""
+        """Wait until the other region may lack writes, then have all nodes compare with it."""
         await self._outbox.needs_resync.wait()
         await asyncio.sleep(POLL_S / 10)
         began_s = self._ctx.clock_s()

@@ -34,8 +34,9 @@ class MessageInFlight(NamedTuple):
 
     Attributes:
         lane: its class of traffic.
-        size_bytes: of its keys and states.
-        window_bytes: the window when it was sent, or its own size if that was more.
+        size_bytes: the size of its keys and states.
+        window_bytes: the size of the congestion window when it was sent, or its own size if that
+            was more.
         is_limited: its lane used so much of the window that a larger one would help.
     """
 
@@ -99,7 +100,8 @@ class CongestionWindow:
         if delay_s > self._target_s:
             self._shrink_to(flight.window_bytes * self._target_s / delay_s)
         elif flight.is_limited:
-            # The window doubles in each round trip; near the target it gains `BYTES_MIN`.
+            # The window doubles in each round trip. Once the delay is half the target or more, it
+            # grows by only `BYTES_MIN` per round trip.
             fraction = 1 if delay_s < self._target_s / 2 else BYTES_MIN / self.size_bytes
             self.size_bytes = min(
                 self.size_bytes + math.ceil(fraction * flight.size_bytes), BYTES_MAX
