@@ -11,7 +11,7 @@ ALIASES = {"chaos.breakable": "chaos.testing", "chaos.breakable.cluster": "chaos
 
 
 class AliasFinder(MetaPathFinder, Loader):
-    """Imports an alias as the very module that it names."""
+    """An import hook that resolves each old module name in `ALIASES` to the current module."""
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None

@@ -36,7 +36,8 @@ EXIT_STATUS: Final = {Verdict.PASS: 0, Verdict.FAIL: 1, Verdict.INVALID: 3}
 """The exit status of each verdict. Status 2 is for a wrong command line, or an error of the lab."""
 
 _SOAK_S_MAX: Final = 3600.0
-"""The longest soak. Its recording stays in memory until it is judged, and grows 8 MB a minute."""
+"""The longest soak test. Its recording stays in memory until it is judged, and grows by 8 MB a
+minute."""
 
 
 class _CannotWork(click.ClickException):
@@ -331,7 +332,7 @@ async def _until_told(work: Coroutine[None, None, Verdict]) -> Verdict:
 
 
 def _words_of(options: _Options) -> Iterator[str]:
-    """The words of a command line that repeat these choices."""
+    """The command-line arguments that choose these options again, for the replay command."""
     if options["cuts"] != ALL_CUTS:
         for cut in dict.fromkeys(options["cuts"]):
             yield from ("--cut", cut)

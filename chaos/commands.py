@@ -35,7 +35,7 @@ _CANNOT_WORK, _CANNOT_START, _NOT_FOUND = 125, 126, 127
 
 _SEARCH_DEFAULTS: Final = settings.SearchSettings()
 _PROGRESS_INTERVAL_S: Final = 5.0
-"""How often a search says how far it is, where it cannot rewrite one line."""
+"""How often a search prints its progress when stderr is not a terminal."""
 
 
 @click.group(context_settings={"help_option_names": ["-h", "--help"]})

@@ -9,7 +9,7 @@
     |-- RecordingError   what a run left behind cannot be read
     `-- SettingError     what was asked of the lab makes no sense
 
-Only `NodeLost` says anything about the store: a run that ends with another has no verdict.
+Only `NodeLost` is a failure of the store. A run that ends with any other of these has no verdict.
 """
 
 
@@ -22,7 +22,7 @@ class ServerMissing(LabError):
 
 
 class MeshError(LabError):
-    """The network between the nodes is not as it should be."""
+    """The proxies between the nodes failed, or did not reach the requested state."""
 
 
 class ClusterError(LabError):

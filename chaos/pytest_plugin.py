@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-if find_spec("pytest_dynamo_kv") is None:  # a checkout that is only on the path
+if find_spec("pytest_dynamo_kv") is None:  # a source checkout that is not installed
     sys.path.append(str(Path(__file__).parent / "testing" / "plugin"))
 
 import pytest_dynamo_kv
@@ -16,7 +16,10 @@ __all__ = ["dynamo_cluster", "dynamo_simulation", "pytest_addoption"]
 
 
 def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
-    """Register the plugin once, whether its entry point is loaded before this, after it, or not."""
+    """Register the plugin exactly once.
+
+    pytest may also load it from its entry point, either before or after this call.
+    """
     if not pluginmanager.is_registered(pytest_dynamo_kv):
         pluginmanager.register(pytest_dynamo_kv)
         if not pluginmanager.has_plugin("dynamo"):

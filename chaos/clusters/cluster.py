@@ -32,7 +32,7 @@ FILES_ROLLED_BACK: Final = "files that a power cut took something from"
 OLD_DISKS_REFUSED: Final = "old disks on which a node refused to run"
 
 _REFUSAL_S_MAX: Final = 4.0
-"""How long a node may go on running on an old disk, once it answers."""
+"""How long to wait for a serving node to notice that its disk is an old snapshot, and to exit."""
 
 _DISK_RETRY_S: Final = 1.1
 """A node with a full disk tries it again once a second, and refuses writes until then."""
@@ -92,10 +92,10 @@ class Cluster(ABC):
         await self.wait_until_equal()
 
     async def apply(self, also: Collection[str] = ()) -> TimeBounds:
-        """Make the links and nodes match `faults`. Returns when that took effect.
+        """Make the links and nodes match `faults`. Returns the interval in which that took effect.
 
-        It sets the nodes whose faults have changed since the last call, and those in `also`, which
-        starts them if they have exited by themselves. Calls may overlap.
+        It updates the nodes whose faults have changed since the last call, and those in `also`. A
+        node in `also` is restarted even if it has exited by itself. Calls may overlap.
 
         Raises:
             NodeLost: a node does not come back.
@@ -164,7 +164,11 @@ class Cluster(ABC):
         self._wiped.add(node)
 
     def _can_serve(self, node: str) -> bool:
-        """A wiped node needs one peer that was not wiped, or all peers to found a new cluster."""
+        """Whether the node can start to serve under the active faults.
+
+        A wiped node must reach one peer that was not wiped, or else all peers, with which it founds
+        a new cluster.
+        """
         if node not in self._wiped:
             return True
         peers = self._reachable_peers(node)
@@ -262,7 +266,7 @@ class Cluster(ABC):
 
     @abstractmethod
     async def _set_links(self, effect: LinkEffect, dead: Collection[str]) -> TimeBounds | None:
-        """Give the links this effect, and no other. `dead` nodes refuse clients' connections."""
+        """Replace all link faults by `effect`. `dead` nodes refuse clients' connections."""
 
     @abstractmethod
     async def _start(self, node: str, *, waits: bool) -> None:

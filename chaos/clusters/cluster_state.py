@@ -52,7 +52,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
 
     @classmethod
     def of(cls, nodes: Mapping[str, tuple[str, str]], faults: ActiveFaults) -> Self:
-        """The state of nodes, each given with its address and `ProcessState`, under faults."""
+        """Build the state from the active faults, and each node's address and `ProcessState`."""
         cuts, delays = faults.cut_directions(), faults.faults_by_direction(["delay"])
         unsteady = {
             (link.source, link.target)
@@ -109,7 +109,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
     def expects_up(self, source: str, target: str) -> bool | None:
         """Whether the failure detector of `source` should eventually see `target` as up.
 
-        None if their link or a disk is so bad that either opinion is possible.
+        None if their link or one of their disks is so bad that it may see either up or down.
         """
         if not self.can_reach(source, target):
             return False

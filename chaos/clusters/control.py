@@ -204,8 +204,8 @@ class ClusterControl:
         async with self._one_at_a_time():
             faults, state = self._cluster.faults, self.show()
             before = await self.observer.read_stats(state.serving_nodes)
-            # Some nodes are left out of the count of repairs: a refill raises the anti-entropy
-            # counters too, and a paused node cannot report its counters.
+            # Some nodes are left out of the count of repairs: refilling a wiped disk also raises
+            # the anti-entropy counters, and a paused node cannot report its counters.
             uncounted = {node for node, of in before.items() if of["refill_nodes_left"]} | {
                 node for node in self.nodes if faults.faults_of_node(node).keys() & _UNCOUNTED_KINDS
             }
@@ -331,7 +331,8 @@ class ClusterControl:
         """Apply the remaining faults, and wait until all deliverable hints are delivered.
 
         Returns one line that describes the faults, the hints and, if no split remains, the keys
-        with siblings. Reading those repairs replicas. `also` is as in `Cluster.apply`.
+        with siblings. The search for those keys triggers read repair. The nodes in `also` are
+        restarted even if they have exited by themselves.
         """
         try:
             before = await self.observer.read_stats(self.show().serving_nodes)

@@ -107,7 +107,7 @@ class Observer:
         return {kept.target: kept.hints for kept in held if kept.hints}
 
     async def read_partition_primaries(self, node: str) -> list[Sequence[str]]:
-        """Like `read_replica_nodes`, but only the first N of each partition, for the default N."""
+        """The primaries of each partition for the default N, as `node` sees them."""
         n_val = parse_report(await self.client(node).ring(), RingTable).n_val
         return [replicas[:n_val] for replicas in await self.read_replica_nodes(node)]
 
@@ -186,7 +186,7 @@ class Observer:
     async def find_key_holders(
         self, place: ObjectKey, nodes: Iterable[str]
     ) -> dict[str, tuple[bool, bool]]:
-        """For each node that answers: whether it has a copy of an object, and whether a hint."""
+        """For each node that answers, the pair (has a copy of the object, holds a hint for it)."""
         found = await self._of_each(nodes, lambda node: self._local(node, place))
         return {node: (bool(one["digest"]), bool(one["hints"])) for node, one in found.items()}
 
@@ -257,7 +257,7 @@ def first_node_of_each_region(nodes: Sequence[str]) -> list[str]:
 
 
 def _names(asked: str, entries: object) -> tuple[str, ...]:
-    """The lab's names, which include the region, for the nodes in a report from node `asked`."""
+    """The names of the nodes in a report from node `asked`, qualified with its region."""
     listed = cast("Sequence[Mapping[str, object]]", entries)
     return tuple(name_in_region(region_of(asked), str(entry["node"])) for entry in listed)
 

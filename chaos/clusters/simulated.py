@@ -21,7 +21,7 @@ from dynamo.core.ids import NodeId
 from dynamo.local.server_process import ProcessState
 
 _JOIN_S_MAX: Final = 5.0
-"""How long a start waits for its node to serve. One that is cut off may need much longer."""
+"""How long `_start` waits for a node to serve. A node that is cut off may need much longer."""
 
 
 def why_impossible_in_simulation(fault: Fault) -> str:

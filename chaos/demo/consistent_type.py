@@ -1,4 +1,4 @@
-"""The demo's bucket type with consistent buckets, for the page's third client and the tours."""
+"""The demo's bucket type for linearizable keys, used by the page's load and its guided tours."""
 
 from typing import Final, cast
 

@@ -29,7 +29,10 @@ _STOP_S_MAX: Final = 0.2  # at shutdown, subcommands that run longer than this a
 
 
 class RunningDemo(NamedTuple):
-    """A running demo, the address of its page, and why it began without consistent buckets."""
+    """A running demo, and the address of its page.
+
+    `why_no_consistent` says why it started without consistent buckets; "" if it has them.
+    """
 
     cluster: ClusterControl
     url: str

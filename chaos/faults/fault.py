@@ -67,7 +67,7 @@ class Fault:
 
     @classmethod
     def of(cls, kind: str, *groups: str | Sequence[str], **options: Any) -> Self:  # noqa: ANN401
-        """Create a fault with the defaults of its kind. A group is a text, or a list."""
+        """Create a fault with the defaults of its kind. A group of nodes is "n1,n2", or a list."""
         if not options.keys() <= OPTIONS.keys():
             raise _usage_error(kind)
         return cls(kind, tuple(map(_names_in, groups)), **{**find_kind(kind).options, **options})
@@ -159,11 +159,11 @@ class Fault:
 
     @property
     def cut_kind(self) -> CutKind:
-        """What a cut does with the bytes."""
+        """Whether this cut drops bytes, stalls them, or refuses connections."""
         return CutKind(self.how or CutKind.DROP)
 
     def make_toxic(self, stream: Stream) -> Toxic | None:
-        """What the fault does to a stream that it affects; None for a cut or a fault of nodes."""
+        """The Toxiproxy toxic for this fault on one stream; None for a cut or a fault of nodes."""
         toxic = KINDS[self.kind].toxic
         return toxic and toxic(stream, **self.options)
 
@@ -172,7 +172,9 @@ class Fault:
         return [replace(self, groups=((node,),)) for node in self.nodes]
 
     def resolve_nodes(self, nodes: Collection[str], clients: Collection[str] = ()) -> Self:
-        """Validate the fault for a cluster of `nodes`. Nodes that a split omits become a new side.
+        """Validate the fault for a cluster of `nodes`, and return it.
+
+        In the result, the nodes that a split does not name form one more side.
 
         Raises:
             SettingError: the fault names an unknown node, or would have no effect.
@@ -192,7 +194,7 @@ class Fault:
     def directions(
         self, nodes: Collection[str], clients: Collection[str] = ()
     ) -> frozenset[Direction]:
-        """The directions that a fault of links affects; none for a fault of nodes."""
+        """The (sender, receiver) directions that a link fault affects; empty for a node fault."""
         sides = self.resolve_nodes(nodes, clients).groups
         if not self.is_link_fault:
             return frozenset()
@@ -208,7 +210,7 @@ class Fault:
 
 
 def _phrases(fault: Fault) -> dict[str, str]:
-    """The phrases that the sentences of `KINDS` are made of."""
+    """The values for the placeholders in the `sentence` templates of `KINDS`."""
     first, *others = fault.groups
     second = list_nodes(others[0]) if others else "the other nodes"
     sides = " | ".join(map(", ".join, fault.groups))

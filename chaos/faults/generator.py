@@ -1,7 +1,8 @@
 """Draws random faults: for searches, `exec`, the soak and the store's own simulation tests. No IO.
 
-A *shape* is one way to draw a fault. Some shapes aim at a request, and the others at any nodes. The
-shapes of cuts are Jepsen's. Each kind of fault that has no shape here is drawn for one node.
+A *shape* is a function that draws one pattern of fault. Some shapes aim at the nodes that a request
+needs, and the others at any nodes. The shapes of cuts are Jepsen's. A kind of fault that has no
+shape here is drawn for a single node.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -12,13 +13,13 @@ from chaos.faults.fault import Fault, Group
 from chaos.faults.kinds import KINDS
 
 DEFAULT_KINDS: Final = ("split", "cut", "delay", "kill", "pause", "lose-replies", "clock")
-"""What a search and `exec` draw unless they are told otherwise."""
+"""The kinds of fault that a fault search and `dynamo chaos exec` draw by default."""
 
 _CLOCK_OFFSETS_S: Final = (-300, -30, -5, 5, 30, 300)
 
 
 class FaultTarget(NamedTuple):
-    """What a fault is drawn for: a cluster of `nodes`, and a request in it.
+    """The input for drawing a random fault: the cluster's `nodes`, and the request to disturb.
 
     Attributes:
         node: the node that gets the request.
@@ -99,25 +100,25 @@ def _for_one_node(kind: str, **choices: Sequence[object]) -> Shape:
 
 
 def _cut_pair(aim: FaultTarget) -> Fault:
-    """One link, in one direction or both."""
+    """Draw a cut between two nodes, in one direction or both."""
     return Fault.of("cut", *aim.rng.sample(aim.nodes, 2), one_way=aim.rng.random() < 0.5)
 
 
 def _isolate(aim: FaultTarget) -> Fault:
-    """A node that hears nobody, or is heard by nobody, or both."""
+    """Draw a cut of all traffic to one node, or from it, or both."""
     node, lost = aim.rng.choice(aim.nodes), aim.rng.choice(["in", "out", "both"])
     sides = [aim.nodes_except(node), [node]] if lost == "in" else [[node], aim.nodes_except(node)]
     return Fault.of("cut", *sides, one_way=lost != "both")
 
 
 def _split_anywhere(aim: FaultTarget) -> Fault:
-    """Two sides that do not reach each other, or of which one does not reach the other."""
+    """Draw a cut between two random sides of the cluster, in one direction or both."""
     side = aim.rng.sample(aim.nodes, aim.rng.randrange(1, len(aim.nodes)))
     return Fault.of("cut", side, aim.nodes_except(*side), one_way=aim.rng.random() < 0.3)
 
 
 def _bridge(aim: FaultTarget) -> Fault:
-    """Two sides, and one node that reaches both."""
+    """Draw a cut between two sides, with one node left out that still reaches both."""
     _, *others = aim.rng.sample(aim.nodes, len(aim.nodes))
     return Fault.of("cut", others[::2], aim.in_cluster_order(others[1::2]))
 
@@ -143,7 +144,7 @@ CUT_SHAPES: Final[Mapping[str, Shape]] = {
 
 
 class WeightedShape(NamedTuple):
-    """A shape, with the kind of its faults and its relative probability."""
+    """A function that draws a fault (`draw`), its kind of fault, and its relative probability."""
 
     kind: str
     weight: int
@@ -167,7 +168,7 @@ _AIMED_SHAPES: Final = (
 
 
 def select_fault_shapes(kinds: Collection[str]) -> list[WeightedShape]:
-    """The shapes that draw faults of these kinds."""
+    """The functions that draw random faults of these kinds, each with its weight."""
     has_shape = {shape.kind for shape in _AIMED_SHAPES}
     plain = [WeightedShape(kind, 2, _for_one_node(kind)) for kind in KINDS if kind not in has_shape]
     return [shape for shape in (*_AIMED_SHAPES, *plain) if shape.kind in kinds]

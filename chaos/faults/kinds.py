@@ -76,11 +76,12 @@ class FaultKind(NamedTuple):
     Attributes:
         example: correct usage, shown in help and after a syntax error.
         summary: one line of help.
-        sentence: a template with the options and the phrases of `Fault.sentence`.
+        sentence: the template for `Fault.sentence`, filled with the options and `fault._phrases`.
         recorded_as: its `kind` in recordings.
         groups: how many groups of nodes it takes.
         options: the options that it takes, with their defaults.
-        toxic: for `FaultScope.TRAFFIC`: makes the toxic of one stream, given the options.
+        toxic: makes the Toxiproxy toxic for one stream from the options. Only kinds with
+            `FaultScope.TRAFFIC` have one.
     """
 
     scope: FaultScope

@@ -92,7 +92,7 @@ class Direction(NamedTuple):
 
     @property
     def streams(self) -> tuple[tuple[Link, Stream], ...]:
-        """The streams that carry its bytes."""
+        """The (link, stream) pairs that carry the bytes of this direction."""
         requests = (Link(self.source, self.target), Stream.UPSTREAM)
         replies = (Link(self.target, self.source), Stream.DOWNSTREAM)
         if self.carries is TrafficKind.ALL:
@@ -107,11 +107,11 @@ class CutKind(enum.StrEnum):
     """Connections are closed, and new ones refused: the sender knows at once."""
 
     DROP = "drop"
-    """Bytes vanish, connections seem fine; when it is over, they are closed."""
+    """Bytes are discarded while connections seem fine. When the cut ends, connections close."""
 
     STALL = "stall"
-    """Bytes wait, connections seem fine; when it is over, all that waited arrives, late. Nearest to
-    what TCP makes of a network that lost its packets for a while."""
+    """Bytes are held back while connections seem fine, and arrive late when the cut ends. This is
+    closest to how TCP behaves on a network that loses all packets for a while."""
 
 
 PAST: Final = {CutKind.REFUSE: "refused", CutKind.DROP: "dropped", CutKind.STALL: "stalled"}
@@ -136,7 +136,7 @@ class ToxicKind(enum.StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Toxic:
-    """One toxic on one stream.
+    """A Toxiproxy fault (toxic), on either the requests or the replies of a link.
 
     Attributes:
         attributes: every attribute of this kind of toxic, so that it can be compared with the
@@ -154,21 +154,21 @@ class Toxic:
 
 
 def latency(stream: Stream, latency_ms: int, jitter_ms: int = 0) -> Toxic:
-    """Bytes come `latency_ms` late, in order, with a uniform jitter of up to `jitter_ms`."""
+    """A toxic that delays bytes by `latency_ms` ± `jitter_ms` (uniform), and keeps their order."""
     if not 0 <= jitter_ms <= latency_ms:
         raise SettingError(f"a latency of {latency_ms} ms cannot vary by {jitter_ms} ms")
     return _toxic(ToxicKind.LATENCY, stream, latency=latency_ms, jitter=jitter_ms)
 
 
 def bandwidth(stream: Stream, kb_per_s: int) -> Toxic:
-    """Limits the stream to `kb_per_s` thousand bytes a second."""
+    """A toxic that limits the stream to `kb_per_s` thousand bytes a second."""
     if kb_per_s < 1:
         raise SettingError(f"a bandwidth of {kb_per_s} kB/s lets nothing through: cut the link")
     return _toxic(ToxicKind.BANDWIDTH, stream, rate=kb_per_s)
 
 
 def slicer(stream: Stream, bytes_each: int, vary_bytes: int = 0, delay_us: int = 0) -> Toxic:
-    """Bytes arrive in slices of about `bytes_each`, with a delay between them."""
+    """A toxic that delivers bytes in slices of about `bytes_each`, with a delay between them."""
     if not 0 <= vary_bytes < bytes_each:
         raise SettingError(f"slices of {bytes_each} bytes cannot vary by {vary_bytes} bytes")
     return _toxic(
@@ -181,17 +181,20 @@ def slicer(stream: Stream, bytes_each: int, vary_bytes: int = 0, delay_us: int =
 
 
 def limit_data(stream: Stream, bytes_max: int) -> Toxic:
-    """A connection is closed once it has carried so many bytes: frames are torn."""
+    """A toxic that closes a connection after `bytes_max` bytes, even in the middle of a frame."""
     return _toxic(ToxicKind.LIMIT_DATA, stream, bytes=bytes_max)
 
 
 def reset_peer(stream: Stream, timeout_ms: int = 0) -> Toxic:
-    """Closes a connection at its next bytes; with a TCP reset if it was opened under this toxic."""
+    """A toxic that closes a connection when it next carries bytes.
+
+    A connection that was opened while the toxic was active gets a TCP reset.
+    """
     return _toxic(ToxicKind.RESET_PEER, stream, timeout=timeout_ms)
 
 
 def timeout(stream: Stream, timeout_ms: int) -> Toxic:
-    """Bytes vanish, and the connection is closed after `timeout_ms`; with 0 it stays open."""
+    """A toxic that discards bytes, and closes the connection after `timeout_ms` (never if 0)."""
     return _toxic(ToxicKind.TIMEOUT, stream, timeout=timeout_ms)
 
 
@@ -210,7 +213,9 @@ def split(sides: Sequence[Collection[str]]) -> frozenset[Direction]:
 
 
 def majorities_ring(nodes: Sequence[str]) -> frozenset[Direction]:
-    """The directions to cut so that each node reaches another majority: its neighbours on a ring.
+    """The directions to cut so that each node reaches only its neighbours on a circle.
+
+    Every node then sees a majority, but a different one (Jepsen's "majorities ring").
 
     Raises:
         SettingError: there are fewer than four nodes.
@@ -254,7 +259,7 @@ def unanswered_pairs(ways: Iterable[Direction], kind: CutKind) -> frozenset[tupl
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LinkEffect:
-    """What one fault does.
+    """What one fault does to the proxies: the links that it closes, and the toxics that it adds.
 
     Attributes:
         refused: links that take no connections.
@@ -317,12 +322,18 @@ def _dialled(way: Direction, links: Collection[Link]) -> Link:
 def uniform_toxics_effect(
     name: str, links: Iterable[Link], toxics: Collection[Toxic]
 ) -> LinkEffect:
-    """Put all toxics on all links. The name keeps them apart from those of other faults."""
+    """The effect that puts all toxics on all links. `name` prefixes the toxics' names.
+
+    The prefix keeps them apart from the toxics of other faults.
+    """
     return toxics_effect(name, dict.fromkeys(links, toxics))
 
 
 def toxics_effect(name: str, toxics: Mapping[Link, Collection[Toxic]]) -> LinkEffect:
-    """Put each link's own toxics on it. `name` keeps them apart from those of other faults."""
+    """The effect that puts the given toxics on each link. `name` prefixes the toxics' names.
+
+    The prefix keeps them apart from the toxics of other faults.
+    """
     return LinkEffect(
         toxics={
             link: {f"{name}.{toxic.kind}_{toxic.stream}": toxic for toxic in toxics[link]}
@@ -393,7 +404,8 @@ def plan_proxy_changes(actual: LinkState, wanted: LinkState) -> tuple[Step, ...]
     found: list[Step] = []
     if actual.enabled and not wanted.enabled:
         found.append(EnableProxy(False))
-    # Requests are cut first, or replies to those still coming would pile up behind their own cut.
+    # Cut requests before replies. Otherwise requests would still arrive, and their replies would
+    # pile up behind the cut. When a stall ends, the order is reversed.
     opening = any(t.is_stall for t in actual.toxics.values())
     for stream in reversed(Stream) if opening else Stream:
         found.extend(_stream_steps(_on(stream, actual), _on(stream, wanted)))
@@ -445,7 +457,7 @@ def _can_become(a: Toxic, b: Toxic | None) -> bool:
 
 
 def stall_without_delay(stall: Toxic) -> Toxic:
-    """A stall without its delay, which can be removed safely."""
+    """The stall's toxic with its latency set to 0, which Toxiproxy can remove without blocking."""
     return latency(stall.stream, 0)
 
 

@@ -13,8 +13,8 @@ _Active = TypeVar("_Active")
 class FaultMethods(ABC, Generic[_Active]):
     """The methods that inject faults. A group of nodes is one string, such as "n1,n2".
 
-    Every kind of `KINDS` is a method, such as `fill_disk("n1")`. Those whose arguments have names
-    are written out.
+    Every kind of `KINDS` is a method, such as `fill_disk("n1")`. Those with named parameters are
+    defined below, and `__getattr__` provides the others.
     """
 
     @abstractmethod

@@ -16,7 +16,8 @@ class KillTrigger(enum.StrEnum):
     ANY = ""
     ACKNOWLEDGEMENT = " right after an acknowledgement"
     CHECKPOINT = " while writing its store's file"
-    """The load pauses until the restart. That makes a node move its log into the store."""
+    """Kill during a checkpoint. The load stops until the restart, which makes the node move its
+    write-ahead log into the store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,8 +26,8 @@ class ScheduledFault:
 
     Attributes:
         at_s: when it begins, counted from the start of the schedule.
-        after_detection: `lasts_s` counts from when the nodes have noticed it.
-        is_permanent: it never ends; a change of the members has to replace its nodes.
+        after_detection: `lasts_s` counts from when the nodes have noticed the fault.
+        is_permanent: the fault never ends, so its nodes must be replaced by a membership change.
     """
 
     fault: Fault

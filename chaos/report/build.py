@@ -1,7 +1,7 @@
 """Writes all report files of a run, beside its recording.
 
 RUN/report.html     the page; nothing else is needed to read it
-RUN/summary.json    the Judgement, for programs
+RUN/summary.json    the `RunJudgement`, for programs
 RUN/junit.xml       the same for a CI server
 RUN/charts/*.png    the page's pictures, to put elsewhere
 """

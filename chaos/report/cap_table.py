@@ -16,13 +16,13 @@ from chaos.report.tables import TextTable, format_table
 from chaos.report.words import NOTHING, format_number
 
 QUIET: Final = "none"
-"""The fault of the trial in which nothing was broken."""
+"""The value of `CapMapPoint.fault` for the trial without a fault."""
 
 LWW: Final = " lww"
 
 
 class CostColumn(NamedTuple):
-    """One column of costs. `percent_of` gives None for what was not measured."""
+    """A column of the CAP map, such as stale reads. `percent_of` is None where unmeasured."""
 
     percent_of: Callable[[CapMapPoint], float | None]
     interval_of: Callable[[CapMapPoint], Interval | None]
@@ -71,7 +71,10 @@ def quorum_of(dot: CapMapPoint) -> str:
 
 
 def rank_quorums(dots: Sequence[CapMapPoint]) -> list[str]:
-    """Order the quorums, the least available over all faults first; in a tie, the least stale."""
+    """The names of the quorum modes, the least available (averaged over all faults) first.
+
+    In a tie, the mode with fewer stale reads comes first.
+    """
 
     def costs(quorum: str) -> tuple[int, float]:
         own = [dot for dot in dots if quorum_of(dot) == quorum]

@@ -23,7 +23,7 @@ _SIGNS: Final = {
 def show_history_verdict(
     console: Console, name: str, history: History, judged: HistoryOutcomes, level: str
 ) -> None:
-    """Print the verdict on the file `name`, for a store that promises one of `LEVELS`."""
+    """Print the verdict on the history file `name`, for the promised consistency `level`."""
     sign, verdict, colour = _SIGNS[verdict_for_level(judged, level)]
     title = Text(f"{sign} {verdict} ", style=f"bold {colour}")
     title.append(make_printable(f"{name}: {_size(history)}"), style="bold")

@@ -1,8 +1,8 @@
 """Describes one violation (breach) of a rule, with its context from the recording.
 
 A rule names the requests, or the key and the node (`Breach`). This adds the key's history, the
-faults in force, and what each node held in the end. Together they point at a part of the store: a
-write that is on every replica and was missed was read wrongly, one that is on none was lost.
+faults in force, and what each node held in the end. Together they point at a part of the store. If
+a missed write is on every replica, the read path is at fault. If it is on none, it was lost.
 """
 
 import math
@@ -43,7 +43,10 @@ _WORK: Final = {
 
 
 class TimelineEntry(NamedTuple):
-    """A line of the timeline; `kind` is `fault`, `request`, or `breach` if the rule names it."""
+    """A line of a counterexample's timeline.
+
+    `kind` is `fault`, `request`, or `breach` for an entry that shows the rule's violation.
+    """
 
     at_s: float
     kind: str
@@ -52,7 +55,7 @@ class TimelineEntry(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Counterexample:
-    """The first breach of a rule; `facts` are sentences by their heading."""
+    """The first violation of a rule. `facts` maps headings, such as "key", to their texts."""
 
     rule: str
     trial: str
@@ -171,7 +174,7 @@ class _Case:
         return join_words(names + [f"{len(texts) - 4} more"] * (len(texts) > 4)) or "no value"
 
     def _cluster(self, then: Window) -> str:
-        """The faults in force when a request was sent, and the nearest changes around it."""
+        """Describe the faults active at the start of `then`, and the fault events around it."""
         active = [
             one.description
             for one in self.trial.head.faults
@@ -233,7 +236,7 @@ class _Case:
         return "; ".join(held)
 
     def _all_cases(self) -> str:
-        """What the breaches have in common, which tells one cause from another."""
+        """Describe what all violations have in common, as a clue to the cause; "" if only one."""
         last = [
             named[-1] for one in self.breaches if not one.at_s and (named := self._requests(one))
         ]

@@ -14,7 +14,7 @@ from chaos.report.words import explain_verdict, label_of, make_printable, unit_o
 
 
 def encode_summary(judgement: RunJudgement) -> bytes:
-    """The whole judgement as indented JSON, with the report's words beside the fields."""
+    """The whole judgement as indented JSON, with the report's sentences and labels added."""
     summary, found = msgspec.to_builtins(judgement), judgement.findings
     encoded = summary["findings"]
     encoded["observed"] = describe_findings(found)
@@ -33,8 +33,8 @@ def encode_summary(judgement: RunJudgement) -> bytes:
 def encode_junit(judgement: RunJudgement) -> bytes:
     """A test case for the verdict, and one for each rule and each comparison with a prediction.
 
-    FAIL becomes a failure and INVALID an error. In a run that is invalid as a whole, numbers that
-    are off are skipped: nothing may be concluded from them.
+    FAIL becomes a failure and INVALID an error. If the whole run is invalid, its failing cases
+    are marked as skipped, since nothing may be concluded from them.
     """
     cases = list(_cases(judgement))
     suite = ElementTree.Element(

@@ -14,7 +14,10 @@ _PAST: Final = {Verdict.INVALID: "Undecided", Verdict.FAIL: "Broken", Verdict.PA
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RuleSummary:
-    """A rule with its `outcomes`, the worst first. `verdict` and `description` are the worst's."""
+    """A rule with its `outcomes` in all trials, the worst first.
+
+    `verdict` and `description` come from the worst outcome.
+    """
 
     name: str
     verdict: Verdict
@@ -23,7 +26,7 @@ class RuleSummary:
 
 
 def summarize_rules(outcomes: Sequence[RuleOutcome]) -> tuple[RuleSummary, ...]:
-    """Each rule once, the worst first."""
+    """One summary for each rule, ordered by verdict: FAIL, INVALID, PASS."""
     names = dict.fromkeys(outcome.rule for outcome in outcomes)
     grouped = [_rule(name, [one for one in outcomes if one.rule == name]) for name in names]
     return tuple(sorted(grouped, key=lambda rule: _ORDER.index(rule.verdict)))

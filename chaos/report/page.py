@@ -1,4 +1,4 @@
-"""The page: one HTML file that opens without a network, and works without a script."""
+"""Renders a run's report as one HTML file, which needs neither a network nor JavaScript."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -55,7 +55,7 @@ class _Picture:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Section:
-    """A trial on the page; `opened` if it is unfolded at first."""
+    """One trial's section of the page. With `opened`, it is expanded when the page loads."""
 
     trial: Trial
     opened: bool

@@ -31,7 +31,7 @@ _CURVES: Final = (
 
 
 class MovedPercentages(NamedTuple):
-    """The percentage of all replicas that move: with hash mod N, with the ring, and at least.
+    """The percentage of all replicas that move: with hash mod N, with the ring, and the minimum.
 
     `least` is what a lost node held, or a new node's even share, rounded down to whole partitions.
     """
@@ -64,7 +64,7 @@ def _dealt(now: Sequence[Replicas], nodes: Sequence[NodeId]) -> list[Replicas]:
 
 
 def _modulo(nodes: Sequence[NodeId]) -> list[Replicas]:
-    """For each remainder of a hash, the node of that number and the next ones."""
+    """The replicas under hash mod N: for each remainder, that node and the nodes after it."""
     return [(*nodes, *nodes)[first : first + REPLICAS] for first in range(len(nodes))]
 
 

@@ -18,7 +18,10 @@ _SIDES_MAX: Final = 3
 
 
 def describe_outcome(outcome: RuleOutcome) -> str:
-    """Such as `2 breaches in 40 keys (limit: 30 s): FIRST; SECOND`, or `40 keys checked`."""
+    """Describe a rule's outcome in one line.
+
+    Such as `2 breaches in 40 keys (limit: 30 s): FIRST; SECOND`, or `40 keys checked`.
+    """
     named = ((*split_unit(name), value) for name, value in outcome.numbers.items())
     numbers = ", ".join(f"{label}: {format_number(value, unit)}" for label, unit, value in named)
     cases, count = pluralize(outcome.checked, outcome.subject), len(outcome.breaches)
@@ -54,9 +57,12 @@ def describe_comparison(one: Measurement | Availability) -> tuple[str, str]:
 def describe_findings(found: Findings) -> str:
     """What was observed: the template of each observation, filled with its values.
 
-    `{took_s}` gives a number with the unit of its name, and `{reads:read}` a count with this noun.
-    Of a mapping, `{lost_percent:with}` gives `3 % with KEY and 5 % with OTHER`.
-    `{availability}`, `{cap}`, `{costs}` and `{staleness}` sum up those fields of the findings.
+    The templates take these placeholders:
+
+    * `{took_s}`: a number, with the unit that ends its name.
+    * `{reads:read}`: a count, with the noun after the colon.
+    * `{lost_percent:with}`, if the value is a mapping: `3 % with KEY and 5 % with OTHER`.
+    * `{availability}`, `{cap}`, `{costs}`, `{staleness}`: a summary of that field of the findings.
     """
     sums = {
         "availability": describe_availability(found.availability),
@@ -71,7 +77,7 @@ def _fill(template: str, values: Mapping[str, object]) -> str:
     text = ""
     for literal, name, noun, _ in Formatter().parse(template):
         value, unit = (values[name], split_unit(name)[1]) if name else ("", "")
-        if isinstance(value, Mapping):  # numbers by what they were measured with
+        if isinstance(value, Mapping):  # a number for each condition, such as a mode
             items = [
                 " ".join(filter(None, [format_number(n, unit), noun, of]))
                 for of, n in value.items()

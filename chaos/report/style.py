@@ -42,7 +42,7 @@ THEMED: Final[dict[str, str]] = {
     OK: "--ok",
     LOST: "--lost",
 }
-"""Colours that the page may replace, and the names of its variables for them."""
+"""The colours that change with the page's theme, each with the name of its CSS variable."""
 
 OUTCOME_COLOURS: Final[dict[Outcome, str]] = {
     Outcome.OK: OK,
@@ -138,7 +138,10 @@ class Tooltips:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Chart:
-    """A chart with its caption; `name` is its file and anchor, `data` the same as a table."""
+    """A chart with its caption.
+
+    `name` is used for its PNG file and its HTML anchor. `data` has its numbers as a table.
+    """
 
     name: str
     heading: str
@@ -149,7 +152,7 @@ class Chart:
 
 
 class LegendLine(NamedTuple):
-    """A line of a legend; `sign` is a shape in the colour that the text explains."""
+    """A line of a legend: the symbol `sign` in `colour`, and then `text` in the colour `ink`."""
 
     text: str
     sign: str = ""
@@ -217,7 +220,11 @@ def add_panel(
 def write_text(
     axes: Axes, text: str, at: Point, offset_pt: Point, relative: str = "", **looks: object
 ) -> None:
-    """Write text near a point. `relative` names the axes (`x`, `y`) where `at` is from 0 to 1."""
+    """Write text at `offset_pt` from the point `at`.
+
+    `at` is in data coordinates. For each axis named in `relative` ("x", "y" or "xy"), it is a
+    fraction of the panel instead, from 0 to 1.
+    """
     x, y = ("axes fraction" if axis in relative else "data" for axis in "xy")
     note = axes.annotate(text, at, xycoords=(x, y), xytext=offset_pt, textcoords="offset points")
     note.set(**looks)

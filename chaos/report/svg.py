@@ -84,7 +84,7 @@ def _quietly() -> Iterator[None]:
 
 def _sized(drawn: str, chart: Chart) -> str:
     label = escape(chart.heading, quote=True)
-    share = chart.figure.get_figwidth() / WIDTH_IN  # letters are as large in a narrow picture
+    share = chart.figure.get_figwidth() / WIDTH_IN  # scaled so that all charts' fonts match
     looks = f'style="--share: {share:.3f}" role="img" aria-label="{label}"'
     return _SIZE.sub(rf'<svg viewBox="\1" {looks}>', drawn, count=1)
 

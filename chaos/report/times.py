@@ -47,7 +47,7 @@ def trial_end_s(trial: Trial) -> float:
 
 
 def chart_start_s(trial: Trial) -> float:
-    """Where pictures begin: shortly before anything is asked or broken."""
+    """The time at which charts begin: shortly before the load or the first fault starts."""
     begins = [one.invoked_s for one in requests_under_load(trial)]
     if not begins:
         return 0.0
@@ -78,7 +78,11 @@ class CountedWindows:
 
 
 def choose_counted_windows(trial: Trial) -> CountedWindows:
-    """When answers count: from a single fault's detection to its end; else during all faults."""
+    """The periods over which the percentage of answered requests is computed.
+
+    With a single fault that was detected, that is from its detection to its end. Otherwise it is
+    whenever a fault was active, or the whole trial if it had no fault.
+    """
     spans, known = fault_spans(trial), detected_window(trial)
     if not spans:
         return CountedWindows("under load", (Window(0, trial_end_s(trial)),))
@@ -108,7 +112,7 @@ def side_name(trial: Trial, side: str) -> str:
 
 
 def requests_of_side(operations: Iterable[Operation], side: str) -> tuple[Operation, ...]:
-    """The requests of a side's clients; all for ""."""
+    """The requests of the clients on one side of a split. If `side` is "", all requests."""
     return tuple(one for one in operations if not side or one.side == side)
 
 
@@ -138,6 +142,6 @@ def modes_of(trial: Trial) -> tuple[str, ...]:
 
 
 def quantile(values: Sequence[float], share: float) -> float | None:
-    """One of the values, by the nearest rank; None if there are none."""
+    """The quantile `share` (0 to 1) of the values, by nearest rank; None if there are none."""
     ranked = sorted(values)
     return ranked[min(len(ranked) - 1, int(share * len(ranked)))] if ranked else None

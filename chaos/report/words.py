@@ -1,4 +1,4 @@
-"""Numbers and signs as the page, the pictures and the terminal show them alike."""
+"""Formats numbers, labels and verdicts, in the same way for the page, charts and terminal."""
 
 from collections.abc import Iterable
 from math import isfinite
@@ -81,5 +81,5 @@ def label_of(figure: Measurement) -> str:
 
 
 def unit_of(figure: Measurement) -> str:
-    """What is shown after a measurement's number."""
+    """A measurement's unit, such as "ms", from the suffix of its name; "" if it has none."""
     return split_unit(figure.name)[1]

@@ -79,7 +79,7 @@ class Application:
 
     @contextmanager
     def beside(self, node: str) -> Iterator[None]:
-        """Like `on_host`, for a host that is on this node's side of any split or cut."""
+        """Run the block on a client host that is on this node's side of any split or cut."""
         host = self._world.network.host(f"{CLIENT}-at-{node}")
         host.follows = (CLIENT, node)
         with self.on_host(host.name):
@@ -105,7 +105,7 @@ class Application:
         ssl: object = None,
         local_addr: tuple[str, int] | None = None,
         all_errors: bool = False,
-        **_: object,  # these tune TLS, or choose among a host's addresses, and it has only one
+        **_: object,  # ignored: TLS options, and choices among addresses (a host has only one)
     ) -> tuple[Endpoint, asyncio.BaseProtocol]:
         if local_addr and local_addr[1]:
             raise self._world.loop.seal.refuse("a connection with a port in local_addr")
@@ -147,7 +147,7 @@ class Application:
         ssl: object = None,
         reuse_port: bool | None = None,
         start_serving: bool = True,
-        **_: object,  # these tune TLS or a kernel's socket, or choose among a host's addresses
+        **_: object,  # ignored: TLS and socket options, and choices among a host's addresses
     ) -> SimulatedServer:
         if ssl:
             raise self._world.loop.seal.refuse("a server with TLS")

@@ -100,7 +100,7 @@ class Pipe:
         self.is_held = False
 
     def release(self) -> None:
-        """End `is_held`, during which nothing arrives."""
+        """Clear `is_held`, and resume the deliveries that it has held back."""
         self.is_held = False
         if self._queue and not self._waiting:
             self._wait()
@@ -198,7 +198,7 @@ class Endpoint(asyncio.Transport):
         self._in: Pipe
         self._trace = trace
         self._name = f"{there}>{here}"
-        self._protocol = asyncio.Protocol()  # until `join`
+        self._protocol = asyncio.Protocol()  # until `attach_protocol`
         self._inbox = bytearray()
         self._finished = False
         self._reading = True
@@ -209,7 +209,7 @@ class Endpoint(asyncio.Transport):
         self._low_bytes, self._high_bytes = DEFAULT_HIGH_BYTES // 4, DEFAULT_HIGH_BYTES
 
     def attach_protocol(self, pipe: Pipe, protocol: asyncio.Protocol) -> None:
-        """Read from `pipe`, for `protocol`."""
+        """Call the protocol's `connection_made`, and start passing it the bytes from `pipe`."""
         self._in = pipe
         self._protocol = protocol
         protocol.connection_made(self)

@@ -1,4 +1,4 @@
-"""Intercepts functions of other modules, for the thread and the time of one simulation.
+"""Intercepts functions of other modules, only while a simulation runs and only in its thread.
 
 A replacement can outlive its simulation: a module imports it by name, or `monkeypatch` saves it and
 puts it back later. So it holds nothing of a simulation. At each call it looks for a handler of the
@@ -18,7 +18,7 @@ Handler = Callable[..., Any]
 
 
 class InterceptedFunction(NamedTuple):
-    """An attribute of a module or class, and the key of the handler for the function in it."""
+    """A function to intercept: the attribute `name` of `owner`. `key` selects its handler."""
 
     owner: object
     name: str
@@ -44,7 +44,8 @@ def intercept_functions(
 ) -> Iterator[None]:
     """Inside the block, this thread's calls of the functions at `sites` go to `handlers`.
 
-    :param are_guards: the handlers apply only where no other block simulates the function.
+    :param are_guards: the handlers are fallbacks. One applies only if no block without
+        `are_guards` has a handler for that function.
     """
     table = "guards" if are_guards else "simulated"
     with ExitStack() as undo:
@@ -82,7 +83,11 @@ def _unwrap(value: Any) -> Any:  # noqa: ANN401
 
 
 def _restore(site: InterceptedFunction, before: object, replacement: object) -> None:
-    """Put back what was there, unless that is a patch which may have been undone meanwhile."""
+    """Set the attribute back to `before`, its value before the interception.
+
+    If other code has set the attribute since, only a function of the standard library is put back.
+    Any other `before` may be a patch, such as `monkeypatch`'s, that has already been undone.
+    """
     own = vars(site.owner)
     if before is None:
         if site.name in own:

@@ -29,7 +29,7 @@ from chaos.simulation.interception import Handler, InterceptedFunction, intercep
 # These packages are exempt: a log record has a real time, and Hypothesis times garbage collection.
 _TRUSTED = frozenset({"logging", "hypothesis"})
 
-# These packages only act for their callers, so an error names the code that called them.
+# These packages only do IO for their callers, so `RealIoError` names the code that called them.
 _CARRIERS = frozenset(
     {"random", "secrets", "uuid", "tempfile", "threading", "socket", "subprocess", "concurrent"}
 )
@@ -125,7 +125,7 @@ def forbid_real_io() -> Iterator[IoGuard]:
 
 
 def _asker() -> FrameType:
-    """The innermost frame that is neither in the guard's own files nor in one of `_CARRIERS`."""
+    """The frame that asked for real IO: the innermost outside the guard and `_CARRIERS`."""
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
         if frame.f_code.co_filename not in _OWN_FILES and _package(frame) not in _CARRIERS:

@@ -131,7 +131,7 @@ class Link:
         return latency_s
 
     def draw_piece_size(self, size: int) -> int:
-        """How many of `size` bytes that arrived together are handed over together."""
+        """Draw how many of `size` received bytes the next read returns; usually all of them."""
         if size < 2 or self._rng.random() >= self._weather.split_share:
             return size
         return self._rng.randrange(1, size)

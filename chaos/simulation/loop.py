@@ -85,7 +85,7 @@ class VirtualLoop(ProcessLoop):
 
     def set_debug(self, enabled: bool) -> None:
         super().set_debug(enabled)
-        # Answers without a call of Python, since every handle and future asks.
+        # Every handle and future calls `get_debug`, so make it a C method, which is faster.
         self.get_debug = bool(enabled).__bool__  # type: ignore[method-assign]
 
     # -- time ------------------------------------------------------------------------------------
@@ -200,7 +200,10 @@ class VirtualLoop(ProcessLoop):
         coro: Coroutine[Any, Any, T],
         **options: Any,  # noqa: ANN401  those of `asyncio.Task` in the running Python
     ) -> asyncio.Task[T]:
-        """As asyncio's, but a task factory does not reach the nodes, which are other processes."""
+        """Like asyncio's `create_task`, but a task factory is not used for the nodes' tasks.
+
+        Real nodes would run in other processes, out of reach of the application's factory.
+        """
         if "eager_start" in options:  # some Pythons accept it in `Task`, but not in `create_task`
             _CREATE_TASK_SIGNATURE.bind(self, coro, **options)
         if self._task_factory is not None:
@@ -301,7 +304,7 @@ def simulate(
 
 
 def shut_down(loop: VirtualLoop) -> None:
-    """End the remaining tasks without their logs, and close the loop."""
+    """Cancel the remaining tasks with logging disabled, and close the loop."""
     level = logging.root.manager.disable
     logging.disable()
     try:
@@ -326,7 +329,7 @@ def disable_garbage_collector() -> Iterator[None]:
     if next(_simulations) % THAW_EVERY == 0:
         gc.unfreeze()
     gc.collect()  # else the garbage of the previous simulation would be frozen with the rest
-    gc.freeze()  # what exists already need not be looked at again and again
+    gc.freeze()  # so that later collections skip the objects that already exist
     try:
         yield
     finally:
@@ -334,7 +337,7 @@ def disable_garbage_collector() -> Iterator[None]:
             gc.enable()
 
 
-# What a loop of the real world can do, and this one must not.
+# The event loop's methods that do real IO. In a `VirtualLoop` they raise `RealIoError`.
 _REAL_WORLD = (
     "run_in_executor",
     "set_default_executor",

@@ -1,8 +1,8 @@
 """Hosts and links in memory, in the place of TCP: a `Wire` for each node of a simulation.
 
-What is cut is a directed link, "bytes from host a to host b", whoever dialled: requests of a on
-connections of its own, and replies of a on connections that b dialled. A connection attempt needs
-both directions and is repeated every second until it gets through or the caller tires of it.
+A cut affects a directed link: all bytes from host a to host b. These are a's requests on its own
+connections, and its replies on connections that b opened. A connection attempt needs both
+directions, and is repeated every second until it succeeds or the caller gives up.
 
 If a host's process is killed, its kernel closes the connections. If the host loses power, it is
 silent until it is on again, and then its kernel resets the connections that it does not know.
@@ -187,7 +187,7 @@ class Network:
         return client
 
     async def _pass(self, links: Iterable[Link], target: Host) -> None:
-        """Wait until one packet has gone there and one back."""
+        """Simulate the TCP handshake: wait for one packet to `target`, and one back."""
         give_up_s = self.loop.time() + DIAL_S_MAX
         for link in links:
             await asyncio.sleep(link.latency_s())

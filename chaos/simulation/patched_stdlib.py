@@ -29,7 +29,8 @@ _KEYS_OF_BUILTINS: Final = {
     **{("time", name + unit): f"time.{name}{unit}" for name in _CLOCKS for unit in ("", "_ns")},
     ("posix", "urandom"): "os.urandom",
 }
-"""By module and name, the functions that are also replaced where they were imported by name."""
+"""The functions that are also replaced in modules that use `from ... import` on them. Maps each
+(module, name) to the key of its handler."""
 
 _SHARED_GENERATOR: Final[random.Random] = vars(random)["_inst"]
 
@@ -89,7 +90,7 @@ def _make_handlers(world: World, rng: random.Random) -> dict[str, Handler]:
     return {
         **{f"time.{name}": now_s for name in _CLOCKS},
         **{f"time.{name}_ns": lambda _: int(now_s(_) * 1e9) for name in _CLOCKS},
-        # time-machine answers these two, whoever has patched `time.time`.
+        # time-machine simulates `clock_gettime`, so these work even if a test patches `time.time`.
         "time.time": lambda _: time.clock_gettime(time.CLOCK_REALTIME),
         "time.time_ns": lambda _: time.clock_gettime_ns(time.CLOCK_REALTIME),
         **{f"random.{name}": partial(draw, name) for name in SHARED_GENERATOR_METHODS},
@@ -100,7 +101,10 @@ def _make_handlers(world: World, rng: random.Random) -> dict[str, Handler]:
 
 
 def find_imports_by_name() -> list[InterceptedFunction]:
-    """Where modules hold a clock or `urandom` under a name of their own. Each is searched once."""
+    """Find the module globals that hold a clock or `urandom`, as after `from time import ...`.
+
+    Each module is searched only once, and the result is cached.
+    """
     return [
         site
         for name, module in list(sys.modules.items())

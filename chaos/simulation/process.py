@@ -93,12 +93,12 @@ class Process:
         return await answer
 
     def pause(self) -> None:
-        """Stop everything here until `resume`."""
+        """Hold back all callbacks and timers of this process until `resume`."""
         self.is_paused = True
         self._loop.held.append(self)
 
     def resume(self) -> None:
-        """Go on: what became due meanwhile runs now, in order."""
+        """End the pause. The callbacks that were held back run next, in order."""
         if self.is_paused:
             self.is_paused = False
             self._loop.held.remove(self)
@@ -106,7 +106,7 @@ class Process:
             self._parked = []
 
     def postpone_timers(self, by_s: float) -> None:
-        """Let the timers that became due in this pause run later, as if its clock stood still."""
+        """Delay the timers that became due in this pause by `by_s`, as if time had stood still."""
         timers = [one for one in self._parked if isinstance(one, asyncio.TimerHandle)]
         self._parked = [one for one in self._parked if not isinstance(one, asyncio.TimerHandle)]
         for timer in timers:
@@ -114,11 +114,11 @@ class Process:
                 self._loop.postpone(timer, by_s)
 
     def kill(self) -> None:
-        """Stop everything here for good; who waits for an answer gets `ProcessDied`."""
+        """Stop this process for good. Callers that wait in `call` get `ProcessDied`."""
         self.alive = False
         if not self.is_paused:
             self.pause()
-        # Else the collector would close their coroutines, and their `finally` would run.
+        # Keep the tasks, or the garbage collector would close them and run their `finally` blocks.
         self._dead = [task for task in asyncio.all_tasks(self._loop) if process_of(task) is self]
         for answer in self._callers.values():
             if not answer.done():
@@ -145,7 +145,7 @@ class Process:
 
 
 class NumberedTask(asyncio.Task[Any]):
-    """A task that knows its process, and hashes by its age.
+    """A task that knows its simulated process, and whose hash is its creation number.
 
     So a set of tasks has the same order in every run, including the sets inside asyncio
     (`asyncio.wait`, `TaskGroup`).
@@ -167,7 +167,7 @@ class NumberedTask(asyncio.Task[Any]):
 
 
 class NumberedFuture(asyncio.Future[Any]):
-    """A future that hashes by its age."""
+    """A future whose hash is its creation number, so that sets of futures iterate reproducibly."""
 
     __slots__ = ("number",)
 

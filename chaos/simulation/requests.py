@@ -55,7 +55,7 @@ class SeenRequest:
         key: the key's name for display; empty unless the request has exactly one key.
         primaries: the primaries of that key.
         is_blocking: it may wait for another client, as BLPOP does.
-        lease_s: the expiry of a write that only creates its key, as a lock is taken; else 0.
+        lease_s: the TTL of a create-if-absent write, such as SET NX EX for a lock; else 0.
         ended_s: when its answer came or its connection ended; None until then.
         is_answered: an answer came, and it was neither an HTTP 5xx nor a Redis error.
     """
@@ -118,7 +118,7 @@ class RequestTap:
 
     @property
     def awaits_node(self) -> bool:
-        """Whether a reply is due, and depends on the nodes alone."""
+        """Whether the next reply is pending, and is not for a blocking command such as BLPOP."""
         return bool(self._waiting) and not (self._waiting[0] and self._waiting[0].is_blocking)
 
     def on_opened(self, end: Endpoint) -> None:

@@ -1,15 +1,15 @@
 """What happened in a simulation, in order, and its digest: same seed, same trace.
 
-Events that a person wants to read (faults, client operations, verdicts) are kept as text; the many
-that only have to be equal (each piece of bytes that arrives) go into the digest alone, unless
-somebody looks for the first difference between two runs and asks for them too.
+Events that a person wants to read (faults, client operations, verdicts) are kept as text. Frequent
+events, such as each arrival of bytes, only go into the digest. With `keep_all` they are kept as
+text too, to find the first difference between two runs.
 """
 
 import hashlib
 import struct
 from collections.abc import Callable
 
-_TIME = struct.Struct("d")  # ten times as fast as its text
+_TIME = struct.Struct("d")  # packing a time is ten times as fast as formatting it
 
 
 class Trace:

@@ -6,8 +6,8 @@ replaced. Each component has its own random generator, so that a change in one c
 alter the random numbers of the others.
 
     world.start("n1"), stop, crash, pause, resume, set_clock             machines
-    world.add_duplicate_node("n1")                                       a machine with its id
-    world.wipe("n1"), make_disk_lie, corrupt                             their disks
+    world.add_duplicate_node("n1")                                       a machine with n1's node id
+    world.wipe("n1"), make_disk_ignore_syncs, corrupt                    their disks
     world.network.cut, heal_all, reset                                   links
     world.ask("n1", lambda api: api.objects.get(...))                    a client of that node
     world.call("n1", lambda node: node.coordinator.get(...))             the same, below `api/`
@@ -104,7 +104,7 @@ def with_slow_heartbeats(options: WorldOptions) -> WorldOptions:
 
 
 class _SlowPlanner(PlacementPlanner):
-    """Takes virtual time, as a thread takes real time."""
+    """A planner that takes `takes_s` of virtual time, in place of the real one's thread."""
 
     def __init__(self, takes_s: float) -> None:
         super().__init__()
@@ -123,7 +123,8 @@ class Machine:
         name: the machine's host name.
         node_id: its node's id; equal to `name`, unless a test simulates a misconfiguration.
         disk: the simulated disk, with the data that is durable.
-        lineage: identifies the data on the disk; never lost in a power cut, even with `lies`.
+        lineage: the history of starts on this disk, which reveals a clone or a rollback. It is
+            never lost in a power cut, even with `lies`.
         backup: the backup from which its disk was restored, if any.
         level_lock: records the format of the data on the disk.
         level_max: the highest feature level that its software supports.
@@ -317,7 +318,7 @@ class World:
             )
 
     async def _serve(self, machine: Machine) -> None:
-        """Wait until the node has joined and is removed, as `dynamo serve` does; note a failure."""
+        """Run until the node is removed, as `dynamo serve` does. A failure is put in `gave_up`."""
         node = machine.node
         assert node is not None
         try:
@@ -338,7 +339,7 @@ class World:
                     await self.start(machine.name)
 
     async def start_all(self) -> None:
-        """Start every node that does not run, at the same moment, and wait until all is well."""
+        """Start all stopped nodes at the same moment, and wait until the cluster is healthy."""
         await self._start_stopped()
         await self.wait_until_healthy()
 
@@ -361,7 +362,7 @@ class World:
             raise TimeoutError("; ".join(["not all is well", *self.disagreements()])) from error
 
     def crash(self, name: str, *, silent: bool = False) -> None:
-        """Kill the node; `silent`: its machine loses power, so that nobody is told."""
+        """Kill the node. With `silent` its machine loses power, so its peers are not told."""
         machine = self.machines[NodeId(name)]
         assert machine.process is not None, f"{name} does not run"
         assert machine.engine is not None
@@ -382,7 +383,7 @@ class World:
         self.crash(name)
 
     def add_machine(self, **settings: object) -> NodeId:
-        """A further machine, whose seeds are all others; returns its name."""
+        """Add a stopped machine that has all other machines as seed nodes. Returns its name."""
         machine = Machine(NodeId(f"{self.options.prefix}{len(self.machines) + 1}"))
         machine.seeds = {name: name for name in self.names}
         machine.settings = settings
@@ -460,7 +461,7 @@ class World:
             machine.changed_s = max(machine.changed_s, self.loop.time())
 
     async def heal_all(self) -> None:
-        """End all faults, and wait until all is well."""
+        """End all faults, and wait until the cluster is healthy."""
         await self.end_faults()
         await self.wait_until_healthy()
 

@@ -77,7 +77,7 @@ class ActiveFault(Change):
 
 
 Fault = ActiveFault
-"""The name that release 0.5.0 has for it."""
+"""The name of `ActiveFault` in release 0.5.0, kept as an alias."""
 
 
 class BreakableCluster(FaultMethods[ActiveFault]):
@@ -159,7 +159,7 @@ class BreakableCluster(FaultMethods[ActiveFault]):
     def fault(self, words: faults.Fault | str) -> ActiveFault:
         """Begin the fault that a string describes, such as "split n1,n2 n3,n4,n5"."""
         fault, number = faults.Fault.parse(str(words)), next(self._fault_numbers)
-        # With the process id in the key, a forked child that leaves the block ends no fault.
+        # The key holds the process id, so a forked child that exits `with` cannot end the fault.
         request = self._change("inject", f"{os.getpid()}-{number}", str(fault))
         return ActiveFault(request, lambda: self._send("undo", f"{os.getpid()}-{number}"))
 

@@ -71,7 +71,7 @@ class CommandRun:
         self._recovery_requested = asyncio.Event()
 
     async def run(self, nodes: int) -> int:
-        """The command's exit status, or 128 plus the number of the signal that ended it.
+        """Run the command. Returns its exit status, or 128 plus the signal that ended it.
 
         Raises:
             LabError, DynamoError: the cluster did not start, or did not notice a fault in time.

@@ -36,7 +36,10 @@ class CommandFailed(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CommandTest:
-    """A `stage.Test` of commands. `setup` and `check` are lines for the shell, or empty."""
+    """A test (`stage.Test`) that runs `setup`, then the command `work` under faults, then `check`.
+
+    `setup` and `check` are lines for the shell, or empty.
+    """
 
     work: Sequence[str]
     setup: str = ""

@@ -12,5 +12,8 @@ _LAUNCHER: Final = (
 
 
 def module_command(module: str) -> tuple[str, ...]:
-    """As `python -m`, but a project's own package `chaos` on PYTHONPATH does not hide this one."""
+    """The command that runs a module of the lab, like `python -m`.
+
+    It finds the lab even if the user's project has its own package `chaos` on PYTHONPATH.
+    """
     return (*dynamo_command()[:-2], "-c", _LAUNCHER, str(Path(__file__).parents[3]), module)

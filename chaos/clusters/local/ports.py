@@ -1,7 +1,7 @@
 """Free ports that stay free while nobody listens on them.
 
-All are below 32768: from there on the kernel takes the ports of outgoing connections, and one of
-these may take the port of a link or node just while that is down.
+All are below 32768. The kernel picks the ports of outgoing connections from there upwards, so such
+a connection could otherwise take the port of a proxy or node while that is down.
 
 For the same reason a process reserves a block of ports before it hands out any of them, so labs and
 tests can run side by side. It binds the UDP port with the block's first number: only one process

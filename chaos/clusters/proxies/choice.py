@@ -26,7 +26,7 @@ PROXY_VARIABLE: Final = "CHAOS_PROXY"
 PROXY_CHOICES: Final = ("toxiproxy", "relay")
 
 QUICK_DOWNLOAD_S_MAX: Final = 5.0
-"""How long a start waits for the download, if the relay may serve instead."""
+"""The timeout for downloading Toxiproxy when the built-in relay can be used instead."""
 
 _HOW_TO_GET: Final = (
     "to get Toxiproxy, put toxiproxy-server into PATH, or install the extra `chaos` and run"

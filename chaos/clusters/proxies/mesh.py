@@ -35,7 +35,7 @@ from dynamo.core.ids import Address, NodeId, is_node_id
 _FLUSH_S: Final = 0.1
 """Time for stalled bytes to flow before the stall is removed."""
 
-_ROUNDS_MAX: Final = 4  # two are usual where a stall ends
+_ROUNDS_MAX: Final = 4  # rounds of proxy changes; ending a stall usually takes two
 _PORT_TRIES: Final = 3
 
 
@@ -176,7 +176,10 @@ class Mesh:
     async def _round(
         self, actual: Mapping[Link, LinkState], wanted: Mapping[Link, LinkState]
     ) -> tuple[TimeBounds, dict[Link, LinkState]]:
-        """Make the next changes to all proxies at once. Returns when, and the links' new states."""
+        """Make the next changes to all proxies at once.
+
+        Returns the interval in which they took effect, and the links' new states.
+        """
         plan = _plan(actual, wanted)
         from_s = self._clock_s()
         async with first_error_task_group() as group:

@@ -27,7 +27,8 @@ ANSWER_S_MAX: Final = 0.3
 """After this long a request counts as unanswered. Without a fault, an answer takes 1 ms."""
 
 RETRY_TIMEOUTS_S: Final = (3.0, 6.0)
-"""Timeouts of two retries. A busy machine can delay an expected event, but cannot cause a leak."""
+"""The timeouts of a probe's two retries. Retrying is safe: a busy machine can delay an expected
+event, but cannot make bytes pass a cut link."""
 
 PROBES_S_MAX: Final = 45.0
 
@@ -136,7 +137,7 @@ class LinkFaultProbe(NamedTuple):
         )
 
     async def probe(self, echo: "EchoServer") -> SelfTestResult:
-        """Observe the fault, and again with more patience if a busy machine may have spoiled it."""
+        """Observe the fault. After a mismatch without leaked bytes, retry with longer timeouts."""
         for timeout_s in (ANSWER_S_MAX, *RETRY_TIMEOUTS_S):
             seen = await observe_fault(echo, self.effect, timeout_s)
             if (passed := self.matches(seen)) or self.shows_leak(seen):
@@ -225,7 +226,7 @@ PRIMITIVES: Final = (
         ProbeResult(busy=_TORN, fresh=_TORN, done=2),
     ),
 )
-"""What Toxiproxy 2.12 was seen to do to connections (asyncio, Linux)."""
+"""Each link fault, with its observed effect on connections (Toxiproxy 2.12, asyncio, Linux)."""
 
 _SLOWDOWNS: Final = (
     SlowdownProbe("latency", links.latency(_UP, 60), len(ECHO_FRAME), 60, "60 ms on requests"),
@@ -255,7 +256,7 @@ class ProbeConnection:
         return cls(*await asyncio.open_connection(*address))
 
     async def ask(self, timeout_s: float = ANSWER_S_MAX) -> ProbeAnswer:
-        """Send a frame and wait for the answer to it, and to those before that had none."""
+        """Send a frame, and wait for its echo and those of all earlier unanswered frames."""
         self._unanswered += 1
         try:
             self._writer.write(ECHO_FRAME)
@@ -273,7 +274,7 @@ class ProbeConnection:
         await self._writer.drain()
 
     async def receive(self, count: int, timeout_s: float) -> ProbeAnswer:
-        """Wait for so many bytes."""
+        """Wait for `count` bytes, and return how the wait ended."""
         try:
             async with asyncio.timeout(timeout_s):
                 await self._reader.readexactly(count)
@@ -302,7 +303,7 @@ class EchoServer:
 
     @asynccontextmanager
     async def run_server(self, api: ToxiproxyClient) -> AsyncIterator[Self]:
-        """Serve during the block, through a proxy of the server of `api`."""
+        """Serve inside the block, behind a new proxy that is created through `api`."""
         async with await asyncio.start_server(self._serve, HOST, 0) as server, self._cleanup:
             port = server.sockets[0].getsockname()[1]
             node = NodePorts(NodeId(_LINK.target), port, port)
@@ -321,7 +322,7 @@ class EchoServer:
                 await writer.drain()
 
     async def connect(self) -> ProbeConnection:
-        """A new connection through the proxy, closed in the end."""
+        """Open a connection through the proxy. It is closed when `run_server` exits."""
         connection = await ProbeConnection.open(self._mesh.address_of(_LINK))
         self._cleanup.callback(connection.close)
         return connection

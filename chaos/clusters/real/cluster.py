@@ -35,7 +35,11 @@ class RealCluster(Cluster):
         *,
         synced_copies: Path | None = None,
     ) -> None:
-        """`processes` gives the servers by name; `synced_copies` is as in `power_cut.py`."""
+        """`processes` returns the servers by name.
+
+        `synced_copies` is the directory with the last synced content of their files, to which a
+        power cut rolls back (`power_cut.py`). Without it, power cuts are impossible.
+        """
         super().__init__(sorted({link.source for link in mesh.client_links}), clock_s)
         self._processes = processes
         self._mesh = mesh

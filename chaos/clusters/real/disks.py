@@ -29,9 +29,9 @@ def data_dir(process: NodeProcess) -> Path:
 def set_faults(process: NodeProcess, *, is_full: bool, delay_ms: int = 0) -> None:
     """Break the disk of a running node, or mend it.
 
-    `faulty_disk.py` does that in the nodes that the lab starts itself. For those of another
-    `--node-command`, a full disk is a limit on the size of their files. That needs Linux, and
-    spares the first kilobytes of each file.
+    Nodes that the lab starts by default run under `faulty_disk.py`, which applies the faults. For
+    nodes started by `--node-command`, a full disk is imitated by a limit on the size of their
+    files. That needs Linux, and the first kilobytes of each file stay writable.
     """
     path = process.settings_path.with_name(faulty_disk.FILE_NAME)
     if path.exists():

@@ -1,8 +1,8 @@
 """Runs a node whose disk the lab can break while it runs: `faulty_disk serve --config FILE`.
 
-A node writes its log with `os.pwrite`, and its store in LMDB's transactions. Both are wrapped, and
-look at a few bytes that the lab sets in a mapped file. So a sound disk costs no further system
-call, and the store has no switch for faults.
+A node writes its write-ahead log with `os.pwrite`, and its store in LMDB transactions. Both are
+wrapped to check a few bytes that the lab sets in a memory-mapped file. So a healthy disk costs no
+extra system call, and the store itself needs no code for injecting faults.
 """
 
 import errno

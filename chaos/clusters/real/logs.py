@@ -22,7 +22,7 @@ def error_lines(log: Path, expected: Collection[str]) -> Iterator[str]:
 
 
 def describe_exit(node: ServerProcess) -> str:
-    """Says that a node died. Quotes the end of its log only if that may be the cause."""
+    """A message that the node has exited, with its last log line if that may show the cause."""
     message = f"{node.name} exited by itself with status {node.exit_status}"
     line = node.last_log_line()
     is_routine = _level(line) in ("debug", "info", "warning")

@@ -2,7 +2,7 @@
 
     command = command_with_sync_tracking(COMMAND, data_dir, copies)
     ...  # a process runs by this command, and is killed
-    lost = roll_back(data_dir, copies)
+    lost = roll_back_unsynced_writes(data_dir, copies)
 
 `power_cut.c` is loaded into the process. It keeps a copy of what is on the disk for each file that
 the process writes, and explains why the copies are right. Processes may share a directory of
@@ -50,7 +50,7 @@ def command_with_sync_tracking(
     """Wrap a command, so that `roll_back_unsynced_writes` can undo what it did not sync.
 
     Args:
-        command: of one process or of several.
+        command: the command to wrap. It may start several processes.
         data_dir: the directory whose files are watched. It need not exist yet.
         copies: the directory for the copies, made if it is missing.
 
@@ -69,7 +69,7 @@ def command_with_sync_tracking(
 
 
 def build_library(directory: Path) -> Path:
-    """The library that is preloaded; built in `directory` if it is not there.
+    """Compile `power_cut.c` into `directory` unless that is done, and return the library's path.
 
     Raises:
         PowerError: it cannot be built, or not be loaded from there.

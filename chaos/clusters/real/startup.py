@@ -61,7 +61,7 @@ class ProxiedCluster(NamedTuple):
     observer: Observer
 
     def make_cluster(self) -> RealCluster:
-        """A `Cluster` of these nodes, which takes them to be without faults."""
+        """A new `RealCluster` for these nodes. It assumes that no fault is active."""
 
         def processes() -> dict[str, NodeProcess]:
             return {node.name: node for node in self.local.nodes.values()}

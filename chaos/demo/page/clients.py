@@ -1,4 +1,4 @@
-"""The demo page's clients of one kind: one on each side of a split, sharing their keys."""
+"""The demo's load clients of one kind (consistent, strict or sloppy), one per side of a split."""
 
 import itertools
 import math
@@ -46,7 +46,7 @@ def choose_keys(kind: str) -> list[str]:
 
 
 class LoadClients:
-    """The clients of one kind, one on each side of a network split.
+    """The consistent, strict or sloppy clients: one on each side of a split, on the same keys.
 
     Each write replaces the values that its client last saw, so a key has about one sibling per
     side. In a consistent bucket, the write has no effect if the client has missed a value.

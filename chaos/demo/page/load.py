@@ -91,7 +91,7 @@ class LoadGenerator:
                     "A new N moves replicas, which needs all nodes and links: heal and start first."
                     " R and W can change at any time."
                 )
-            for kind in {"consistent", "strict"} & {*self._kinds}:  # sloppy uses the strict bucket
+            for kind in {"consistent", "strict"} & {*self._kinds}:  # sloppy shares strict's bucket
                 bucket = self._open_bucket(cluster_state.serving_nodes[0], kind)
                 await bucket.set_properties({"n_val": n})
         self._set_n_r_w(n, asked.r or self._r, asked.w or self._w)

@@ -15,8 +15,9 @@ OPERATIONS_KEPT: Final = 32
 class KeyHistory:
     """The latest operations on one key, in which the lab's checker finds stale reads.
 
-    Old operations are dropped, and one that ended after a write was sent may show that the write
-    was replaced. So a read is judged only by writes sent after every dropped operation had ended.
+    Old operations are dropped. A dropped operation that ended after a write was sent might have
+    shown that this write was replaced. So a read counts as stale only if it missed a write that was
+    sent after every dropped operation had ended.
     """
 
     def __init__(self) -> None:

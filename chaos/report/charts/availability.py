@@ -22,7 +22,7 @@ _SEEN = 0.05
 
 
 def draw_availability(found: Sequence[Availability]) -> Chart | None:
-    """Draw the trials side by side, as far as there is room. None if nothing was measured."""
+    """Draw a grid of answered percentages for each trial. None if nothing was measured."""
     if not found:
         return None
     trials = tuple(dict.fromkeys(one.trial for one in found))

@@ -47,7 +47,10 @@ _BAR_ALPHA = 0.2
 
 
 class _Mark(NamedTuple):
-    """The marker for one way to handle conflicts. `shift` is from the row's middle, in rows."""
+    """The plot marker for one way to handle conflicts.
+
+    `shift` is its vertical offset from the middle of its row, in row heights.
+    """
 
     description: str
     shape: str
@@ -112,7 +115,7 @@ def _note(dots: Sequence[CapMapPoint], *, has_calm: bool) -> str:
 
 
 def _columns(figure: Figure, top_in: float, rows: Sequence[str]) -> list[Axes]:
-    """A column for each cost; the first has the names of the rows."""
+    """Add and return the axes for each cost column. Only the first shows the row names."""
     columns = []
     names = [row.replace(" PR=", "\nPR=") for row in rows]
     for place, column in enumerate(COLUMNS):

@@ -25,7 +25,7 @@ _TERMS: Final = {
 
 
 class _Column(NamedTuple):
-    """`bars` gives the length and the label of each bar of a row."""
+    """A column of the chart. `bars` returns the length and the label of each bar in one row."""
 
     title: str
     bars: Callable[[FaultCost], Sequence[tuple[float, str]]]
@@ -117,7 +117,7 @@ def draw_costs(found: Sequence[FaultCost]) -> Chart | None:
 
 
 def _explain(figure: Figure, top_in: float, notes: Mapping[str, str]) -> None:
-    """Write a line that explains each term, so that the chart can stand alone."""
+    """Write a footnote for each term in `notes`, so that the chart needs no other text."""
     height_in, width_in = _NOTE_IN * len(notes), style.WIDTH_IN - _NAMES_IN
     axes = style.add_panel(
         figure, top_in=top_in, height_in=height_in, left_in=_NAMES_IN, width_in=width_in

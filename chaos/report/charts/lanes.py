@@ -260,7 +260,7 @@ def _name_lanes(
 
 
 def _tell_times(axes: Axes, clock: _Clock) -> None:
-    """Label as many instants as fit."""
+    """Label the time axis with as many start and end times of requests as fit."""
     last = -1.0
     ticks: list[tuple[float, str]] = []
     for at_s, place in zip(clock.instants_s, clock.places, strict=True):

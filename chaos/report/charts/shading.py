@@ -27,7 +27,7 @@ _MOMENT_PT = 11.0
 
 
 def shade_faults(axes: Axes, trial: Trial) -> None:
-    """Tint the times with a fault, darker at their edges, and draw a line at each shown event."""
+    """Shade the periods with a fault, and draw a vertical line at each event of `_SHOWN_MARKS`."""
     tint_faults(axes, trial)
     for name in _SHOWN_MARKS:
         at_s = trial.head.event_time_s(name)
@@ -36,7 +36,7 @@ def shade_faults(axes: Axes, trial: Trial) -> None:
 
 
 def tint_faults(axes: Axes, trial: Trial) -> None:
-    """Tint the times with a fault, darker while it began or ended. Draws no lines for events."""
+    """Shade the periods with a fault, darker while the lab was starting or ending it."""
     for span in fault_spans(trial):
         axes.axvspan(span.from_s, span.until_s, facecolor=style.SHADE, edgecolor="none", zorder=-10)
     for fault in trial.head.faults:

@@ -1,4 +1,4 @@
-"""What clients and cluster went through, from the first second to the last, on one axis of time."""
+"""The timeline chart of a trial: faults, latencies, answers and repair, on one time axis."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import pairwise, permutations
@@ -270,7 +270,10 @@ def _sampled_row(
 def _rate_row(
     trial: Trial, title: str, indexes: frozenset[int] | None, colour: str
 ) -> PanelRow | None:
-    """A panel of the rate at which these requests were sent; None if they were not checked for."""
+    """A panel of how many of the requests in `indexes` were sent per second.
+
+    None if `indexes` is None, or if the trial had no load.
+    """
     if indexes is None or not times.requests_under_load(trial):
         return None
     bins = times.make_bins(times.trial_end_s(trial))

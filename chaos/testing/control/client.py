@@ -2,7 +2,7 @@
 
 This runs in a test's process, which may freeze its clock, replace `socket`, `subprocess` or
 `threading`, and fork. So it uses only the C modules below those, keeps no thread, and leaves
-deadlines to the kernel. Closing a pipe is never a signal, since a fork would keep the pipe open.
+deadlines to the kernel. It never signals by closing a pipe, since a fork would keep that open.
 
 A request is one datagram: a JSON list of words, with a socket for its replies attached. So threads
 and forked children can send requests without a lock, and each reads only its own replies.
@@ -33,7 +33,10 @@ _STOP_S_MAX: Final = 60.0
 
 
 class ReplyKind(Enum):
-    """A reply is its length, and then a pickled pair of its kind and its content."""
+    """The kind of a control process's reply, which is sent as a length and a pickled pair.
+
+    The pair is (kind, content).
+    """
 
     PROGRESS = auto()  # a line that describes a step of the start
     APPLIED = auto()  # the change is made, but the nodes may not have noticed it
@@ -131,7 +134,7 @@ class ControlClient:
             if posix.getpid() == self._owner_pid:
                 with suppress(ClusterError):
                     self.send("stop", timeout_s=_STOP_S_MAX).wait()
-                with suppress(ChildProcessError):  # a handler of SIGCHLD has waited for it
+                with suppress(ChildProcessError):  # a SIGCHLD handler has already reaped it
                     if not posix.waitpid(self._pid, posix.WNOHANG)[0]:
                         posix.kill(self._pid, signal.SIGKILL)  # its nodes exit with it
                         posix.waitpid(self._pid, 0)

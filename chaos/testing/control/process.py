@@ -50,7 +50,7 @@ class _ControlServer:
         request, [descriptor], _, _ = socket.recv_fds(requests, REQUEST_BYTES_MAX, 1)
         os.set_inheritable(descriptor, False)
         words = json.loads(request)
-        if words == ["stop"]:  # its socket stays open until the exit, which is the reply
+        if words == ["stop"]:  # no reply: the client sees its socket close when we exit
             self._stopping.set()
             return
         task = asyncio.create_task(self._answer(words, socket.socket(fileno=descriptor)))
@@ -99,7 +99,7 @@ class _ControlServer:
 
 def _reply(replies: socket.socket, kind: ReplyKind, content: str | Exception) -> None:
     pickled = pickle.dumps((kind, content))
-    with suppress(OSError):  # nobody waits for it
+    with suppress(OSError):  # the client has stopped waiting for the reply
         replies.sendall(REPLY_LENGTH.pack(len(pickled)) + pickled)
 
 

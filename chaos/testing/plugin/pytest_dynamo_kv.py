@@ -117,7 +117,7 @@ def _is_simulated(item: pytest.Item) -> bool:
 
 
 def _keep_packages_from_rewriting(pluginmanager: pytest.PytestPluginManager) -> None:
-    """Let our packages load from their bytecode.
+    """Exempt our packages from assertion rewriting, so that they load from cached bytecode.
 
     pytest marks each package of a distribution that has a plugin, to parse its modules and rewrite
     their assertions. No public interface takes a mark back.

@@ -20,14 +20,17 @@ SEEDS_PER_BASELINE: Final = 20
 share the network's timing, the test's randomness, and one baseline run without faults."""
 
 DURATIONS_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 3.0, 5.0, 8.0, 15.0)
-"""The durations that a search draws, and shrinks to."""
+"""The fault durations that a search chooses from, when it draws faults and when it shrinks them."""
 
 _REPLAY_PATTERN: Final = re.compile(r"(\d{1,18}):([^#]*)(?:#([0-9a-f]+))?")
 _PLACED_FAULT_PATTERN: Final = re.compile(r"(.+) at (\d{1,9})(?: for (\d{1,9}(?:\.\d+)?)s)?")
 
 
 class CallerFault(enum.StrEnum):
-    """A fault on the application's side of one request. It needs a search, unlike a `Fault`."""
+    """A fault of the application or its connection, at one request.
+
+    Only the fault search injects these. A test can inject only a `Fault` by itself.
+    """
 
     LOSE_REQUEST = "lose-request"
     PAUSE = "pause-caller"
@@ -35,12 +38,12 @@ class CallerFault(enum.StrEnum):
 
     @property
     def kind(self) -> str:
-        """As `Fault.kind`."""
+        """The name of this kind of fault, such as "pause-caller"; like `Fault.kind`."""
         return self.value
 
     @property
     def sentence(self) -> str:
-        """As `Fault.sentence`."""
+        """The fault in English, without a full stop; like `Fault.sentence`."""
         return {
             CallerFault.LOSE_REQUEST: "the connection is reset before the node gets the request",
             CallerFault.PAUSE: "the caller is paused just before it sends the request",
@@ -190,7 +193,10 @@ class Run:
 
     @property
     def has_begun_all_faults(self) -> bool:
-        """False if the work ended before the request of one of the case's faults."""
+        """Whether every fault of the case began.
+
+        False if, for example, `under_faults` returned before the request at which one was due.
+        """
         return {*self.case.faults} <= {span.placed for span in self.spans}
 
     @property

@@ -61,7 +61,7 @@ def walk_coroutine(coroutine: object) -> list[FrameType]:
 
 
 def failure_signature(error: BaseException) -> tuple[str, ...]:
-    """The `Outcome.signature` of an error."""
+    """The error's type and the application's lines in its traceback; see `Outcome.signature`."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     places = ((one.f_code.co_filename, at) for one, at in traceback.walk_tb(error.__traceback__))
@@ -70,12 +70,12 @@ def failure_signature(error: BaseException) -> tuple[str, ...]:
 
 
 def describe_failure(error: BaseException) -> Outcome:
-    """The outcome of a test that has raised this."""
+    """The `Outcome` of a test that has raised `error`."""
     return Outcome(make_picklable_error(error), failure_signature(error))
 
 
 def make_picklable_error(error: BaseException) -> BaseException:
-    """An error that pickle can carry: this one, or one of its nearest built-in type."""
+    """The error itself if it survives pickling, else its message in its nearest built-in type."""
     with suppress(Exception):
         if str(pickle.loads(pickle.dumps(error))) == str(error):
             return error

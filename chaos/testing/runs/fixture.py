@@ -162,11 +162,17 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
 
     @abstractmethod
     def send_order(self, order: Order, *arguments: object) -> Awaitable[None]:
-        """Have the run's injector carry out one of its methods, whether that is awaited or not."""
+        """Call the method `order` of the run's `FaultInjector`.
+
+        The call takes effect even if the result is never awaited.
+        """
 
     @abstractmethod
     def require_blocking(self, what: str) -> None:
-        """Have the test rerun behind real ports, unless it runs there. `what` needs to block."""
+        """Declare that the test needs blocking IO, for the reason `what`.
+
+        On virtual time this raises, and the test is rerun behind real ports. There it does nothing.
+        """
 
     @abstractmethod
     def _call_functions(self, work: Sequence[Callable[[], Any]]) -> list[Any]: ...

@@ -50,7 +50,7 @@ def _poll(connections: Iterable[Connection], within_s: float) -> bool:
 
 
 def _wait_for_first(forks: Sequence["Fork[Any]"], within_s: float) -> bool:
-    """Whether one of the children has a result, or has exited."""
+    """Wait until one of the children has a result or has exited. False after `within_s`."""
     until_s = read_real_clock_s() + within_s
     while True:
         left_s = max(until_s - read_real_clock_s(), 0.0)
@@ -63,7 +63,9 @@ def _wait_for_first(forks: Sequence["Fork[Any]"], within_s: float) -> bool:
 
 
 class Fork(Generic[T]):
-    """A child that calls a function. It and its descendants end with the block, or this process.
+    """A forked child process that calls a function.
+
+    It and its descendants are killed when the `with` block exits, or this process exits.
 
     Attributes:
         pid: the child's process id. The child leads a session of its own.
@@ -77,7 +79,7 @@ class Fork(Generic[T]):
         pool_workers = [one for one in threading.enumerate() if _is_pool_worker(one)]
         _flush_output()
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
-            self.pid = os.fork()  # it warns of any other thread, such as those of xdist
+            self.pid = os.fork()  # warns if other threads run, such as those of xdist
         if not self.pid:
             self._live_as_child(work, sender, lifeline, pool_workers)
         sender.close()
@@ -94,16 +96,18 @@ class Fork(Generic[T]):
         finally:
             kill_processes([self.pid])
             with suppress(ProcessLookupError, PermissionError):
-                os.killpg(self.pid, signal.SIGKILL)  # those whose parent has crashed
+                os.killpg(self.pid, signal.SIGKILL)  # descendants whose parent has crashed
             os.waitpid(self.pid, 0)
             os.close(self._lifeline)
             self.results.close()
 
     def wait(self, timeout_s: float, server: "Fork[Any] | None" = None) -> T:
-        """What the function returns or raises. After the timeout, `Hang` is raised inside it.
+        """Wait for the child's function, and return its result or raise its error.
+
+        After `timeout_s`, a signal raises `Hang` inside the function.
 
         Raises:
-            ClusterError: the `server`, which it needs, has ended before it.
+            ClusterError: `server`, the fork that runs the simulated nodes, has ended first.
             Hang: the function has not ended in time, even after `Hang` was raised inside it.
             Crash: the child has ended without a result.
         """
@@ -161,7 +165,7 @@ class Fork(Generic[T]):
             if me == os.getpid():  # and not a fork of the application's
                 _flush_output()
                 sender.send((result, error))
-                os.read(lifeline, 1)  # while it lives, the parent can find its descendants
+                os.read(lifeline, 1)  # stay alive, so the parent can find our descendants
         finally:
             os._exit(1)
 
@@ -177,7 +181,10 @@ def _is_pool_worker(thread: threading.Thread) -> bool:
 
 
 def _lead_mortal_session(lifeline: int) -> None:
-    """Adopt orphans, and have the kernel kill the whole group once the pipe loses its writer."""
+    """Start a new session, and become the parent of its orphaned processes.
+
+    The kernel kills the whole process group once the write end of the pipe `lifeline` is closed.
+    """
     os.setsid()
     ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1)
     fcntl.fcntl(lifeline, fcntl.F_SETSIG, signal.SIGKILL)

@@ -40,7 +40,7 @@ _TICK_S: Final = 0.01
 """While virtual time follows real time, it advances in steps of this size, slightly ahead."""
 
 _INSTANT_S: Final = 1e-6
-"""What arrives at one instant is passed on in one piece, as loopback would."""
+"""A tiny virtual sleep, so that bytes that arrive at one instant reach the application together."""
 
 _RACE_STEP_S: Final = 0.25
 _RACE_S_MAX: Final = 80.0
@@ -57,7 +57,8 @@ _TIME_CHECK_S: Final = 2.5
 
 _SILENCE_S: Final = 0.25
 _SILENCE_TRIES: Final = 4
-"""A paused caller resumes once the others send nothing for `_SILENCE_S`, or after so many waits."""
+"""After its pause, a caller waits until the other callers have sent nothing for `_SILENCE_S`. It
+waits at most this many such periods."""
 
 
 class RealPortServer:
@@ -130,7 +131,10 @@ class RealPortServer:
                 followed_s = await self._follow_real_time(followed_s)
 
     async def _follow_real_time(self, followed_s: float) -> float:
-        """Let either clock catch up with the other. Returns the new `followed_s`."""
+        """Keep virtual time in step with real time, by running the nodes or by waiting.
+
+        `followed_s` is the real time that virtual time has reached. Returns its new value.
+        """
         now_s = read_real_clock_s()
         followed_s = now_s if followed_s == math.inf else followed_s
         if followed_s > now_s:
@@ -163,7 +167,10 @@ class RealPortServer:
         )
 
     async def _run_nodes(self, within_s: float) -> float:
-        """Let virtual time pass, up to the next output for the application. Returns how much."""
+        """Run the nodes until they have output for the application, at most for `within_s`.
+
+        Returns the virtual time that has passed.
+        """
         loop = self._world.loop
         began_s, timer = loop.time(), loop.call_later(within_s, self._has_output.set)
         await self._has_output.wait()
@@ -248,7 +255,10 @@ class RealPortServer:
             self._orders.send((result, error))
 
     def take_turn(self) -> None:
-        """Do nothing. The test's call returns once the application's other threads wait."""
+        """Do nothing. The test calls this to block until the application's other threads are idle.
+
+        That works because the test's calls are taken only once all threads wait.
+        """
 
     def listen_beside(self, node: str) -> NodePorts:
         """For the test: open further ports, whose clients are on this node's side of any split."""

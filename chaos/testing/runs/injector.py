@@ -29,20 +29,24 @@ _LAST_REQUEST_S_MAX: Final = 10.0
 
 
 class Callers(Protocol):
-    """The application's side of the request that is being sent at this moment."""
+    """Locates, pauses or kills the application code (caller) that is sending a request now."""
 
     def find_line(self) -> str:
-        """The line of the application that sends it; "" if that is not known."""
+        """The application's source line that sends the request; "" if that is not known."""
 
     def pause(self) -> Callable[[], Awaitable[None]]:
-        """Pause its caller. Returns the function that resumes it."""
+        """Pause the request's caller. Returns the function that resumes it."""
 
     def kill(self) -> bool:
-        """Kill its caller, so that no `finally` runs. False if it has none that can be killed."""
+        """Kill the request's caller, so that no `finally` runs. False if it cannot be killed."""
 
 
 class FaultInjector:
-    """The faults of one run. A method that returns a `Wait` has changed their set already."""
+    """Begins and ends the faults of one run of a test.
+
+    A method that returns a `Wait` changes the set of active faults at once. Awaiting the result
+    applies that change to the nodes.
+    """
 
     def __init__(self, world: World, case: Case, callers: Callers) -> None:
         self.log = RequestLog(world)
@@ -63,7 +67,10 @@ class FaultInjector:
         self.log.on_sent, self.log.on_ended = self._on_sent, self._on_ended
 
     def record_run(self) -> Run:
-        """What has happened so far. It is a copy, since closing connections changes requests."""
+        """A `Run` with the requests and faults so far.
+
+        The requests are copied, since closing their connections later would change them.
+        """
         return Run(
             case=self._case,
             began_s=self._began_s,
@@ -88,12 +95,12 @@ class FaultInjector:
         return self._apply(self._cluster.wait_for_handoff)
 
     def heal(self, source: str, target: str) -> Wait:
-        """As `SimulationFixture.heal`."""
+        """End faults as `SimulationFixture.heal` describes, and wait for hinted handoff."""
         self._cluster.faults.end_between(source, target, self._cluster.nodes, [CLIENT])
         return self._apply(self._cluster.wait_for_handoff)
 
     def start(self, nodes: Sequence[str] | None) -> Wait:
-        """As `SimulationFixture.start`."""
+        """Restart or resume these nodes (all if None), and wait for hinted handoff."""
         self._cluster.faults.end(kinds_in(FaultScope.PROCESS), nodes)
         return self._apply(self._cluster.wait_for_handoff)
 
@@ -124,13 +131,16 @@ class FaultInjector:
             self._end_later(each, partial(self._end_in_cluster, each), None)
 
     def abandon_work(self) -> None:
-        """End the work after an error, with all faults, since the test may catch it and go on."""
+        """End `under_faults` after an error.
+
+        All faults end too, since the test may catch the error and go on.
+        """
         self._stop_work()
         self._cluster.faults.end()
         self._spawn(self._apply())
 
     async def end_work(self) -> None:
-        """End the work unless it has ended, and recover."""
+        """End `under_faults` and all faults, and wait until all replicas are equal."""
         self._stop_work()
         with suppress(TimeoutError):
             await until(
@@ -200,7 +210,8 @@ class FaultInjector:
         self, each: PlacedFault, end: Callable[[], None], request: SeenRequest | None
     ) -> None:
         self._endings[each] = (end, None if each.lasts_s else request)
-        # Even a fault that ends with its request gets a timer, since the request may wait for it.
+        # Even a fault that ends with its request gets a timer. Otherwise a request that waits for
+        # the fault to end would wait for ever.
         lasts_s = each.lasts_s or _LAST_REQUEST_S_MAX
         self._world.loop.call_later(lasts_s, self._end, each, context=Context())
 

@@ -90,7 +90,10 @@ class Listener:
 
 @contextmanager
 def listen_on(ports: NodePorts) -> Iterator[list[Listener]]:
-    """Hold the ports, once no other search does. Raises `SettingError` if one is in use."""
+    """Wait until no other fault search uses these ports, and listen on them inside the block.
+
+    Raises `SettingError` if another program uses one.
+    """
     with ExitStack() as stack:
         _wait_for_turn(stack.enter_context(socket.socket(socket.AF_UNIX)), min(ports.targets))
         listeners: list[Listener] = []

@@ -31,7 +31,7 @@ def kill_processes(roots: Iterable[int]) -> None:
 
 
 def are_all_threads_waiting(root: int) -> bool:
-    """Whether all threads of a process and its descendants wait, this process left aside.
+    """Whether all threads of process `root` and its descendants wait, ignoring this process.
 
     The threads are read one after another, and one may wake another meanwhile. So they are read
     twice, and none may have run in between.

@@ -1,4 +1,4 @@
-"""Runs the work of `under_faults` on real threads and tasks, and kills it where a case says so.
+"""Runs the functions given to `under_faults` on real threads and tasks, and can kill them.
 
 Python cannot end a thread, and cancelling a task runs its `finally`. So a killed caller is kept
 from running again: a thread blocks in its profile function, and the loop drops a task's callbacks.
@@ -21,7 +21,7 @@ from chaos.testing.runs.processes import kill_processes, list_children
 from chaos.testing.runs.stage import gather_callers
 
 _OTHERS_S_MAX: Final = 10.0
-"""How long an error of one function waits for the others to end."""
+"""After one function has raised, how long to wait for each of the others before re-raising."""
 
 _death: Final[ContextVar[threading.Event | None]] = ContextVar("death", default=None)
 """In the tasks of `under_faults`: the event that is set when they are killed."""
@@ -31,7 +31,8 @@ class KillableLoop(asyncio.SelectorEventLoop):
     """An ordinary event loop, except that killed tasks do not run.
 
     Attributes:
-        dropped: the killed tasks' callbacks, kept so that the collector cannot run their `finally`.
+        dropped: the killed tasks' callbacks. They are kept, or the garbage collector would close
+            the tasks and run their `finally` blocks.
     """
 
     def __init__(self) -> None:
@@ -51,7 +52,9 @@ class KillableLoop(asyncio.SelectorEventLoop):
 
 
 class RealCallers:
-    """The work of a test behind real ports. A kill ends all of it, as if it were one process.
+    """Runs the work (the functions or coroutines) of `under_faults`, in a test on real time.
+
+    A kill ends all of them, as if they were one process.
 
     Attributes:
         has_killed: some work has been killed.
@@ -70,12 +73,12 @@ class RealCallers:
     def call_functions(
         self, work: Sequence[Callable[[], Any]], wait_for_turn: Callable[[], object]
     ) -> list[Any]:
-        """Call the functions side by side. Each starts when those before it wait."""
+        """Call the functions concurrently. Each starts once the earlier ones block or end."""
         __tracebackhide__ = True
         if len(work) == 1 and not self._are_mortal:
             return [work[0]()]  # in this thread, which has the test's database connections
         results: list[Any] = [None] * len(work)
-        ends = SimpleQueue[BaseException | bool]()  # an error, or whether the end is a death
+        ends = SimpleQueue[BaseException | bool]()  # an error, or whether the work was killed
 
         def call(number: int) -> None:
             __tracebackhide__ = True
@@ -119,7 +122,7 @@ class RealCallers:
 
     @contextmanager
     def _expose_to_kill(self, report_death: Callable[[], object]) -> Iterator[None]:
-        """A kill in the block reaches the threads and processes that start there."""
+        """Let `kill` stop the threads and child processes that are started inside the block."""
         self._older_children, profile = {*list_children(os.getpid())}, threading.getprofile()
         self._report_death = report_death
         if self._are_mortal:
@@ -137,7 +140,10 @@ class RealCallers:
     # -- what the gateway asks, from another thread, while all callers wait ----------------------
 
     def kill(self) -> bool:
-        """Kill the work. Idle threads, and those of libraries, stay, for the rest of the test."""
+        """Kill the threads, tasks and processes of `under_faults`. False if that is impossible.
+
+        Idle threads and those of libraries survive, since the rest of the test may need them.
+        """
         report_death, self._report_death = self._report_death, None
         if report_death is None or not self._are_mortal:
             return False
@@ -150,7 +156,7 @@ class RealCallers:
         return True
 
     def find_line(self) -> str:
-        """The line at which the callers wait for a socket; "" if they wait at several."""
+        """The application's source line that waits for a socket; "" unless exactly one does."""
         frames = [
             frame
             for thread, frame in sys._current_frames().items()

@@ -64,7 +64,7 @@ class RealPortsFixture(SimulationFixture):
         """Blocking is allowed here."""
 
     def wait_for_turn(self) -> None:
-        """Wait until all other threads wait, and the nodes have what those have sent."""
+        """Wait until all other threads are blocked, and their bytes have gone to the nodes."""
         self._call_gateway(RealPortServer.take_turn)
 
     def _call_functions(self, work: Sequence[Callable[[], Any]]) -> list[Any]:
@@ -78,7 +78,7 @@ class RealPortsFixture(SimulationFixture):
     def _call_gateway(self, order: Callable[..., Any], *arguments: object) -> Any:  # noqa: ANN401
         __tracebackhide__ = True
         with self._lock:
-            if self._is_broken:  # a call was interrupted, so the next answer would belong to that
+            if self._is_broken:  # an interrupted call's answer would be mistaken for this one's
                 return None
             self._is_broken = True
             try:
@@ -93,7 +93,7 @@ class RealPortsFixture(SimulationFixture):
 
 
 class RealPortsEnvironment(RunEnvironment):
-    """One run behind real ports. The gateway records what happens."""
+    """The environment of one run behind real ports. `RealPortServer` records what happens."""
 
     fixture: RealPortsFixture
 
@@ -137,7 +137,7 @@ class RealPortsEnvironment(RunEnvironment):
                 loop.run_until_complete(main)
             watcher.raise_unretrieved_error()  # before the tasks that are left are cancelled
         except Hang as hang:
-            if not main.done():  # it was raised in the loop, and the test knows where it waits
+            if not main.done():  # `Hang` hit the event loop; cancel the test to see where it waits
                 loop.run_until_complete(cancel_tasks([main]))
                 with suppress(asyncio.InvalidStateError), _keep_traceback(hang):
                     main.result()

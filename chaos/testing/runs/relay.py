@@ -18,7 +18,7 @@ _RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)
 
 
 class RealConnectionBridge(asyncio.Protocol):
-    """An application's connection. It dials its node when the first bytes come.
+    """Bridges an application's real socket to a simulated node, connecting at its first bytes.
 
     Attributes:
         unsent: what the application has sent, and the node's connection has not taken yet.
@@ -42,7 +42,7 @@ class RealConnectionBridge(asyncio.Protocol):
 
     @property
     def awaits_node(self) -> bool:
-        """Whether the application waits on this connection for something only the nodes delay."""
+        """Whether this connection waits only for the nodes: to connect, to reply, or to read."""
         if self._end is None:
             return self._dial is not None
         assert isinstance(self._end.tap, RequestTap)

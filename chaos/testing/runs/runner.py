@@ -24,7 +24,7 @@ from chaos.testing.runs.wall_clock import WallClockOffset
 _GATEWAY_END_S_MAX: Final = 60.0
 
 _REAL_S_MIN: Final = 120.0
-"""The least real time that a run on virtual time gets. It runs out if the test never yields."""
+"""The minimum real-time timeout of a run on virtual time. It catches a test that never yields."""
 
 
 class Runner:
@@ -71,7 +71,7 @@ class Runner:
         if self._cluster is None or self._cluster.seed != case.cluster_seed:
             self._close_cluster()
             self._cluster = StartedCluster(case.cluster_seed, len(self._nodes), self._ports)
-        gc.freeze()  # else the collector of each fork would touch, and so copy, all memory
+        gc.freeze()  # else each fork's garbage collector would touch, and so copy, all memory
         began_s = read_real_clock_s()
         run_on_stage = self._run_behind_ports if self.why_real_ports else self._run_on_virtual_time
         run = run_on_stage(self._cluster, test, case, timeout_s, forks=forks)

@@ -22,7 +22,7 @@ class NeedsRealPorts(BaseException):
 
 
 class RunEnvironment(ABC):
-    """The nodes and the faults of one run.
+    """Runs a test once against simulated nodes and faults, on virtual time or real ports.
 
     Attributes:
         fixture: for blocking code; None on virtual time, where only `run_async` has one.
@@ -90,7 +90,7 @@ class TaskErrorCollector:
             yield
 
     def raise_unretrieved_error(self) -> None:
-        """Raise the first error that nobody has retrieved, unless only libraries took part."""
+        """Raise the first unretrieved error whose traceback has a line of the application."""
         __tracebackhide__ = True
         unretrieved = [task.exception() for task in self.tasks if task._log_traceback]
         for error in (*self._errors, *unretrieved):
@@ -111,9 +111,10 @@ async def cancel_tasks(tasks: Sequence[asyncio.Task[Any]]) -> None:
 async def gather_callers(
     callers: Sequence[tuple[asyncio.Task[Any], asyncio.Future[None]]],
 ) -> list[Any]:
-    """The result of each task, or None if it was killed, which the future paired with it reports.
+    """Wait for all tasks, and return their results; None for a task that was killed.
 
-    If one raises, the others are cancelled.
+    Each task is paired with a future that is set when it is killed. If a task raises, the others
+    are cancelled.
     """
     __tracebackhide__ = True
     try:

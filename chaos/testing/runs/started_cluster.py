@@ -21,7 +21,7 @@ _START_S_MAX: Final = 120.0
 
 
 class StartedCluster:
-    """Healthy nodes. Their time passes only inside `run`.
+    """A simulated cluster that has started and is healthy. Its time passes only inside `run`.
 
     Attributes:
         ports: where the application finds the nodes on loopback; None if it uses their names.

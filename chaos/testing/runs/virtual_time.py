@@ -1,4 +1,4 @@
-"""Runs an asyncio test on the nodes' own virtual time, so that its case decides everything."""
+"""Runs an asyncio test on the nodes' virtual time, so that seed and faults determine the run."""
 
 import asyncio
 import sys
@@ -86,7 +86,7 @@ class VirtualCallers:
             caller.pause()
 
         async def resume() -> None:
-            # The pause counts as one before the request, so the request's timeout has not begun.
+            # Postpone the timers: the pause counts as before the request, so no timeout ran in it.
             if caller and is_pausing and caller.alive:
                 caller.postpone_timers(self._loop.time() - paused_s)
                 caller.resume()
@@ -159,7 +159,7 @@ class VirtualTimeFixture(SimulationFixture):
 
 
 class VirtualTimeEnvironment(RunEnvironment):
-    """One run on virtual time. It uses up the cluster.
+    """The environment of one run on virtual time. Its cluster cannot be used again afterwards.
 
     Attributes:
         run: what has happened, without the test's outcome.

@@ -24,12 +24,12 @@ class WallClockOffset:
         self._memory = mmap.mmap(-1, _NANOSECONDS.size)
 
     def raise_to(self, lead_s: float) -> None:
-        """Raise the lead to `lead_s`. It never falls, or the application's clock would go back."""
+        """Raise the offset to `lead_s`. Lowering it would set the application's clock back."""
         _NANOSECONDS.pack_into(self._memory, 0, max(int(lead_s * 1e9), self._read_ns()))
 
     @contextmanager
     def add_to_date(self) -> Iterator[None]:
-        """Inside the block, `time.time` and `datetime.now` of this process include the lead."""
+        """Inside the block, `time.time` and `datetime.now` of this process include the offset."""
 
         def read_date_ns() -> int:
             return time_machine.escape_hatch.time.time_ns() + self._read_ns()

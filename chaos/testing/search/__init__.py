@@ -1,1 +1,1 @@
-"""Chooses the runs of an application's test, to find faults that make it fail, and reports."""
+"""The fault search: finds faults that make an application's test fail, and reports them."""

@@ -26,7 +26,7 @@ virtual time costs CPU."""
 def draw_case(
     seed: int, work: Sequence[SeenRequest], nodes: Sequence[str], kinds: Collection[str]
 ) -> Case:
-    """Draw up to three faults of different shapes; fewer if there are few requests (`work`)."""
+    """Draw up to three different faults, aimed at the requests in `work`; fewer if it is short."""
     rng, shapes = Random(f"faults/{seed}"), select_fault_shapes(kinds)
     asked = sorted({request.node for request in work})
     faults: list[PlacedFault] = []

@@ -17,7 +17,7 @@ from chaos.simulation.requests import SeenRequest
 from chaos.testing.runs.cases import CallerFault, PlacedFault, Run
 
 SEARCHED_KINDS: Final = (*DEFAULT_KINDS, CallerFault.LOSE_REQUEST.kind, CallerFault.PAUSE.kind)
-"""What a search tries unless it is told otherwise."""
+"""The kinds of fault that a search tries by default."""
 
 Placement = tuple[PlacedFault, ...]
 """What the search counts as a single fault. It may have two parts: a split, for example, comes with
@@ -25,11 +25,12 @@ a pause of the caller, so that the nodes have time to notice it."""
 
 _NOTICE_S: Final = 4.5
 _LONG_S: Final = 5.0
-"""The usual duration. Every fault ends by itself, since an application may retry until success."""
+"""The usual duration of a fault. Every fault must end, or a retrying application would hang."""
 
 _PAUSE_S: Final = 15.0
 _PAUSE_S_MAX: Final = 70.0
-"""A caller's pause outlasts the locks taken so far, but ends before the nodes close connections."""
+"""A caller's pause lasts at least `_PAUSE_S`, and outlasts each of the run's locks with a TTL below
+this. A much longer pause would make the nodes close the caller's idle connections."""
 
 _STALL_S: Final = 6.0
 _REAL_READ_STALL_S: Final = 3.0
@@ -42,7 +43,7 @@ _VARIABLE_PARTS: Final = re.compile(r"[\w-]*\d[\w-]*|[\w-]{16,}|[\w-]*\.\.\.[\w-
 
 
 class _Choice(NamedTuple):
-    """A fault without its request. With `lasts_s` of 0, it ends with that request."""
+    """A fault and its duration, not yet placed at a request. With 0 s it ends with its request."""
 
     fault: Fault | CallerFault
     lasts_s: float = 0.0
@@ -50,7 +51,7 @@ class _Choice(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class _Target:
-    """All that the faults of a request depend on.
+    """The properties of a request that decide which faults are tried at it.
 
     Attributes:
         next_node: the next other node that gets a request for the key; "" if none does.
@@ -75,7 +76,7 @@ class _Target:
         return Fault("split", (group,)).resolve_nodes(self.nodes)
 
     def list_small_sides(self, node: str, opposite: str) -> list[Fault]:
-        """Splits that leave a node with one other, and with one or none of the primaries.
+        """Splits that cut off `node` with one partner (not `opposite`), and at most one primary.
 
         Sloppy quorums work on such a side, and strict ones do not.
         """
@@ -88,7 +89,10 @@ class _Target:
 
 
 def request_signature(request: SeenRequest) -> tuple[str, ...]:
-    """What requests from one line of code share: node, command, and key without numbers or ids."""
+    """The request's node, command, and key with its numbers and ids masked.
+
+    Requests that one line of code sends usually have the same signature.
+    """
     return request.node, request.text.partition(" ")[0], _VARIABLE_PARTS.sub("*", request.key)
 
 
@@ -99,7 +103,7 @@ class FaultPlanner:
         self._nodes, self._kinds = tuple(nodes), frozenset(kinds)
 
     def list_single_faults(self, run: Run) -> list[Placement]:
-        """Each fault at each request of a run, and before its work.
+        """List each fault at each request of a run, and the faults that begin before the first.
 
         Of similar requests (`request_signature`), the first comes before the others, and the
         likeliest faults come first. So a search that its budget cuts short has tried the widest
@@ -180,7 +184,7 @@ def _choose_faults(target: _Target, kinds: frozenset[str]) -> list[tuple[_Choice
         (_Choice(CallerFault.PAUSE, target.pause_s),),
         *((_Choice(split, _NOTICE_S + _LONG_S), *notice) for split in splits),
         (_Choice(Fault.of("kill", node), _LONG_S),),
-        # The other primaries carry it out, and their acknowledgements are lost.
+        # The other primaries carry out the request, but their acknowledgements are lost.
         *[(_Choice(Fault.of("cut", others, node, one_way=True)),)]
         * (writes or "split" not in kinds),
         (_Choice(target.split_off([node])),),
@@ -193,7 +197,10 @@ def _choose_faults(target: _Target, kinds: frozenset[str]) -> list[tuple[_Choice
 
 
 def _choose_early_faults(target: _Target) -> list[Fault]:
-    """The faults that the nodes have noticed before the work, for the first request to a node."""
+    """The faults to begin before `under_faults` sends anything, so the nodes have noticed them.
+
+    They aim at `target`, which is the first request to one of the nodes.
+    """
     others = [one for one in target.primaries if one != target.node]
     return [
         *target.list_small_sides(target.node, target.next_node),

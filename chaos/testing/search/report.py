@@ -69,7 +69,10 @@ def _count(progress: PhaseProgress, noun: str) -> str:
 def format_failure(
     finding: ShrunkFailure, coverage: Coverage, replay_command: str, *, is_known: bool = False
 ) -> str:
-    """The faults, the timeline, and how to replay. `is_known`: an earlier session found it."""
+    """The report of a failure: its faults, its timeline, and how to replay it.
+
+    `is_known` says that an earlier pytest session has found this failure.
+    """
     parts = [
         wrap_text(_headline(finding, coverage, is_known)),
         "\n".join(_fault_lines(finding.run)),
@@ -275,7 +278,10 @@ def _advice(run: Run) -> str:
 
 
 def format_real_cluster_recipe(finding: ShrunkFailure, *, is_async: bool) -> str:
-    """The code that injects the faults into `dynamo_cluster`; "" if that lacks one of them."""
+    """Example code that injects the failure's faults into the real nodes of `dynamo_cluster`.
+
+    "" if it has no faults, or has a `CallerFault`, which that fixture cannot inject.
+    """
     run = finding.run
     faults = [each.fault for each in run.case.faults if isinstance(each.fault, Fault)]
     if not faults or len(faults) < len(run.case.faults):

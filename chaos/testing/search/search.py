@@ -32,7 +32,8 @@ _REAL_EXTRA_S: Final = 45.0
 _SHRINKING_S_MAX: Final = 30.0
 _INEXACT_REPLAYS: Final = 3
 _SAMPLE_REQUESTS_MAX: Final = 20_000
-"""Pairs are taken from single-fault runs with up to this many requests in all, to bound memory."""
+"""Passing single-fault runs are kept, to add second faults to. To bound memory, the kept runs have
+at most this many requests in all."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,7 +59,8 @@ class ShrunkFailure:
 class PhaseProgress:
     """How many of the `planned` runs in one phase of the search are `done`.
 
-    A run is `missed`, and not done, if its fault never began, or for a seed, affected no request.
+    A run counts as `missed` instead of done if one of its faults never began. A run with random
+    faults is missed if they affected no request.
     """
 
     planned: int = 0
@@ -101,7 +103,7 @@ class Search:
         settings: SearchSettings,
         clock_s: Callable[[], float],
     ) -> None:
-        """`run` runs the test once, given a case and a timeout. The budget is on `clock_s`."""
+        """`run` runs the test once, given a case and a timeout. `clock_s` measures the budget."""
         self.coverage, self.settings = Coverage(), settings
         self.on_run: Callable[[], None] = lambda: None
         self._run_with_timeout, self._clock_s = run, clock_s
@@ -116,7 +118,7 @@ class Search:
         return self._baseline
 
     def run(self, case: Case) -> Run:
-        """Run a case, with a timeout that follows from its baseline."""
+        """Run the test under a case's faults, with a timeout derived from the fault-free run."""
         baseline, timeout_s = self.run_baseline(case.seed), self.settings.timeout_s
         if case.faults and baseline.is_deterministic:
             timeout_s = min(timeout_s, 3 * (baseline.ended_s - baseline.began_s) + _VIRTUAL_EXTRA_S)
@@ -173,10 +175,12 @@ class Search:
     def _plan_second_faults(
         self, baseline: Run, passed: Sequence[Run]
     ) -> tuple[list[Placement], list[Placement]]:
-        """The faults at requests that the baseline lacks, and all other pairs in a random order.
+        """Plan the runs that add a second fault to a passing run. Returns (follow-ups, pairs).
 
-        Faults at a new request are tried after the first fault that brings it about, and again
-        after the first that leaves a write in doubt, since then the stored data differs.
+        A follow-up has its second fault at a request that the fault-free run does not send. Each
+        such request is tried after the first fault that causes it, and again after the first lost
+        reply that causes it, since the stored data then differs. The pairs are all the others, in
+        random order.
         """
         known = {*map(request_signature, baseline.work)}
         followed: set[object] = set()
@@ -191,7 +195,7 @@ class Search:
                 followed.add((shape, is_in_doubt))
                 (follow_ups if is_new else pairs).extend(first + each for each in placements)
         Random(self.settings.first_seed).shuffle(pairs)
-        # Half of the pairs that are tried are a lost reply under a fault that still lasts.
+        # Reserve half of the tried pairs for a lost reply after a first fault that has a duration.
         likely = [one for one in pairs if one[0].lasts_s and one[-1].fault.kind == "lose-replies"]
         return follow_ups, [*dict.fromkeys(likely[: self.settings.pairs // 2] + pairs)]
 
@@ -235,7 +239,7 @@ class Search:
             return ShrunkFailure(run=runs[calm], original=calm, replays=1, equal_replays=0)
         faults = failed.case.faults
         if shrinks:
-            # On real time, the shortest fault that fails would fail only sometimes.
+            # On real time, keep the durations: the shortest failing one would fail only sometimes.
             faults = shrink(
                 faults, lambda one: fails_alike(Case(seed, one)), times=failed.is_deterministic
             )

@@ -84,7 +84,10 @@ class SearchSettings:
 
     @classmethod
     def from_marker(cls, given: Mapping[str, Any]) -> Self:
-        """Raises `SettingError` for an unknown or invalid argument."""
+        """Build the settings from the arguments of the marker `dynamo_faults`.
+
+        Raises `SettingError` for an unknown or invalid argument.
+        """
         for name, value in given.items():
             if name not in _RULES:
                 meant = probably_meant_name(name, _RULES)

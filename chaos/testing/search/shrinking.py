@@ -13,9 +13,9 @@ Schedule = tuple[PlacedFault, ...]
 
 
 def shrink(faults: Schedule, fails: Callable[[Schedule], bool], *, times: bool = True) -> Schedule:
-    """The simplest schedule found for which `fails` is true, which is called once per candidate.
+    """The simplest schedule found for which `fails` is true.
 
-    Without `times`, the faults keep their durations.
+    `fails` is called at most once per candidate. Without `times`, the faults keep their durations.
     """
     original = faults
     holds = cache(lambda candidate: candidate == original or fails(candidate))

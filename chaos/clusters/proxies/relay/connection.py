@@ -17,14 +17,14 @@ from dynamo.core.ids import Address
 
 _CHUNK_BYTES_MAX: Final = 16 * 1024
 _CHUNKS_MAX: Final = 1024
-"""The chunks that may wait in each direction, as in Toxiproxy. Then the sender has to wait."""
+"""How many chunks are queued in each direction, as in Toxiproxy. A full queue blocks the sender."""
 
 _CONNECT_S_MAX: Final = 10.0
 _LINGER_NEVER: Final = struct.pack("ii", 1, 0)  # closing such a socket sends a TCP reset
 
 
 class Toxics:
-    """The toxics of a proxy, which all its connections obey."""
+    """The toxics (Toxiproxy's term for faults) of one proxy, which apply to all its connections."""
 
     def __init__(self) -> None:
         self.by_name: dict[str, Toxic] = {}
@@ -36,7 +36,7 @@ class Toxics:
         return [one.attributes for one in toxics if one.kind is kind and one.stream in streams]
 
     def announce_change(self) -> None:
-        """Wake all that `wait_for_change`."""
+        """Wake all tasks that wait in `wait_for_change`."""
         self._changed.set()
         self._changed.clear()
 

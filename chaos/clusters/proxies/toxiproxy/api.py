@@ -74,9 +74,9 @@ class ToxiproxyClient:
         return _decode(await self._call("GET", "/proxies"), dict[str, ProxyJson])
 
     async def populate(self, specs: Collection[ProxySpec]) -> None:
-        """Make proxies, all in one call; all or none of them are there afterwards.
+        """Create proxies in one call. Afterwards either all of them exist, or none.
 
-        One of the same name is replaced only if it differs, and keeps its toxics otherwise.
+        An existing proxy of the same name is replaced only if it differs. Else it keeps its toxics.
         """
         for spec in specs:
             _require_name(spec.name)
@@ -156,7 +156,7 @@ class _NotFound(MeshError):
 
 @asynccontextmanager
 async def first_error_task_group() -> AsyncIterator[asyncio.TaskGroup]:
-    """A task group that fails with its first error as it is, not with a group of errors."""
+    """A task group that raises its first error directly, instead of an `ExceptionGroup`."""
     try:
         async with asyncio.TaskGroup() as group:
             yield group

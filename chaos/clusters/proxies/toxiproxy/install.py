@@ -37,7 +37,7 @@ LinePrinter = Callable[[str], None]
 
 DEFAULT_URL: Final = "http://127.0.0.1:8474"
 
-_VERSION_MIN: Final = (2, 7)  # the first that tells its version in JSON
+_VERSION_MIN: Final = (2, 7)  # the first Toxiproxy release that reports its version in JSON
 
 _PROGRESS_S: Final = 10
 _RUNNING_S_MAX: Final = 1.0
@@ -80,7 +80,7 @@ async def find_toxiproxy(
         try:
             await _check(found)
         except (InstallFailed, MeshError, OSError) as error:
-            if found.binary or environment.get("TOXIPROXY_URL"):  # the default is only a guess
+            if found.binary or environment.get("TOXIPROXY_URL"):  # stay silent for the default URL
                 say(f"skipping the Toxiproxy {found.how} ({found.description}): {error}")
         else:
             return found
@@ -123,7 +123,7 @@ async def _check(found: ToxiproxyLocation) -> None:
         output = await run_program(
             found.description, "-version", silence_s_max=_VERSION_S_MAX, cwd=directory
         )
-        version = re.search(r"(\d+)\.(\d+)\S*", output)  # one that Go built says `git`
+        version = re.search(r"(\d+)\.(\d+)\S*", output)  # a `go install` build prints `git`
         if version and (int(version[1]), int(version[2])) < _VERSION_MIN:
             needed = ".".join(map(str, _VERSION_MIN))
             raise InstallFailed(f"it is version {version[0]}, and {needed} or later is needed")

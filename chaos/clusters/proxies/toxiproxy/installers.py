@@ -42,7 +42,7 @@ RELEASE_URL: Final = f"https://github.com/Shopify/toxiproxy/releases/download/v{
 
 
 class ReleaseAsset(NamedTuple):
-    """A file of the release, and what it must hash to."""
+    """A file of the Toxiproxy release, and its expected SHA-256."""
 
     asset: str
     sha256: str
@@ -75,9 +75,9 @@ class InstallFailed(Exception):
 
 
 class Installer(NamedTuple):
-    """One way to install a server; `get` makes it in a new directory of the cache.
+    """One way to install Toxiproxy. `get` puts the binary into a directory, and returns its path.
 
-    `get` raises `InstallFailed` if it cannot.
+    That directory is a new one in the cache. `get` raises `InstallFailed` if it fails.
     """
 
     name: str
@@ -85,7 +85,7 @@ class Installer(NamedTuple):
 
 
 def download_installer(timeout_s: float = DOWNLOAD_S_MAX) -> Installer:
-    """The download of the release, which takes at most `timeout_s` in all."""
+    """The installer that downloads Toxiproxy's release binary, within `timeout_s` in all."""
     return Installer("the binary of the release", partial(_from_release, timeout_s=timeout_s))
 
 
@@ -112,7 +112,7 @@ async def _with_packaged_go(directory: Path) -> Path:
         silence_s_max=SILENCE_S_MAX,
         cwd=directory,
     )
-    # The other bin/go is a script that finds this one.
+    # The real binary. The package's tools/bin/go is only a script that launches it.
     go = tools / "go" / "bin" / "go"
     if not os.access(go, os.X_OK):
         raise InstallFailed(f"no bin/go in {_GO_PACKAGE}")
@@ -194,7 +194,7 @@ async def _download(url: str, timeout_s: float) -> bytes:
 async def run_program(
     *command: str, silence_s_max: float, cwd: Path, env: Mapping[str, str] | None = None
 ) -> str:
-    """Run a command, and return the end of its output. Leaves no process.
+    """Run a command, and return the end of its output. Kills any processes that it leaves behind.
 
     Raises:
         InstallFailed: it failed, or printed nothing for `silence_s_max`.

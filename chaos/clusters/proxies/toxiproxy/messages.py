@@ -27,7 +27,7 @@ class ToxicJson(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def from_toxic(cls, name: str, toxic: Toxic) -> Self:
-        """A toxic that affects every connection."""
+        """The JSON form of a toxic, with a toxicity of 1 so that it affects every connection."""
         attributes = dict(toxic.attributes)
         return cls(name=name, type=toxic.kind, stream=toxic.stream, attributes=attributes)
 
@@ -48,7 +48,7 @@ class ProxyJson(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @classmethod
     def from_spec(cls, spec: ProxySpec, state: LinkState) -> Self:
-        """The proxy that has this state."""
+        """The JSON form of a proxy with these addresses and this state."""
         return cls(
             name=spec.name,
             listen=str(spec.listen),

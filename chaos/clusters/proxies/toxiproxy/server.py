@@ -152,7 +152,7 @@ def _marker(marker_name: str) -> dict[str, object]:
 
 
 def embedded_version(binary: Path) -> str | None:
-    """The version that Go noted in a server it built; None if there is none."""
+    """The Toxiproxy version that Go has embedded in the binary; None if there is none."""
     try:
         with (
             binary.open("rb") as file,

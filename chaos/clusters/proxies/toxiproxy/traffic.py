@@ -42,8 +42,8 @@ class ConnectionTraffic(NamedTuple):
 class ByteCounter:
     """Adds up what each port has sent, on open and on ended connections.
 
-    Toxiproxy does not count connections that ended with an error while it wrote. So what was last
-    seen of each open connection is kept as well, and the larger sum counts.
+    Toxiproxy does not count connections that ended with an error while it wrote. So this class
+    also sums the last byte count that it saw of each ended connection, and uses the larger sum.
     """
 
     def __init__(self) -> None:
@@ -60,7 +60,7 @@ class ByteCounter:
         """
         now = {(one.port, one.peer_port): one.sent_bytes for one in opened}
         for (port, peer_port), sent_bytes in self._open.items():
-            if now.get((port, peer_port), -1) < sent_bytes:  # ended; another may have its ports
+            if now.get((port, peer_port), -1) < sent_bytes:  # closed, or its ports were reused
                 self._seen_ended[port] += sent_bytes
         self._open = now
         totals = {port: max(count, self._seen_ended[port]) for port, count in ended.items()}
