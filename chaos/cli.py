@@ -219,7 +219,7 @@ def soak(duration_s: float, **options: Unpack[_Options]) -> None:
 @click.argument("directory", type=click.Path(exists=True, file_okay=False, path_type=Path))
 def report(directory: Path) -> None:
     """Judge the run or set in DIRECTORY again, from its files, and rewrite its report."""
-    raise SystemExit(EXIT_STATUS[batch.report_recordings(directory, Console())])
+    raise SystemExit(EXIT_STATUS[batch.rebuild_reports(directory, Console())])
 
 
 @main.command()

@@ -23,7 +23,7 @@ from chaos.testing.runs.forks import read_real_clock_s
 from chaos.testing.runs.ports import BASE_PORTS
 from chaos.testing.search import settings
 from chaos.testing.search.report import format_progress
-from chaos.testing.search.search import Coverage
+from chaos.testing.search.search import SearchCoverage
 from chaos.testing.search_command import CommandTest, search_commands
 from dynamo.errors import DynamoError
 from dynamo.local.cluster_directory import NODES_DEFAULT
@@ -243,7 +243,7 @@ class _ProgressLine:
         if self._is_terminal:
             click.echo("\r\x1b[K", nl=False, err=True)
 
-    def show(self, coverage: Coverage) -> None:
+    def show(self, coverage: SearchCoverage) -> None:
         if self._is_terminal:
             click.echo(f"\r\x1b[K{format_progress(coverage)}", nl=False, err=True)
         elif coverage.failed or read_real_clock_s() >= self._next_s:

@@ -101,7 +101,7 @@ def find_credentials(
             raise ConfigError(
                 f"give either a login file ({LOGIN_FILE_VARIABLE}) or a user ({USER_VARIABLE})"
             )
-        user, password = read_login(login_file)
+        user, password = read_login_file(login_file)
     elif user and password is None:
         password = _password_from_variable()
     ca_file = ca_file or variable(CA_FILE_VARIABLE)
@@ -140,7 +140,7 @@ def _headers(user: str | None, password: str | None) -> dict[str, str]:
     return {"Authorization": f"Basic {base64.b64encode(login).decode()}"}
 
 
-def read_login(path: File) -> tuple[str, str]:
+def read_login_file(path: File) -> tuple[str, str]:
     """The user and the password in a login file.
 
     Raises:
@@ -171,7 +171,7 @@ def read_login(path: File) -> tuple[str, str]:
     return user.rstrip(), trim_password(password, f"the login file {path}")
 
 
-def write_login(path: File, user: str, password: str, *, may_replace: bool = False) -> None:
+def write_login_file(path: File, user: str, password: str, *, may_replace: bool = False) -> None:
     """Write a login file atomically.
 
     Raises:

@@ -38,16 +38,16 @@ from dynamo.net.open_files import (
 )
 from dynamo.net.ports import require_free_ports, rpc_port
 from dynamo.node.node import Node
-from dynamo.node.placement.planner import PlacementPlanner
+from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.reports.machine import process_metrics
 from dynamo.process import limits
 from dynamo.process.logs import log_to_stderr
-from dynamo.process.signals import STOP_SIGNALS, handle_signals, signal_when_parent_dies
+from dynamo.process.signals import STOP_SIGNALS, install_signal_handlers, signal_when_parent_dies
 from dynamo.process.standard_streams import (
     call_at_end_of_input,
+    install_background_writers,
     open_missing_streams,
     print_line,
-    write_in_background,
 )
 from dynamo.resp.server import RespServer
 from dynamo.rpc.messages.membership import Heartbeat
@@ -64,7 +64,7 @@ from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.local_admin import write_local_admin
 from dynamo.storage.disk.mounts import MOUNTS, network_file_system
-from dynamo.tls.certificates import Certificates, certificates_of
+from dynamo.tls.certificates import NodeCertificates, certificates_of
 from dynamo.tls.contexts import certificate_files_of
 
 log = logging.getLogger(__name__)
@@ -107,7 +107,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
         signal_when_parent_dies(signal.SIGCONT)
     # Checked first, so that a node that cannot start leaves no data directory behind.
     limits.require_sufficient_limits(settings.node)
-    reserve.require_space(settings.node.map_bytes_max, settings.cluster.partitions)
+    reserve.require_map_fits_placements(settings.node.map_bytes_max, settings.cluster.partitions)
     if process is None:
         require_enough_processes(settings.node, 1)
     require_free_ports(settings.node)
@@ -120,9 +120,9 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
         partitions=settings.cluster.partitions,
     )
     with closing(directory):
-        drain_log = write_in_background()
+        drain_log = install_background_writers()
         log_to_stderr(settings.node.node_id, settings.node.log_level, settings.node.log_format)
-        handle_signals()
+        install_signal_handlers()
         gc.freeze()  # all objects up to here live as long as the process
         gc.set_threshold(GARBAGE_OBJECTS_MIN, 10, 10)
         _warn_of_settings(settings)
@@ -155,7 +155,7 @@ def _warn_of_settings(settings: Settings) -> None:
         *variables.variable_warnings(os.environ),
     ):
         log.warning(sentence)
-    if given := variables.given_variables(os.environ):
+    if given := variables.setting_variables_in(os.environ):
         log.info("settings from the environment", extra={"variables": ",".join(given)})
 
 
@@ -201,7 +201,7 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 async def _run(
     settings: Settings,
     directory: DataDirectory,
-    certificates: Certificates | None,
+    certificates: NodeCertificates | None,
     *,
     stop_on_eof: bool,
 ) -> bool:
@@ -250,7 +250,7 @@ def _client_budget() -> ClientFileBudget:
 
 @asynccontextmanager
 async def _serving(
-    settings: Settings, directory: DataDirectory, certificates: Certificates | None
+    settings: Settings, directory: DataDirectory, certificates: NodeCertificates | None
 ) -> AsyncIterator[Node]:
     """Start a node, yield it once it has joined its cluster, and shut it down on exit."""
     config = settings.node
@@ -260,7 +260,11 @@ async def _serving(
         planning = ThreadPoolExecutor(1, "planning")
         put_away.callback(planning.shutdown, wait=False, cancel_futures=True)
         node = await _node(
-            settings, directory, wire, region_wire(config, certificates), PlacementPlanner(planning)
+            settings,
+            directory,
+            wire,
+            region_wire(config, certificates),
+            PlacementComputeRunner(planning),
         )
         put_away.push_async_callback(node.stop)
         put_away.enter_context(_raise_node_removed(node))
@@ -316,7 +320,7 @@ async def _node(
     directory: DataDirectory,
     wire: TcpWire,
     to_regions: RegionWire,
-    planner: PlacementPlanner,
+    planner: PlacementComputeRunner,
 ) -> Node:
     reserve.delete_reserve_file(directory.engine_path)
     engine = LmdbEngine(

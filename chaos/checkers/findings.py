@@ -225,7 +225,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     tables: tuple[Table, ...] = ()
 
     @property
-    def comparisons(self) -> list[Measurement | Availability]:
+    def checked_predictions(self) -> list[Measurement | Availability]:
         """The measured numbers that are checked against a prediction."""
         both: list[Measurement | Availability] = [*self.measurements, *self.availability]
         return [one for one in both if one.predicted is not None and one.tolerance is not None]

@@ -132,7 +132,7 @@ class Rule(NamedTuple):
         )
 
 
-def deciding_outcomes(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]:
+def outcomes_deciding_verdict(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]:
     """The outcomes that make a run FAIL or INVALID, safety rules first. Empty if it passes.
 
     A busy machine or a broken lab spoils predictions and latencies. So in a trial with an INVALID
@@ -152,4 +152,4 @@ def deciding_outcomes(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]:
 
 def verdict_of_run(rules: Iterable[RuleOutcome]) -> Verdict:
     """The verdict of a run, from the outcomes of all its rules."""
-    return worst_verdict(one.verdict for one in deciding_outcomes(rules))
+    return worst_verdict(one.verdict for one in outcomes_deciding_verdict(rules))

@@ -6,8 +6,9 @@
     await cluster.heal(key)
     await cluster.wait_for_handoff()
 
-The active faults are the wanted state, and `apply` makes links and nodes match them. So faults can
-overlap and end in any order: a node that two faults have killed starts when both have ended.
+The active faults are the wanted state, and `apply_faults` makes links and nodes match them. So
+faults can overlap and end in any order: a node that two faults have killed starts when both have
+ended.
 """
 
 import asyncio
@@ -45,7 +46,7 @@ class Cluster(ABC):
     """Running nodes, and the faults that they suffer.
 
     Attributes:
-        faults: the faults that should be in force. Whoever changes them calls `apply`.
+        faults: the faults that should be in force. Whoever changes them calls `apply_faults`.
         clients: the names of the clients whose links can be broken.
         counts: counters of the faults' effects, under `FILES_ROLLED_BACK` and `OLD_DISKS_REFUSED`.
     """
@@ -63,7 +64,7 @@ class Cluster(ABC):
         self._wiped = set[str]()  # nodes that were wiped, and not seen to serve since
         self._node_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
 
-    def begin(self, fault: Fault, key: object = None) -> None:
+    def add_fault(self, fault: Fault, key: object = None) -> None:
         """Add a fault to `faults`, as `ActiveFaults.begin` does, without applying it yet.
 
         Raises:
@@ -75,23 +76,23 @@ class Cluster(ABC):
         self.faults.begin(key, fault, self.nodes, self.clients)
 
     async def inject(self, fault: Fault, key: object = None) -> TimeBounds:
-        """Begin a fault, which `heal(key)` ends. Raises as `begin` and `apply` do."""
-        self.begin(fault, key)
-        return await self.apply()
+        """Begin a fault, which `heal(key)` ends. Raises as `begin` and `apply_faults` do."""
+        self.add_fault(fault, key)
+        return await self.apply_faults()
 
     async def heal(self, key: object) -> TimeBounds:
-        """End a fault. Raises as `apply` does."""
-        self.faults.undo(key)
-        return await self.apply()
+        """End a fault. Raises as `apply_faults` does."""
+        self.faults.end_by_key(key)
+        return await self.apply_faults()
 
     async def recover(self) -> None:
         """End all faults, start all nodes, and wait until all replicas are equal."""
-        self.faults.end()
-        await self.apply(also=self.nodes)
+        self.faults.end_kinds()
+        await self.apply_faults(also=self.nodes)
         await self.wait_for_handoff()
-        await self.wait_until_equal()
+        await self.wait_until_replicas_equal()
 
-    async def apply(self, also: Collection[str] = ()) -> TimeBounds:
+    async def apply_faults(self, also: Collection[str] = ()) -> TimeBounds:
         """Make the links and nodes match `faults`. Returns the interval in which that took effect.
 
         It updates the nodes whose faults have changed since the last call, and those in `also`. A
@@ -192,7 +193,7 @@ class Cluster(ABC):
         nodes = {node: (self.url(node), self.state_of(node)) for node in self.nodes}
         return ClusterState.of(nodes, self.faults)
 
-    async def wait_until_noticed(self) -> None:
+    async def wait_until_faults_noticed(self) -> None:
         """Wait until the failure detector of every node agrees with the active faults."""
 
         async def why_unnoticed() -> str:
@@ -210,7 +211,7 @@ class Cluster(ABC):
         await self._wait_until_clear(why_unnoticed)
 
     async def wait_for_handoff(self) -> None:
-        """Like `wait_until_noticed`, and then until all hints for reachable nodes are delivered."""
+        """Wait until the faults are noticed, and all hints for reachable nodes are delivered."""
 
         async def why_undelivered() -> str:
             state = self.state()
@@ -220,10 +221,10 @@ class Cluster(ABC):
                         return f"{holder} still holds hints for {target}"
             return ""
 
-        await self.wait_until_noticed()
+        await self.wait_until_faults_noticed()
         await self._wait_until_clear(why_undelivered)
 
-    async def wait_until_equal(self) -> None:
+    async def wait_until_replicas_equal(self) -> None:
         """Wait until all replicas are equal."""
         await self._wait_until_clear(self._why_replicas_differ)
 

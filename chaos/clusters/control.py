@@ -140,14 +140,14 @@ class ClusterControl:
             return str(self._mesh.address_of(Link(client, node.name)))
         return f"{HOST}:{node.config.http_port if client == 'http' else node.config.redis_port}"
 
-    def show(self) -> ClusterState:
+    def current_state(self) -> ClusterState:
         """The current state of each node, and the active faults."""
         return self._cluster.state()
 
     async def describe(self) -> str:
         """One line that lists the active faults, and says where quorums can still be reached."""
         await self._require_proxies()
-        state = self.show()
+        state = self.current_state()
         refilling = await self.observer.find_refilling_nodes(state.serving_nodes)
         state = structs.replace(
             state,
@@ -174,13 +174,13 @@ class ClusterControl:
                 raise SettingError(f"{down[0]} does not run, so it cannot pause; start it first")
             await self._cluster.inject(fault, key)
             ON_CHANGE_APPLIED.get()()
-            await self._cluster.wait_until_noticed()
+            await self._cluster.wait_until_faults_noticed()
             return self._record(str(fault), await self.describe())
 
     async def undo(self, key: object) -> str:
         """End the fault that was begun with `key`, and wait for hinted handoff."""
         async with self._one_at_a_time():
-            self._cluster.faults.undo(key)
+            self._cluster.faults.end_by_key(key)
             return await self._repair()
 
     async def heal(self, source: str = "", target: str = "") -> str:
@@ -196,22 +196,22 @@ class ClusterControl:
         """Restart or resume these nodes (by default all), and wait for hinted handoff."""
         async with self._one_at_a_time():
             names = [node.name for node in self._named(nodes or ",".join(self.nodes))]
-            self._cluster.faults.end(kinds_in(FaultScope.PROCESS), names)
+            self._cluster.faults.end_kinds(kinds_in(FaultScope.PROCESS), names)
             return self._record(f"start {nodes}", await self._repair(names))
 
     async def recover(self) -> str:
         """End all faults, start all nodes, and wait until all replicas are equal."""
         async with self._one_at_a_time():
-            faults, state = self._cluster.faults, self.show()
+            faults, state = self._cluster.faults, self.current_state()
             before = await self.observer.read_stats(state.serving_nodes)
             # Some nodes are left out of the count of repairs: refilling a wiped disk also raises
             # the anti-entropy counters, and a paused node cannot report its counters.
             uncounted = {node for node, of in before.items() if of["refill_nodes_left"]} | {
                 node for node in self.nodes if faults.faults_of_node(node).keys() & _UNCOUNTED_KINDS
             }
-            faults.end()
+            faults.end_kinds()
             description = await self._repair(self.nodes, reports_conflicts=False)
-            await self._cluster.wait_until_equal()
+            await self._cluster.wait_until_replicas_equal()
             after = await self.observer.read_stats(self.nodes.keys() - uncounted)
             by_trees, by_reads = (
                 _count_increase(before, after, names) for names in _REPAIR_FIGURES
@@ -230,7 +230,7 @@ class ClusterControl:
             self._cluster, self._added = self._proxied.make_cluster(), 0
             await self._mesh.reset()
             await reset_cluster(self._local)
-            await self._cluster.wait_until_noticed()
+            await self._cluster.wait_until_faults_noticed()
             return "The cluster is healed and empty."
 
     # -- members ---------------------------------------------------------------------------------
@@ -275,7 +275,7 @@ class ClusterControl:
             return self._record(f"leave {nodes}", description)
 
     def _require_no_faults(self) -> None:
-        if faults := self.show().describe_faults():
+        if faults := self.current_state().describe_faults():
             raise SettingError(
                 f"moving partitions needs all nodes and links ({'; '.join(faults)}):"
                 " run heal and start first"
@@ -287,7 +287,7 @@ class ClusterControl:
             await self._local.wait_until_settled()
         except StartupError as error:
             raise ClusterError(f"the change has begun and goes on, but {error}") from error
-        await self._cluster.wait_until_noticed()
+        await self._cluster.wait_until_faults_noticed()
 
     # -- helpers for all fault and repair methods ------------------------------------------------
 
@@ -335,12 +335,12 @@ class ClusterControl:
         restarted even if they have exited by themselves.
         """
         try:
-            before = await self.observer.read_stats(self.show().serving_nodes)
+            before = await self.observer.read_stats(self.current_state().serving_nodes)
         finally:
-            await self._cluster.apply(also)
+            await self._cluster.apply_faults(also)
         ON_CHANGE_APPLIED.get()()
         await self._cluster.wait_for_handoff()
-        state = self.show()
+        state = self.current_state()
         after = await self.observer.read_stats(state.serving_nodes)
         delivered = _count_increase(before, after, ["hints_delivered_total"])
         lines = [

@@ -11,17 +11,17 @@ from contextlib import AsyncExitStack, suppress
 from typing import Final, Self, TypeVar, cast
 
 from chaos.checkers.recordings.recording import (
-    HeldValue,
     Placement,
     ReplicaState,
-    name_in_region,
+    StoredSibling,
+    qualified_node_name,
     region_of,
 )
 from chaos.checkers.recordings.values import verified_value_name
 from chaos.errors import ClusterError
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
-from dynamo.core.cluster.routing_table import decode_table
+from dynamo.core.cluster.routing_table import decode_routing_table
 from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.members import RingTable
 from dynamo.credentials import NO_LOGIN, CredentialOptions
@@ -118,7 +118,7 @@ class Observer:
             ClusterError: it does not say.
         """
         try:
-            return decode_table(await self.client(node).placement()).replicas
+            return decode_routing_table(await self.client(node).placement()).replicas
         except DynamoError as error:
             raise ClusterError(f"{node} does not tell the placement: {error}") from error
 
@@ -228,7 +228,7 @@ class Observer:
             primary=primary,
             digest=cast("str | None", found["digest"]),
             values=tuple(
-                HeldValue(
+                StoredSibling(
                     text=_text(str(value["body_base64"]), str(value["content_type"])),
                     deleted=value["deleted"] is True or value.get("expires_in_ms") == 0,
                     modified_at_ms=cast("int", value["modified_at_ms"]),
@@ -259,7 +259,7 @@ def first_node_of_each_region(nodes: Sequence[str]) -> list[str]:
 def _names(asked: str, entries: object) -> tuple[str, ...]:
     """The names of the nodes in a report from node `asked`, qualified with its region."""
     listed = cast("Sequence[Mapping[str, object]]", entries)
-    return tuple(name_in_region(region_of(asked), str(entry["node"])) for entry in listed)
+    return tuple(qualified_node_name(region_of(asked), str(entry["node"])) for entry in listed)
 
 
 def _text(body_base64: str, content_type: str) -> str:

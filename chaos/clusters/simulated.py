@@ -79,8 +79,8 @@ class SimulatedCluster(Cluster):
     async def _set_links(self, effect: LinkEffect, dead: Collection[str]) -> None:
         before, self._effect = self._effect, effect
         for link in sorted(before.links | effect.links):
-            state = links.state(link, [effect])
-            if state == links.state(link, [before]):
+            state = links.link_state_under_effects(link, [effect])
+            if state == links.link_state_under_effects(link, [before]):
                 continue
             self._world.trace.note_readable_event(f"{link} has {sorted(state.toxics)}")
             for which, stream in zip(Stream, self._world.network.streams(*link), strict=True):
@@ -154,11 +154,11 @@ class SimulatedCluster(Cluster):
 
     async def _why_replicas_differ(self) -> str:
         world = self._world
-        if world.disagreements():
+        if world.describe_disagreements():
             return "the nodes do not agree on the cluster"
         if any(node.time.why_unsynchronised for node in world.running_nodes()):
             return "the nodes do not agree on the time"
-        if any(node.stores.refill.nodes_left for node in world.running_nodes()):
+        if any(node.stores.refill.source_count_left for node in world.running_nodes()):
             return "a wiped node is still being refilled"
         report = await world.call(
             self.nodes[0],

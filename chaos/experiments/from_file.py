@@ -13,7 +13,7 @@ from chaos.checkers.findings import Finding, Table, make_observation
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import TAIL_S, Window, detected_window, fault_window
+from chaos.checkers.recordings.windows import TAIL_S, Window, detected_fault_window, fault_window
 from chaos.checkers.rules import lost_writes
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.rules.staleness import check_reads_for_staleness, reads_in_window
@@ -24,7 +24,7 @@ from chaos.clusters.cluster import OLD_DISKS_REFUSED
 from chaos.experiments.experiment import Expectation, Experiment, conclude_each_trial
 from chaos.experiments.file_format import ExperimentFile, FaultTable, Quorum
 from chaos.experiments.measurements.availability import check_predicted_availability
-from chaos.experiments.measurements.moves import check_move, measure_phases
+from chaos.experiments.measurements.moves import check_rebalancing_ended, measure_requests_by_phase
 from chaos.experiments.measurements.partitions import measure_stale_reads
 from chaos.experiments.trial.plan import (
     PARTITIONS,
@@ -41,7 +41,7 @@ from chaos.report.words import percent
 from chaos.workloads.counters import DataTypeUpdates
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.multi_key import BulkReadsAndWrites, KeyLists, LongKeyLists
-from chaos.workloads.redis_clients import RedisClients
+from chaos.workloads.redis_clients import RedisUseCases
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import Workload
 from chaos.workloads.write_once import WriteOnce
@@ -62,7 +62,7 @@ _WORKLOADS: Final[Mapping[str, Callable[..., Workload]]] = {
     "long-lists": partial(LongKeyLists, partitions=PARTITIONS),
     "updates": DataTypeUpdates,
     **{
-        name: partial(RedisClients, name=name)
+        name: partial(RedisUseCases, name=name)
         for name in ("sessions", "counters", "locks", "leases")
     },
 }
@@ -168,8 +168,8 @@ def build_experiment(
         or expected,
         check_predicted_availability: "availability" in file.report and is_predictable,
         measure_stale_reads: "stale-reads" in file.report and is_predictable,
-        check_move: _changes_members(file),
-        measure_phases: "phases" in file.report and not _changes_members(file),
+        check_rebalancing_ended: _changes_members(file),
+        measure_requests_by_phase: "phases" in file.report and not _changes_members(file),
     }
     made = {
         "id": number or name,
@@ -231,7 +231,7 @@ def _expectation(quorum: Quorum, measure: str) -> str:
 
 
 def _as_expected(trial: Trial, quorums: Sequence[Quorum]) -> Iterator[Finding]:
-    window = detected_window(trial) or fault_window(trial)
+    window = detected_fault_window(trial) or fault_window(trial)
     assert window is not None
     window = Window(window.from_s, max(window.until_s - TAIL_S, sum(window) / 2))
     rows = []

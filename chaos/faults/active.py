@@ -30,7 +30,7 @@ class ActiveFaults:
     def begin(
         self, key: object, fault: Fault, nodes: Collection[str], clients: Collection[str] = ()
     ) -> None:
-        """Add a fault, which `undo(key)` ends.
+        """Add a fault, which `end_by_key(key)` ends.
 
         Without a key, the fault replaces earlier faults of its kind: a split replaces all cuts,
         and any other fault replaces them only on the links or nodes that it affects.
@@ -38,14 +38,14 @@ class ActiveFaults:
         targets = frozenset[Target](fault.directions(nodes, clients) or fault.nodes)
         if key is None:
             kinds = kinds_in(FaultScope.CUT) if fault.scope is FaultScope.CUT else [fault.kind]
-            self.end(kinds, None if fault.kind == "split" else targets)
+            self.end_kinds(kinds, None if fault.kind == "split" else targets)
         self._faults[key or object()] = (fault, targets)
 
-    def undo(self, key: object) -> None:
+    def end_by_key(self, key: object) -> None:
         """End the fault with this key, if it is still active."""
         self._faults.pop(key, None)
 
-    def end(
+    def end_kinds(
         self, kinds: Collection[str] = KINDS, targets: Collection[Target] | None = None
     ) -> None:
         """End the faults of these kinds on `targets`, or everywhere if that is None."""
@@ -72,7 +72,7 @@ class ActiveFaults:
                 one for traffic in TrafficKind for one in links.narrow_to_traffic(traffic, between)
             }
             targets.update(() if target else sides[0])
-        self.end(KINDS.keys() - kinds_in(FaultScope.PROCESS), targets)
+        self.end_kinds(KINDS.keys() - kinds_in(FaultScope.PROCESS), targets)
 
     def faults_of_node(self, node: str) -> dict[str, Fault]:
         """The faults of one node, by kind."""

@@ -182,7 +182,7 @@ class Fault:
         _require_known([name for name in self.nodes if name not in clients], nodes)
         rest = tuple(node for node in nodes if node not in self.nodes)
         if self.kind == "ring":
-            links.majorities_ring(self.nodes)
+            links.majorities_ring_directions(self.nodes)
         elif self.kind == "split" and (rest or len(self.groups) > 1):
             return replace(self, groups=(*self.groups, rest)) if rest else self
         elif self.kind == "split":
@@ -199,7 +199,7 @@ class Fault:
         if not self.is_link_fault:
             return frozenset()
         if self.kind == "ring":
-            return links.majorities_ring(self.nodes)
+            return links.majorities_ring_directions(self.nodes)
         if self.kind == "lose-replies":
             return links.narrow_to_traffic(TrafficKind.REPLIES, links.one_way(self.nodes, clients))
         if len(sides) == 1:

@@ -47,7 +47,7 @@ class FaultTarget(NamedTuple):
         """The other nodes."""
         return [node for node in self.nodes if node not in names]
 
-    def draw_victims(self) -> Group:
+    def draw_nodes_to_break(self) -> Group:
         """Draw the nodes to break: the node that gets the request, or some primaries of its key."""
         if self.rng.random() < 0.5:
             return (self.node,)
@@ -90,7 +90,7 @@ def _cut_one_way(aim: FaultTarget) -> Fault:
 
 def _for_one_node(kind: str, **choices: Sequence[object]) -> Shape:
     def draw(aim: FaultTarget) -> Fault:
-        victim = aim.draw_victims()[0]
+        victim = aim.draw_nodes_to_break()[0]
         return Fault.of(kind, victim, **{name: aim.rng.choice(of) for name, of in choices.items()})
 
     return draw
@@ -158,8 +158,8 @@ _AIMED_SHAPES: Final = (
         "split", 1, lambda aim: aim.make_split([aim.rng.choice([aim.node, *aim.primaries])])
     ),
     WeightedShape("lose-replies", 8, lambda aim: Fault.of("lose-replies", aim.node)),
-    WeightedShape("pause", 2, lambda aim: Fault.of("pause", aim.draw_victims())),
-    WeightedShape("kill", 2, lambda aim: Fault.of("kill", aim.draw_victims())),
+    WeightedShape("pause", 2, lambda aim: Fault.of("pause", aim.draw_nodes_to_break())),
+    WeightedShape("kill", 2, lambda aim: Fault.of("kill", aim.draw_nodes_to_break())),
     WeightedShape("cut", 1, _cut_one_way),
     WeightedShape("delay", 1, _for_one_node("delay", delay_ms=(50, 200, 1000))),
     WeightedShape("clock", 1, _for_one_node("clock", offset_s=_CLOCK_OFFSETS_S)),

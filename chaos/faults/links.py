@@ -212,7 +212,7 @@ def split(sides: Sequence[Collection[str]]) -> frozenset[Direction]:
     return frozenset(way for a, b in permutations(sides, 2) for way in one_way(a, b))
 
 
-def majorities_ring(nodes: Sequence[str]) -> frozenset[Direction]:
+def majorities_ring_directions(nodes: Sequence[str]) -> frozenset[Direction]:
     """The directions to cut so that each node reaches only its neighbours on a circle.
 
     Every node then sees a majority, but a different one (Jepsen's "majorities ring").
@@ -319,9 +319,7 @@ def _dialled(way: Direction, links: Collection[Link]) -> Link:
     return link if link in links else Link(way.target, way.source)
 
 
-def uniform_toxics_effect(
-    name: str, links: Iterable[Link], toxics: Collection[Toxic]
-) -> LinkEffect:
+def same_toxics_on_links(name: str, links: Iterable[Link], toxics: Collection[Toxic]) -> LinkEffect:
     """The effect that puts all toxics on all links. `name` prefixes the toxics' names.
 
     The prefix keeps them apart from the toxics of other faults.
@@ -342,7 +340,7 @@ def toxics_effect(name: str, toxics: Mapping[Link, Collection[Toxic]]) -> LinkEf
     )
 
 
-def state(link: Link, effects: Iterable[LinkEffect]) -> LinkState:
+def link_state_under_effects(link: Link, effects: Iterable[LinkEffect]) -> LinkState:
     """The state of a link under all these effects."""
     enabled, toxics = True, dict[str, Toxic]()
     for effect in effects:

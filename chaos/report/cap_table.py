@@ -65,7 +65,7 @@ def results_under_faults(dots: Sequence[CapMapPoint]) -> list[CapMapPoint]:
     return [dot for dot in dots if dot.fault != QUIET] or list(dots)
 
 
-def quorum_of(dot: CapMapPoint) -> str:
+def quorum_name_of(dot: CapMapPoint) -> str:
     """The name of the result's mode without the suffix for last-write-wins, e.g. `sloppy 2/2`."""
     return dot.mode.removesuffix(LWW)
 
@@ -77,11 +77,11 @@ def rank_quorums(dots: Sequence[CapMapPoint]) -> list[str]:
     """
 
     def costs(quorum: str) -> tuple[int, float]:
-        own = [dot for dot in dots if quorum_of(dot) == quorum]
+        own = [dot for dot in dots if quorum_name_of(dot) == quorum]
         unavailable = [dot.unavailable for dot in own if dot.unavailable is not None]
         return -round(fmean(unavailable or [0])), sum(dot.stale or 0 for dot in own)
 
-    return sorted(dict.fromkeys(map(quorum_of, dots)), key=costs)
+    return sorted(dict.fromkeys(map(quorum_name_of, dots)), key=costs)
 
 
 def format_percent(percent: float | None) -> str:

@@ -5,7 +5,7 @@ from typing import Final
 from rich.console import Console
 from rich.text import Text
 
-from chaos.checkers.history.judging import LEVELS, HistoryOutcomes, verdict_for_level
+from chaos.checkers.history.judging import LEVELS, HistoryRuleOutcomes, verdict_for_level
 from chaos.checkers.history.reading import History
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.report.sentences import describe_outcome
@@ -21,7 +21,7 @@ _SIGNS: Final = {
 
 
 def show_history_verdict(
-    console: Console, name: str, history: History, judged: HistoryOutcomes, level: str
+    console: Console, name: str, history: History, judged: HistoryRuleOutcomes, level: str
 ) -> None:
     """Print the verdict on the history file `name`, for the promised consistency `level`."""
     sign, verdict, colour = _SIGNS[verdict_for_level(judged, level)]

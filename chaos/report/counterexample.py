@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from chaos.checkers.findings import RunJudgement
-from chaos.checkers.outcomes import Breach, RuleOutcome, deciding_outcomes
+from chaos.checkers.outcomes import Breach, RuleOutcome, outcomes_deciding_verdict
 from chaos.checkers.recordings.recording import Action, Operation, Outcome, Recording, Trial
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support import counters
@@ -68,7 +68,7 @@ def find_counterexamples(recording: Recording, judgement: RunJudgement) -> list[
     """A counterexample for each rule that decides a FAIL and names a key or a request."""
     trials = {trial.name: trial for trial in recording.trials}
     found: dict[str, Counterexample] = {}
-    for outcome in deciding_outcomes(judgement.findings.rules):
+    for outcome in outcomes_deciding_verdict(judgement.findings.rules):
         breaches = [one for one in outcome.breaches if one.place or one.operations or one.read]
         if breaches and outcome.trial in trials and outcome.rule not in found:
             found[outcome.rule] = _Case(trials[outcome.trial], breaches).told(outcome)

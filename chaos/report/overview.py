@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from chaos.checkers.findings import RunJudgement
-from chaos.checkers.outcomes import deciding_outcomes, worst_verdict
+from chaos.checkers.outcomes import outcomes_deciding_verdict, worst_verdict
 from chaos.checkers.recordings.recording import write_file
 from chaos.report.build import PAGE
 from chaos.report.page import make_jinja_environment
@@ -21,7 +21,7 @@ def build_overview(title: str, judgements: Sequence[RunJudgement], directory: Pa
         RecordingError: the directory cannot be written to.
     """
     verdict = worst_verdict(judgement.verdict for judgement in judgements)
-    entries = [(one, deciding_outcomes(one.findings.rules)) for one in judgements]
+    entries = [(one, outcomes_deciding_verdict(one.findings.rules)) for one in judgements]
     meaning = explain_verdict(
         verdict, [one for _, all_ in entries for one in all_ if one.verdict is verdict]
     )

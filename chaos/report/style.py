@@ -161,7 +161,7 @@ class LegendLine(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class PanelRow:
+class TimeAxisPanel:
     """One of several panels that share the axis of time."""
 
     title: str
@@ -170,7 +170,7 @@ class PanelRow:
 
 
 def stack_panels(
-    rows: Sequence[PanelRow],
+    rows: Sequence[TimeAxisPanel],
     *,
     from_s: float,
     until_s: float,

@@ -225,7 +225,7 @@ def _sparklines(trial: Trial) -> Table:
     table.add_column(no_wrap=True)
     table.add_column(no_wrap=True)
     for mode in times.modes_of(trial):
-        shares = times.answered_by_bin([one for one in load if one.mode == mode], bins)
+        shares = times.percent_answered_by_bin([one for one in load if one.mode == mode], bins)
         table.add_row(Text(make_printable(mode)), Text("".join(_block(share) for share in shares)))
     spans = times.fault_spans(trial)
     if spans:

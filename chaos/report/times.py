@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from chaos.checkers.recordings.recording import Operation, Trial
-from chaos.checkers.recordings.windows import Window, detected_window
+from chaos.checkers.recordings.windows import Window, detected_fault_window
 from chaos.checkers.support.spans import merge_windows, possible_fault_span
 from chaos.report.words import make_printable, percent
 
@@ -67,7 +67,7 @@ def fault_spans(trial: Trial) -> tuple[Window, ...]:
 
 
 @dataclass(frozen=True, slots=True)
-class CountedWindows:
+class AvailabilityWindows:
     """The windows in which answers are counted, and how captions name them."""
 
     description: str
@@ -77,18 +77,18 @@ class CountedWindows:
         return any(span.contains(at_s) for span in self.spans)
 
 
-def choose_counted_windows(trial: Trial) -> CountedWindows:
+def choose_availability_windows(trial: Trial) -> AvailabilityWindows:
     """The periods over which the percentage of answered requests is computed.
 
     With a single fault that was detected, that is from its detection to its end. Otherwise it is
     whenever a fault was active, or the whole trial if it had no fault.
     """
-    spans, known = fault_spans(trial), detected_window(trial)
+    spans, known = fault_spans(trial), detected_fault_window(trial)
     if not spans:
-        return CountedWindows("under load", (Window(0, trial_end_s(trial)),))
+        return AvailabilityWindows("under load", (Window(0, trial_end_s(trial)),))
     if len(spans) == 1 and known is not None and known.from_s < known.until_s:
-        return CountedWindows("once the fault was detected", (known,))
-    return CountedWindows(
+        return AvailabilityWindows("once the fault was detected", (known,))
+    return AvailabilityWindows(
         "during the fault" if len(spans) == 1 else "while a fault was in force", spans
     )
 
@@ -117,14 +117,14 @@ def requests_of_side(operations: Iterable[Operation], side: str) -> tuple[Operat
 
 
 def percent_answered(
-    operations: Iterable[Operation], span: Window | CountedWindows | None = None
+    operations: Iterable[Operation], span: Window | AvailabilityWindows | None = None
 ) -> float | None:
     """The percentage that were answered, of those sent in a span; None if there are none."""
     answered = [one.is_answered for one in operations if not span or span.contains(one.invoked_s)]
     return percent(sum(answered), len(answered))
 
 
-def answered_by_bin(operations: Iterable[Operation], bins: TimeBins) -> list[float | None]:
+def percent_answered_by_bin(operations: Iterable[Operation], bins: TimeBins) -> list[float | None]:
     """The percentage of requests that were answered, for each bin."""
     asked, answered = [0] * bins.count, [0] * bins.count
     for operation in operations:

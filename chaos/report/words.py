@@ -5,7 +5,7 @@ from math import isfinite
 from typing import Final
 
 from chaos.checkers.findings import Measurement
-from chaos.checkers.outcomes import RuleOutcome, Verdict, deciding_outcomes
+from chaos.checkers.outcomes import RuleOutcome, Verdict, outcomes_deciding_verdict
 from chaos.checkers.support.messages import join_words
 
 NOTHING = "-"
@@ -27,7 +27,7 @@ MEANINGS: Final[dict[Verdict, str]] = {
 
 def explain_verdict(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
     """The sentence beside a verdict. It names the rules that decided it."""
-    decisive = (one for one in deciding_outcomes(rules) if one.verdict is verdict)
+    decisive = (one for one in outcomes_deciding_verdict(rules) if one.verdict is verdict)
     names = join_words(list(dict.fromkeys(f"“{one.rule}”" for one in decisive)))
     if not names:
         return MEANINGS[verdict]

@@ -27,7 +27,7 @@ from aiohttp.resolver import ThreadedResolver
 from chaos.simulation.connection import ConnectionObserver, Endpoint, Host
 from chaos.simulation.interception import Handler, InterceptedFunction, intercept_functions
 from chaos.simulation.patched_stdlib import replace_attribute, simulated_time_and_randomness
-from chaos.simulation.process import Process, process_in
+from chaos.simulation.process import Process, process_of_context
 from chaos.simulation.sockets import SimulatedServer, SocketInfo
 from chaos.simulation.world import World
 from dynamo.client.network.names import ThreadedDnsResolver
@@ -108,7 +108,7 @@ class Application:
         **_: object,  # ignored: TLS options, and choices among addresses (a host has only one)
     ) -> tuple[Endpoint, asyncio.BaseProtocol]:
         if local_addr and local_addr[1]:
-            raise self._world.loop.seal.refuse("a connection with a port in local_addr")
+            raise self._world.loop.seal.record_violation("a connection with a port in local_addr")
         if sock is not None:
             host, port = self._addresses.get(sock, ("an open socket", 0))
             sock.close()
@@ -122,7 +122,9 @@ class Application:
             beside = "".join(self._host().follows[1:])
             tap = self.watch(address, beside) if self.watch else None
         else:
-            raise self._world.loop.seal.refuse(f"a {'TLS ' * bool(ssl)}connection to {host}:{port}")
+            raise self._world.loop.seal.record_violation(
+                f"a {'TLS ' * bool(ssl)}connection to {host}:{port}"
+            )
         try:
             end = await self._world.network.connect(self._host(), address, protocol_factory)
         except BaseException as error:
@@ -150,12 +152,14 @@ class Application:
         **_: object,  # ignored: TLS and socket options, and choices among a host's addresses
     ) -> SimulatedServer:
         if ssl:
-            raise self._world.loop.seal.refuse("a server with TLS")
+            raise self._world.loop.seal.record_violation("a server with TLS")
         if sock is not None:
             port = self._addresses.get(sock, Address("", 0)).port
             sock.close()
         if reuse_port and self._is_in_use(int(port or 0)):
-            raise self._world.loop.seal.refuse("a second server on one port, with reuse_port")
+            raise self._world.loop.seal.record_violation(
+                "a second server on one port, with reuse_port"
+            )
         port = self._free_port(int(port or 0))
         self._servers[port] = self._host()
         server = SimulatedServer(self._host(), Address(_LOOPBACK, port), protocol_factory)
@@ -187,9 +191,9 @@ class Application:
         self, executor: object, func: Callable[..., object], *args: object
     ) -> asyncio.Future[object]:
         """Run a node's function inline, since it only computes. Applications get no threads."""
-        process = process_in(None)
+        process = process_of_context(None)
         if process is None or process.name not in self._world.machines:
-            raise self._world.loop.seal.refuse("a thread")
+            raise self._world.loop.seal.record_violation("a thread")
         done = self._world.loop.create_future()
         done.set_result(func(*args))
         return done
@@ -206,7 +210,10 @@ class Application:
             "bind": bind,
             "listen": lambda *_: None,
             "getsockname": lambda _, sock: self._addresses.get(sock, (_LOOPBACK, 0)),
-            **{name: self._world.loop.seal.make_handler(f"socket.{name}") for name in _SOCKET_IO},
+            **{
+                name: self._world.loop.seal.make_refusing_handler(f"socket.{name}")
+                for name in _SOCKET_IO
+            },
         }
         return {
             InterceptedFunction(socket.socket, "__init__", "socket.socket"): operator.call,

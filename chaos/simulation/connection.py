@@ -121,7 +121,7 @@ class Pipe:
     def _travel(self, item: Travelling) -> None:
         if self._broken and item is not RESET:
             return
-        due_s = self._loop.time() + self.link.latency_s()
+        due_s = self._loop.time() + self.link.draw_latency_s()
         for stream in self.streams:
             if stream.delay_s:
                 due_s += stream.delay_s()
@@ -333,7 +333,7 @@ class Endpoint(asyncio.Transport):
         for end in (self, self._out.receiver):
             end.on_kernel_reset(ConnectionResetError("connection reset by peer"))
 
-    def end_with_process(self, *, silent: bool) -> None:
+    def close_on_process_death(self, *, silent: bool) -> None:
         """Close this end because its process has died. With `silent`, the peer is not told."""
         if not self.gone:
             self.gone = True

@@ -85,7 +85,7 @@ class IoGuard:
     def __init__(self) -> None:
         self.escapes: list[RealIoError] = []
 
-    def refuse(self, what: str) -> RealIoError:
+    def record_violation(self, what: str) -> RealIoError:
         """Record an attempt to use `what`, and return the error to raise."""
         escape = RealIoError(what, _asker())
         self.escapes.append(escape)
@@ -96,13 +96,13 @@ class IoGuard:
         if self.escapes:
             raise self.escapes[0]
 
-    def make_handler(self, what: str) -> Handler:
+    def make_refusing_handler(self, what: str) -> Handler:
         """A handler that calls the original for trusted callers, and refuses everybody else."""
 
         def guarded(original: Callable[..., Any], /, *args: object, **options: object) -> object:
             if _package(_asker()) in _TRUSTED:
                 return original(*args, **options)
-            raise self.refuse(what)
+            raise self.record_violation(what)
 
         return guarded
 
@@ -117,9 +117,9 @@ def forbid_real_io() -> Iterator[IoGuard]:
     ) -> object:
         if a is not None:
             return original(rng, a, version)
-        return seal.make_handler("random.Random() without a seed")(original, rng)
+        return seal.make_refusing_handler("random.Random() without a seed")(original, rng)
 
-    guards = {site.key: seal.make_handler(site.key) for site in GUARDED_SITES}
+    guards = {site.key: seal.make_refusing_handler(site.key) for site in GUARDED_SITES}
     with intercept_functions(GUARDED_SITES, guards | {"random.Random.seed": seed}, are_guards=True):
         yield seal
 

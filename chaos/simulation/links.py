@@ -65,7 +65,7 @@ class Stream:
     resets: bool = False
 
 
-class Bottleneck:
+class BandwidthLimit:
     """A bandwidth limit that links share. Connections alternate by packet, roughly as in TCP."""
 
     def __init__(self, loop: VirtualLoop, bytes_per_s: float) -> None:
@@ -116,13 +116,13 @@ class Link:
         self.target = target
         self.cut: Cut | None = None
         self.changed_s = -math.inf
-        self.bottleneck: Bottleneck | None = None
+        self.bottleneck: BandwidthLimit | None = None
         self.stalled: list[Callable[[], None]] = []
         self._weather = weather
         self._rng = rng
         self.base_s = rng.uniform(*weather.base_s)
 
-    def latency_s(self) -> float:
+    def draw_latency_s(self) -> float:
         """Draw the latency of the next piece of bytes."""
         rng, weather = self._rng, self._weather
         latency_s = self.base_s + rng.expovariate(1.0) * weather.jitter_s

@@ -29,8 +29,8 @@ from chaos.simulation.process import (
     NumberedTask,
     Process,
     ProcessLoop,
-    process_in,
-    process_of,
+    process_of_context,
+    process_of_task,
 )
 
 T = TypeVar("T")
@@ -113,7 +113,7 @@ class VirtualLoop(ProcessLoop):
         heapq.heappush(self._timers, (when, self.next_number(), timer))
         return timer
 
-    def postpone(self, timer: asyncio.TimerHandle, by_s: float) -> None:
+    def postpone_timer(self, timer: asyncio.TimerHandle, by_s: float) -> None:
         timer._when += by_s  # type: ignore[attr-defined]
         timer._scheduled = True  # type: ignore[attr-defined]
         heapq.heappush(self._timers, (timer.when(), self.next_number(), timer))
@@ -160,7 +160,7 @@ class VirtualLoop(ProcessLoop):
             if handle._cancelled:
                 continue
             if held:
-                process = process_in(handle._context)  # type: ignore[attr-defined]
+                process = process_of_context(handle._context)  # type: ignore[attr-defined]
                 if process is not None and process.is_paused:
                     process.defer_callback(handle)
                     continue
@@ -188,7 +188,7 @@ class VirtualLoop(ProcessLoop):
         for task in self._tasks():
             frames = task.get_stack(limit=1)
             where = f"{frames[0].f_code.co_filename}:{frames[0].f_lineno}" if frames else "?"
-            process = process_of(task)
+            process = process_of_task(task)
             name = getattr(task.get_coro(), "__qualname__", "?")
             lines.append(f"  {process.name if process else '-'} {name} at {where}")
         return "\n".join(lines)
@@ -207,7 +207,7 @@ class VirtualLoop(ProcessLoop):
         if "eager_start" in options:  # some Pythons accept it in `Task`, but not in `create_task`
             _CREATE_TASK_SIGNATURE.bind(self, coro, **options)
         if self._task_factory is not None:
-            process = process_in(options.get("context"))
+            process = process_of_context(options.get("context"))
             if process is None or process in self.application_processes:
                 return self._create_task_by_factory(coro, options)
         options.setdefault("context", None)
@@ -239,7 +239,7 @@ class VirtualLoop(ProcessLoop):
             RealIoError: from another thread.
         """
         if threading.get_ident() != self._thread:
-            raise self.seal.refuse("call_soon_threadsafe from another thread")
+            raise self.seal.record_violation("call_soon_threadsafe from another thread")
         return self.call_soon(callback, *args, context=context)
 
     def _tasks(self) -> list[asyncio.Task[Any]]:
@@ -375,7 +375,7 @@ _REAL_WORLD = (
 
 def _refused(name: str) -> Callable[..., NoReturn]:
     def refuse(loop: VirtualLoop, *_: object, **__: object) -> NoReturn:
-        raise loop.seal.refuse(f"loop.{name}")
+        raise loop.seal.record_violation(f"loop.{name}")
 
     return refuse
 

@@ -15,7 +15,7 @@ import random
 from collections.abc import Container, Iterable, Iterator
 
 from chaos.simulation.connection import Endpoint, Host, Pipe
-from chaos.simulation.links import Bottleneck, Cut, LatencyProfile, Link, Stream
+from chaos.simulation.links import BandwidthLimit, Cut, LatencyProfile, Link, Stream
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.process import Process
 from chaos.simulation.trace import Trace
@@ -69,7 +69,7 @@ class Network:
         if link.bottleneck:
             link.bottleneck.bytes_per_s = self._bytes_per_s
         elif self._bytes_per_s < math.inf:
-            link.bottleneck = Bottleneck(self.loop, self._bytes_per_s)
+            link.bottleneck = BandwidthLimit(self.loop, self._bytes_per_s)
 
     def links_among(self, names: Container[str]) -> list[Link]:
         """The links between these hosts that have been used or cut."""
@@ -90,7 +90,7 @@ class Network:
         host.powered = not silent
         host.listening.clear()
         for end in host.ends:
-            end.end_with_process(silent=silent)
+            end.close_on_process_death(silent=silent)
         host.ends.clear()
 
     # -- cuts --------------------------------------------------------------------------------------
@@ -118,7 +118,9 @@ class Network:
             for end in self._ends_between(host, other):
                 error = ConnectionResetError("connection reset by peer")
                 self.link(other, host).changed_s = self.loop.time()
-                self.loop.call_later(self.link(other, host).latency_s(), end.on_kernel_reset, error)
+                self.loop.call_later(
+                    self.link(other, host).draw_latency_s(), end.on_kernel_reset, error
+                )
 
     def cut_stream(self, stream: Stream, mode: Cut | None) -> None:
         """Cut a stream, or restore it if `mode` is None.
@@ -150,7 +152,7 @@ class Network:
     def _release(self, link: Link) -> None:
         stalled, link.stalled = link.stalled, []
         for arrive in stalled:
-            self.loop.call_later(link.latency_s(), arrive)
+            self.loop.call_later(link.draw_latency_s(), arrive)
 
     # -- connections -------------------------------------------------------------------------------
 
@@ -190,7 +192,7 @@ class Network:
         """Simulate the TCP handshake: wait for one packet to `target`, and one back."""
         give_up_s = self.loop.time() + DIAL_S_MAX
         for link in links:
-            await asyncio.sleep(link.latency_s())
+            await asyncio.sleep(link.draw_latency_s())
             while link.cut is not None or not target.powered:
                 if link.cut is Cut.REFUSE:
                     raise ConnectionRefusedError(errno.ECONNREFUSED, f"no way to {target.name}")

@@ -66,7 +66,7 @@ def simulated_time_and_randomness(world: World) -> Iterator[None]:
         try:
             wall = undo.enter_context(time_machine.travel(0, tick=False))
         except RuntimeError:  # freezegun is active
-            raise world.loop.seal.refuse("a frozen clock") from None
+            raise world.loop.seal.record_violation("a frozen clock") from None
         undo.enter_context(
             replace_attribute(
                 wall, "time_ns", lambda: EPOCH_MS * 10**6 + int(world.true_time_s() * 1e9)

@@ -32,11 +32,11 @@ class ProcessLoop(asyncio.BaseEventLoop):
     held: list["Process"]
     next_number: Callable[[], int]
 
-    def make_ready(self, handles: list[asyncio.Handle]) -> None:
+    def enqueue_callbacks(self, handles: list[asyncio.Handle]) -> None:
         """Run these callbacks next, in this order."""
         self._ready.extend(handles)  # type: ignore[attr-defined]
 
-    def postpone(self, timer: asyncio.TimerHandle, by_s: float) -> None:
+    def postpone_timer(self, timer: asyncio.TimerHandle, by_s: float) -> None:
         """Reschedule a timer that was due but has not run, for `by_s` after its old time."""
         raise NotImplementedError
 
@@ -102,7 +102,7 @@ class Process:
         if self.is_paused:
             self.is_paused = False
             self._loop.held.remove(self)
-            self._loop.make_ready(self._parked)
+            self._loop.enqueue_callbacks(self._parked)
             self._parked = []
 
     def postpone_timers(self, by_s: float) -> None:
@@ -111,7 +111,7 @@ class Process:
         self._parked = [one for one in self._parked if not isinstance(one, asyncio.TimerHandle)]
         for timer in timers:
             if not timer.cancelled():
-                self._loop.postpone(timer, by_s)
+                self._loop.postpone_timer(timer, by_s)
 
     def kill(self) -> None:
         """Stop this process for good. Callers that wait in `call` get `ProcessDied`."""
@@ -119,7 +119,9 @@ class Process:
         if not self.is_paused:
             self.pause()
         # Keep the tasks, or the garbage collector would close them and run their `finally` blocks.
-        self._dead = [task for task in asyncio.all_tasks(self._loop) if process_of(task) is self]
+        self._dead = [
+            task for task in asyncio.all_tasks(self._loop) if process_of_task(task) is self
+        ]
         for answer in self._callers.values():
             if not answer.done():
                 answer.set_exception(ProcessDied(self.name))
@@ -159,7 +161,7 @@ class NumberedTask(asyncio.Task[Any]):
     def __new__(cls, *_: object, loop: ProcessLoop, context: Context | None, **__: object) -> Self:
         task = super().__new__(cls)
         task.number = loop.next_number()
-        task.process = process_in(context)
+        task.process = process_of_context(context)
         return task
 
     def __hash__(self) -> int:
@@ -177,11 +179,11 @@ class NumberedFuture(asyncio.Future[Any]):
         return self.number
 
 
-def process_of(task: asyncio.Task[Any]) -> Process | None:
+def process_of_task(task: asyncio.Task[Any]) -> Process | None:
     """The process that a task belongs to, None if it is of the simulation itself."""
     return task.process if isinstance(task, NumberedTask) else None
 
 
-def process_in(context: Context | None) -> Process | None:
+def process_of_context(context: Context | None) -> Process | None:
     """The process that a context belongs to. With `context` None, the process that runs now."""
     return _current.get() if context is None else context.get(_current)

@@ -26,7 +26,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Address, Key, encode_key
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import DynamoError
 from dynamo.http.paths import DATA_PATHS
-from dynamo.resp.commands.catalogue import keys_in
+from dynamo.resp.commands.catalogue import key_arguments_of
 from dynamo.resp.commands.table import find_command
 from dynamo.resp.parser import CommandLimits, MalformedCommand, Parser
 
@@ -117,7 +117,7 @@ class RequestTap:
         self._end: Endpoint
 
     @property
-    def awaits_node(self) -> bool:
+    def awaits_node_reply(self) -> bool:
         """Whether the next reply is pending, and is not for a blocking command such as BLPOP."""
         return bool(self._waiting) and not (self._waiting[0] and self._waiting[0].is_blocking)
 
@@ -256,7 +256,10 @@ class _RedisTap(RequestTap):
         keys, is_write = list[bytes](), False
         with suppress(Failure, IndexError):
             row = find_command(words)
-            keys, is_write = [*keys_in(row, words)], not {*(row.needs or ())} <= {Permission.GET}
+            keys, is_write = (
+                [*key_arguments_of(row, words)],
+                not {*(row.needs or ())} <= {Permission.GET},
+            )
         key = Key(REDIS_TYPE, self._database, keys[0]) if len(keys) == 1 else None
         text = " ".join(_shown(word) or "..." for word in words[:4]) + " ..." * (len(words) > 4)
         request = self._seen(text, self._log.now_s())

@@ -36,7 +36,7 @@ from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import StartupError
 from dynamo.node.node import Node
-from dynamo.node.placement.planner import PlacementPlanner
+from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
 from dynamo.rpc.wire import Wire
@@ -103,7 +103,7 @@ def with_slow_heartbeats(options: WorldOptions) -> WorldOptions:
     return replace(options, settings=settings)
 
 
-class _SlowPlanner(PlacementPlanner):
+class _SlowPlanner(PlacementComputeRunner):
     """A planner that takes `takes_s` of virtual time, in place of the real one's thread."""
 
     def __init__(self, takes_s: float) -> None:
@@ -357,9 +357,11 @@ class World:
             async with asyncio.timeout(within_s):
                 for node in self.running_nodes():
                     await self.call(node.view.me, lambda node: node.wait_until_joined())
-                await until(lambda: not self.disagreements(), within_s=within_s)
+                await until(lambda: not self.describe_disagreements(), within_s=within_s)
         except TimeoutError as error:
-            raise TimeoutError("; ".join(["not all is well", *self.disagreements()])) from error
+            raise TimeoutError(
+                "; ".join(["not all is well", *self.describe_disagreements()])
+            ) from error
 
     def crash(self, name: str, *, silent: bool = False) -> None:
         """Kill the node. With `silent` its machine loses power, so its peers are not told."""
@@ -557,7 +559,7 @@ class World:
         """What a node thinks of another: up, suspect or down."""
         return self.node(name).links.heartbeats.peer_status(NodeId(of))
 
-    def disagreements(self) -> list[str]:
+    def describe_disagreements(self) -> list[str]:
         """Describe wrong suspicions among running nodes, differing gossip, and unfinished moves."""
         running = [node.view.me for node in self.running_nodes()]
         found = [

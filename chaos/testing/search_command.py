@@ -14,7 +14,7 @@ from typing import IO, Final
 from chaos.clusters.local.ports import HOST
 from chaos.errors import LabError, SettingError
 from chaos.testing.exec_command import make_node_environment
-from chaos.testing.runs.cases import Outcome, Run, parse_replay
+from chaos.testing.runs.cases import RunOutcome, RunResult, parse_replay
 from chaos.testing.runs.failures import Hang
 from chaos.testing.runs.fixture import SimulationFixture
 from chaos.testing.runs.forks import read_real_clock_s
@@ -22,7 +22,7 @@ from chaos.testing.runs.injector import FaultInjector
 from chaos.testing.runs.runner import Runner
 from chaos.testing.runs.stage import RunEnvironment
 from chaos.testing.search import report
-from chaos.testing.search.search import Coverage, Search
+from chaos.testing.search.search import Search, SearchCoverage
 from chaos.testing.search.settings import SearchSettings
 from dynamo.terminal.text import escape_control_characters
 
@@ -45,7 +45,7 @@ class CommandTest:
     setup: str = ""
     check: str = ""
 
-    def __call__(self, stage: RunEnvironment) -> Outcome:
+    def __call__(self, stage: RunEnvironment) -> RunOutcome:
         assert stage.fixture is not None
         with tempfile.TemporaryFile() as output:
             outcome = self._run_commands(stage.fixture, output)
@@ -55,11 +55,11 @@ class CommandTest:
             )
         return replace(outcome, display=tail.decode(errors="replace"))
 
-    def _run_commands(self, cluster: SimulationFixture, output: IO[bytes]) -> Outcome:
+    def _run_commands(self, cluster: SimulationFixture, output: IO[bytes]) -> RunOutcome:
         variables = os.environ | make_node_environment(
             map(cluster.url, cluster.nodes),
             map(cluster.redis_url, cluster.nodes),
-            _serve_callback(lambda: cluster.send_order(FaultInjector.end_work)),
+            _serve_callback(lambda: cluster.send_order(FaultInjector.end_under_faults)),
         )
         step = "the setup"
 
@@ -79,11 +79,11 @@ class CommandTest:
                     step = "the check"
                     status = run(["sh", "-c", self.check])
         except Hang:
-            return Outcome(Hang(f"{step} has not ended in time"), (Hang.__name__, step))
+            return RunOutcome(Hang(f"{step} has not ended in time"), (Hang.__name__, step))
         if not status:
-            return Outcome()
+            return RunOutcome()
         how = f"exited with status {status}" if status > 0 else f"died of signal {-status}"
-        return Outcome(CommandFailed(f"{step} {how}"), (CommandFailed.__name__, step, how))
+        return RunOutcome(CommandFailed(f"{step} {how}"), (CommandFailed.__name__, step, how))
 
 
 def _serve_callback(work: Callable[[], object]) -> str:
@@ -123,7 +123,7 @@ class CommandVerdict:
     """The result of a search: its report, and the failing run if there is one."""
 
     text: str
-    failed: Run | None = None
+    failed: RunResult | None = None
 
 
 def search_commands(
@@ -132,7 +132,7 @@ def search_commands(
     *,
     replay: str | None,
     format_command: Callable[[str], str],
-    show_progress: Callable[[Coverage], None],
+    show_progress: Callable[[SearchCoverage], None],
 ) -> CommandVerdict:
     """Run the fault search, or only `replay`. `format_command` makes a replay's command line.
 

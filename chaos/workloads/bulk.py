@@ -12,7 +12,7 @@ from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.workload import Workload, assign_writers
 
 
-class BulkWrites(Workload):
+class PreloadedSiblings(Workload):
     """Preloads keys with many siblings. The load reads a key, and half the time resolves it."""
 
     is_sequential = True

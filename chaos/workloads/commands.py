@@ -25,7 +25,7 @@ _ACTIONS: Final = {RedisCommand.GET: Action.GET, RedisCommand.GETDEL: Action.DEL
 _MIX: Final = (*RedisCommand, RedisCommand.GET, RedisCommand.GET)
 
 
-class NumberCommands(Workload):
+class RedisIntegerCommands(Workload):
     """Clients send random commands from `verbs` for random keys, through any node of their side."""
 
     def __init__(

@@ -50,7 +50,7 @@ class SetChange:
     removed: frozenset[str]
 
 
-def find_changes(operations: Iterable[Operation]) -> Iterator[SetChange]:
+def find_element_changes(operations: Iterable[Operation]) -> Iterator[SetChange]:
     """Yield the elements that each write added and removed.
 
     `operations` must be all operations on one key, sorted by `index`.
@@ -117,10 +117,14 @@ class SetOutcome:
         return 100 * len(self.lost) / len(self.acknowledged) if self.acknowledged else 0.0
 
 
-def set_outcome(operations: Iterable[Operation], values: Iterable[str]) -> SetOutcome:
+def outcome_of_set(operations: Iterable[Operation], values: Iterable[str]) -> SetOutcome:
     """Find the lost elements of a set, from its operations (sorted by index) and final `values`."""
     history = list(operations)
-    adds = {element: change.write for change in find_changes(history) for element in change.added}
+    adds = {
+        element: change.write
+        for change in find_element_changes(history)
+        for element in change.added
+    }
     acknowledged = {e for e, write in adds.items() if write.outcome is Outcome.OK}
     survivors = decode_elements(values)
     lost = sorted(acknowledged - survivors, key=lambda e: adds[e].index)
@@ -177,7 +181,7 @@ class CartOutcome:
 def cart_outcome(operations: Iterable[Operation], values: Iterable[str]) -> CartOutcome:
     """Find a cart's lost and returned items, from its operations (by index) and final `values`."""
     added, removed, perhaps_removed = set[str](), set[str](), set[str]()
-    for change in find_changes(operations):
+    for change in find_element_changes(operations):
         if change.write.outcome is Outcome.OK:
             added |= change.added
             removed |= change.removed

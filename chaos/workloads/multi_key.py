@@ -55,6 +55,6 @@ class BulkReadsAndWrites(Deletes):
 
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         async with asyncio.TaskGroup() as group:
-            client = client.open_bulk_bucket(self.target("", client.draw_node(rng)), group)
+            client = client.copy_for_bulk_requests(self.target("", client.draw_node(rng)), group)
             for key in rng.sample(self.keys, _BATCH_KEYS):
                 group.create_task(self._change(client, key, rng, intended_s))

@@ -37,7 +37,7 @@ _RATE_LIMIT: Final = (
 )
 
 
-class RedisClients(Workload):
+class RedisUseCases(Workload):
     """Typical uses of Redis. The workload's `name` chooses the commands.
 
     `sessions`: SET or GET. `counters`: INCR or GET. `locks`: SET NX. `leases`: SET NX PX.
@@ -56,7 +56,7 @@ class RedisClients(Workload):
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         key = rng.choice(self.keys)
         node = await client.redis.master() if self._by_sentinel else client.draw_node(rng)
-        value = f"{client.name}:{client.history.next_number(client.name)}"
+        value = f"{client.name}:{client.history.next_write_number(client.name)}"
         command: tuple[Word, ...] = ("SET", key, value)
         if self.name in ("locks", "leases"):
             ttl: tuple[Word, ...] = ()

@@ -42,7 +42,7 @@ class WriteOnce(Workload):
             node = client.draw_node(rng)
             async with asyncio.TaskGroup() as group:
                 if self._burst > 1:
-                    client = client.open_bulk_bucket(self.target("", node), group)
+                    client = client.copy_for_bulk_requests(self.target("", node), group)
                 await self.write(client, node, self._left, self._burst, intended_s)
         else:
             await self._get(client, rng.choice(self.keys), rng, intended_s)

@@ -38,7 +38,7 @@ from dynamo.errors import DynamoError
 from dynamo.node.node import Node
 from dynamo.node.reports.machine import resident_bytes
 from dynamo.node.reports.single_flight import SingleFlight
-from dynamo.tls.certificates import Certificates
+from dynamo.tls.certificates import NodeCertificates
 
 FRESH_S: Final = {
     "health": 1.8,
@@ -67,17 +67,17 @@ class AdminReports:
     """
 
     def __init__(
-        self, node: Node, buckets: BucketService, certificates: Certificates | None
+        self, node: Node, buckets: BucketService, certificates: NodeCertificates | None
     ) -> None:
         self._certificates = certificates
         self._node = node
         self._view = node.view
         self._buckets = buckets
         self._bind_context = ContextBinder(node).bind_to_key
-        reports, ask = node.reports, node.reports.report_requests.ask
+        reports, ask = node.reports, node.reports.report_requests.collect_reports
         self.statistics = node.statistics
         self.resident_bytes = resident_bytes
-        self.gossip = reports.gossip
+        self.gossip = reports.gossip_report
         self.hints = reports.own.hints
         self.tombstones = reports.own.tombstones
         self.wait_for_hints = node.maintenance.handoff.wait_for_delivery
@@ -97,7 +97,7 @@ class AdminReports:
         }
         for name, fresh_s in FRESH_S.items():
             self.cluster_reports[name] = SingleFlight(
-                self.cluster_reports[name], fresh_s, reports.cache_key
+                self.cluster_reports[name], fresh_s, reports.cluster_state_cache_key
             ).get
 
     def why_not_ready(self) -> str:
@@ -114,9 +114,9 @@ class AdminReports:
         return "" if is_serving else "the node is starting or stopping"
 
     def _handicap(self) -> str:
-        if self._node.stores.refill.nodes_left:
+        if self._node.stores.refill.source_count_left:
             return "the node lost its disk, and is still being refilled from the other replicas"
-        if self._view.me in self._view.avoided_nodes():
+        if self._view.me in self._view.lagging_nodes_to_avoid():
             return "the node lags: its disk or network is far slower than those of the others"
         return self._certificates.why_invalid() if self._certificates else ""
 
@@ -161,7 +161,7 @@ class AdminReports:
         n = self._buckets.properties(DEFAULT_BUCKET_TYPE, b"").n_val
         return ring_table_of(self._view.ring, n)
 
-    def placement(self) -> RoutingTable:
+    def client_routing_table(self) -> RoutingTable:
         """What a client needs to send each request to a primary of its key."""
         placement = self._view.placement
         return RoutingTable(
@@ -180,7 +180,8 @@ class AdminReports:
         report = await self.divergence.report(keys_max=0, timeout_s=COMPARISON_S_MAX)
         return count_compared_partitions(report, self._node.wall_ms())
 
-    # -- one key; all but `local_copy` raise `UnknownBucketType` ---------------------------------
+    # -- one key; all but `local_copy_report` raise `UnknownBucketType`
+    # ---------------------------------
 
     async def locate_key(self, key: Key) -> KeyLocation:
         """The preference list of a key, and its coordinator."""
@@ -202,9 +203,11 @@ class AdminReports:
         Returns (0, None) if the key's updates need no term, or no node reports one.
         """
         is_consistent = self._buckets.properties(key.bucket_type, key.bucket).consistent
-        if not (is_consistent or self._node.modes.claims_need_terms(key)):
+        if not (is_consistent or self._node.modes.conditional_writes_need_term(key)):
             return 0, None
-        terms = await self._node.reports.report_requests.ask("term", int, encode_key(key))
+        terms = await self._node.reports.report_requests.collect_reports(
+            "term", int, encode_key(key)
+        )
         return max(((term, node) for node, term in terms.items() if term), default=(0, None))
 
     def _describe_holder(self, node: NodeId) -> PreferenceListNode:
@@ -221,7 +224,7 @@ class AdminReports:
         usable = [slot for slot in slots if properties.sloppy_quorum or not slot.stands_in_for]
         return ring.partition_of(encoded), usable
 
-    async def local_copy(self, key: Key) -> LocalCopyReport:
+    async def local_copy_report(self, key: Key) -> LocalCopyReport:
         """This node's own copy of a key, and its hints for it."""
         stores = self._node.stores
         held = report_local_copy(
@@ -239,7 +242,9 @@ class AdminReports:
     async def key_copies_report(self, key: Key) -> KeyCopies:
         """What each node holds for a key. Unlike a read, this repairs nothing."""
         properties = self._buckets.properties(key.bucket_type, key.bucket)
-        copies = await self._node.reports.copies(self._view.generations.encode_key(key), properties)
+        copies = await self._node.reports.key_copies_report(
+            self._view.generations.encode_key(key), properties
+        )
         return replace(copies, context=self._bind_context(key, copies.context))
 
     def key_clocks_report(self, key: Key, read: ObjectView) -> KeyClocks:

@@ -4,7 +4,7 @@ from dynamo.api.large_answers import LARGE_BYTES, LargeAnswerBudget
 from dynamo.errors import BadRequest
 
 
-class AnswerMemory:
+class AnswerMemoryReservation:
     """Reserves memory for the values that one connection has read, until its client has them.
 
     It never waits for memory, because two waiting connections could deadlock.
@@ -20,7 +20,7 @@ class AnswerMemory:
         self._reserved_bytes = 0
         self._may_exceed = False
 
-    def admit_pop(self) -> None:
+    def allow_excess_for_pop(self) -> None:
         """Prepare for a pop by letting the next answers exceed the node's memory limit.
 
         Refusing a pop's answer for lack of memory would lose the popped element.

@@ -10,7 +10,7 @@ from typing import Final
 
 from dynamo.api.admin import AdminReports
 from dynamo.api.admission import BEAT_S, AdmissionControl
-from dynamo.api.answer_memory import AnswerMemory
+from dynamo.api.answer_memory import AnswerMemoryReservation
 from dynamo.api.buckets import BucketService
 from dynamo.api.bulk import BulkRequests
 from dynamo.api.cluster import ClusterService
@@ -31,7 +31,7 @@ from dynamo.api.scripts import ScriptStore
 from dynamo.api.users import UserAdmin
 from dynamo.node.node import Node
 from dynamo.process.ticks import time_to_next_tick_s
-from dynamo.tls.certificates import Certificates
+from dynamo.tls.certificates import NodeCertificates
 
 _LARGEST_AT_ONCE_MIN: Final = 4
 """`Api.memory_bytes_max` is large enough for at least this many objects of the largest size."""
@@ -77,7 +77,7 @@ class Api:
         node: Node,
         *,
         local_password: str = "",
-        certificates: Certificates | None = None,
+        certificates: NodeCertificates | None = None,
         secret_bytes: Callable[[int], bytes] = secrets.token_bytes,
     ) -> None:
         """Serve a node.
@@ -121,7 +121,7 @@ class Api:
         self.operations = OperationRunner(self.objects, self.datatypes, keys, self.admission)
         # A separate instance, so that internal reads do not count as clients' hits or misses.
         uncounted = OperationRunner(self.objects, self.datatypes, keys, self.admission)
-        self.databases = DatabaseService(node, uncounted, self.answer_memory)
+        self.databases = DatabaseService(node, uncounted, self.new_answer_memory)
         self.pops = PopRunner(node, self.databases)
         self.scripts = ScriptStore(node, self.databases)
         self.pubsub = PubSub(node, self.logins)
@@ -151,9 +151,9 @@ class Api:
         """The cluster time, against which expiry is checked."""
         return self._node.cluster_ms()
 
-    def answer_memory(self) -> AnswerMemory:
+    def new_answer_memory(self) -> AnswerMemoryReservation:
         """A new, empty memory reservation that counts against the limit of `large_answers`."""
-        return AnswerMemory(self.large_answers, self.memory_bytes_max)
+        return AnswerMemoryReservation(self.large_answers, self.memory_bytes_max)
 
     def start(self) -> None:
         """Start measuring the lag of the event loop, which admission control uses."""

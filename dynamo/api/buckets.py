@@ -27,7 +27,7 @@ class BucketService:
         self._counter = node.key_counter
         self._regions = node.view.regions
 
-    def exists(self, bucket: Bucket) -> bool:
+    def is_type_active(self, bucket: Bucket) -> bool:
         """Whether the type of a bucket is active."""
         return self._registry.properties_of(bucket) is not None
 

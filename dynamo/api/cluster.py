@@ -45,6 +45,6 @@ class ClusterService:
         )
 
     async def upgrade(self) -> UpgradeStatus:
-        """Raise the cluster's feature level; for errors see `LevelUpgrader.run`."""
-        await self._upgrade.run()
+        """Raise the cluster's feature level; for errors see `LevelUpgrader.raise_cluster_level`."""
+        await self._upgrade.raise_cluster_level()
         return await self.check_upgrade()

@@ -16,7 +16,7 @@ import mmh3
 import msgspec
 
 from dynamo.core.cluster.features import Feature
-from dynamo.core.encoding.codec import KEY_HASH_BYTES, BoundContext, bind_context
+from dynamo.core.encoding.codec import KEY_HASH_BYTES, BoundContext, bind_context_to_key
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.versioning.siblings import Context
 from dynamo.node.node import Node
@@ -58,10 +58,10 @@ class ContextBinder:
 
     def bind_to_key(self, key: Key, encoded: bytes | None) -> bytes | None:
         """Return a report's encoded context with the hash of `key` added, as a read adds it."""
-        return encoded and bind_context(encoded, self.key_hash_to_bind(key))
+        return encoded and bind_context_to_key(encoded, self.key_hash_to_bind(key))
 
 
-def is_foreign(context: Context | None, key: Key) -> bool:
+def is_context_of_other_key(context: Context | None, key: Key) -> bool:
     """Whether a client's context was read from another key."""
     return isinstance(context, BoundContext) and not mmh3.hash_bytes(_pack(key)).startswith(
         context.key_hash
@@ -72,4 +72,4 @@ def context_for_key(key: Key, context: Context) -> Context:
     """The dots of `key` that a client's context covers; none if it is another key's context."""
     if not isinstance(context, BoundContext):
         return context
-    return {} if is_foreign(context, key) else context.unbound
+    return {} if is_context_of_other_key(context, key) else context.unbound

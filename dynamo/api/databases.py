@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from typing import Final
 
-from dynamo.api.answer_memory import AnswerMemory
+from dynamo.api.answer_memory import AnswerMemoryReservation
 from dynamo.api.keys import AT_ONCE_MAX
 from dynamo.api.operations import OperationRunner, Step, combined_error_of
 from dynamo.api.renames import RenameCommand
@@ -39,14 +39,19 @@ class DatabaseService:
     """
 
     def __init__(
-        self, node: Node, operations: OperationRunner, new_memory: Callable[[], AnswerMemory]
+        self,
+        node: Node,
+        operations: OperationRunner,
+        new_memory: Callable[[], AnswerMemoryReservation],
     ) -> None:
         self._node = node
         self._operations = operations
         self._new_memory = new_memory
         self._timeout_s = node.config.request_timeout_s
         self._clock_s = asyncio.get_running_loop().time
-        self._counts = SingleFlight(node.reports.keyspace, keyspace.FRESH_S, node.reports.cache_key)
+        self._counts = SingleFlight(
+            node.reports.redis_key_counts, keyspace.FRESH_S, node.reports.cluster_state_cache_key
+        )
         self.counts: dict[Bucket, KeyCount | None] = {}
 
     def require_usable(self) -> None:
@@ -62,7 +67,7 @@ class DatabaseService:
         if not node.is_serving:
             raise NotReady("this node is starting or stopping")
         node.view.require_feature(Feature.REDIS)
-        if not node.properties.is_built_in(REDIS_TYPE):
+        if not node.properties.is_built_in_type(REDIS_TYPE):
             own = node.properties.properties_of((REDIS_TYPE, b""))
             if own is None or own.sloppy_quorum:
                 raise BadRequest(
@@ -70,7 +75,9 @@ class DatabaseService:
                     " to Redis clients, make it active and set its sloppy_quorum to false"
                 )
 
-    async def rename(self, old: Key, new: Key, timeout_s: float, memory: AnswerMemory) -> None:
+    async def rename(
+        self, old: Key, new: Key, timeout_s: float, memory: AnswerMemoryReservation
+    ) -> None:
         """Move the content and expiry of `old` to `new`. Raises `NotPresent` for a missing key."""
         await RenameCommand(self._node, self._operations, timeout_s, memory).run(old, new)
 
@@ -80,7 +87,7 @@ class DatabaseService:
         cursor: int,
         count: int | None,
         select: Callable[[list[bytes]], Awaitable[list[bytes]]],
-        memory: AnswerMemory,
+        memory: AnswerMemoryReservation,
         prefix: bytes = b"",
     ) -> tuple[int, list[bytes]]:
         """Scan whole partitions from `cursor` on. Returns (next cursor, names that `select` kept).
@@ -141,7 +148,7 @@ class DatabaseService:
         properties = self._node.properties.properties_of(database)
         return properties.eviction if properties else EvictionPolicy.NONE
 
-    def removal_counts(self) -> tuple[int, int]:
+    def expired_and_evicted_counts(self) -> tuple[int, int]:
         """This node's counts of collected expired keys and of evicted keys, over all buckets."""
         counters = self._node.stats.counters
         return counters.expired_keys_collected, counters.evicted_keys
@@ -216,7 +223,10 @@ class DatabaseService:
         )
 
     async def run_key_operations(
-        self, steps: Sequence[Step], deadline_s: float, memory: AnswerMemory | None = None
+        self,
+        steps: Sequence[Step],
+        deadline_s: float,
+        memory: AnswerMemoryReservation | None = None,
     ) -> list[Outcome]:
         """Run single-key reads and updates. Returns the outcome of each one's first operation.
 

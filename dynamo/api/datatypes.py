@@ -25,11 +25,11 @@ from dynamo.core.datatypes.operations import (
     Update,
     feature_needing_level_3,
     feature_needing_ordered_db,
-    has_absolute_expiry,
     is_plain_set,
+    may_set_expiry_time,
     touch_with_remaining_ttl,
 )
-from dynamo.core.encoding.codec import bind_context, encode_context
+from dynamo.core.encoding.codec import bind_context_to_key, encode_context
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, do_quorums_overlap
@@ -89,7 +89,7 @@ class DatatypeService:
 
     def encoded_context(self, key: Key, found: DatatypeView) -> bytes:
         """The encoded context of `found`, bound to `key`, as it is sent to the client."""
-        return bind_context(encode_context(found.context), self._key_hash_for(key))
+        return bind_context_to_key(encode_context(found.context), self._key_hash_for(key))
 
     async def read(
         self,
@@ -126,7 +126,7 @@ class DatatypeService:
         linearizable = self._node.modes.linearizable
         return bool(linearizable) and key[:2] in linearizable
 
-    def require_strict_quorums(self, key: Key) -> None:
+    def require_linearizable_reads(self, key: Key) -> None:
         """Raise unless the feature level and the key's database allow linearizable reads."""
         self._node.view.require_feature(Feature.ORDERING, "linearizable_reads")
         if key[:2] not in self._node.modes.ordered:
@@ -203,7 +203,7 @@ class DatatypeService:
         known = (
             {}
             if session is None
-            else session.covering_context(node.view.generations.encode_key(key), {})
+            else session.context_with_session_dots(node.view.generations.encode_key(key), {})
         )
         context = None if update.context is None else dict(context_for_key(key, update.context))
         request = node.coordinator.update(
@@ -269,7 +269,7 @@ def _only_overwrites(operation: Operation, level: int) -> bool:
     not count.
     """
     return is_plain_set(operation) and (
-        level >= Feature.MERGED_EXPIRY.level or not has_absolute_expiry(operation)
+        level >= Feature.MERGED_EXPIRY.level or not may_set_expiry_time(operation)
     )
 
 

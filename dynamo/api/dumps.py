@@ -143,7 +143,7 @@ class DumpService:
                 self._node.regions.channels.request_comparison_for_key(key)
             if given.pieces:
                 self._view.require_feature(Feature.LARGE_COLLECTIONS)
-                await self._node.dump_reader.chunks.restore(
+                await self._node.dump_reader.chunks.restore_chunks(
                     [
                         replace(piece, key=generations.add_generation_tag(piece.key))
                         for piece in given.pieces
@@ -155,6 +155,6 @@ class DumpService:
                 undelete=given.undelete,
                 replace=bool(given.replace),
             )
-        if generations.known and not all(map(generations.is_current, keys)):
+        if generations.known and not all(map(generations.is_in_current_generation, keys)):
             raise OutcomeUnknown("a bucket was flushed meanwhile: restore the page again")
         return outcomes

@@ -242,7 +242,7 @@ class _MultiKeyRun(Generic[_T]):
         return 0
 
     def _release(self, order: PipelineOrder) -> None:
-        if (at := order.next_to_resume()) is not None:
+        if (at := order.take_next_to_resume()) is not None:
             self._ready_lanes.appendleft(self._waiting_lanes.pop(at))
 
     def cancel(self) -> None:

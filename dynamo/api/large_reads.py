@@ -16,7 +16,7 @@ from msgspec import structs
 
 from dynamo.core.encoding.codec import decode_value, split_header_and_body
 from dynamo.core.ids import Dot, Key
-from dynamo.core.objects.views import ObjectView, view_of
+from dynamo.core.objects.views import ObjectView, object_view_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.versioning.siblings import Encoded, Siblings
 from dynamo.errors import DeadlineExceeded, Overloaded
@@ -78,7 +78,7 @@ async def decode_view_in_steps(
     by_stand_ins: bool,
     key_hash: bytes = b"",
 ) -> ObjectView:
-    """Like `view_of`, but yields to the event loop while it copies large bodies.
+    """Like `object_view_of`, but yields to the event loop while it copies large bodies.
 
     Raises:
         CodecError: a stored value is malformed.
@@ -96,7 +96,7 @@ async def decode_view_in_steps(
         actor: (last, tuple(without_body(Dot(actor, last - age), v) for age, v in enumerate(live)))
         for actor, (last, live) in state.entries.items()
     }
-    view = view_of(Siblings(entries), conflicts, cluster_ms, by_stand_ins, key_hash=key_hash)
+    view = object_view_of(Siblings(entries), conflicts, cluster_ms, by_stand_ins, key_hash=key_hash)
     for at, (dot, value) in enumerate(view.values):
         if dot in bodies and not value.deleted:
             view.values[at] = dot, replace(value, body=await _copy_in_steps(bodies[dot]))

@@ -170,7 +170,7 @@ class LoginChecker:
         ):
             self._refuse(refusal, credentials, origin, self.is_required)
 
-    def charge_after_work(self, credentials: LoginCredentials | None) -> None:
+    def charge_finished_request(self, credentials: LoginCredentials | None) -> None:
         """Charge the user's rate limit for one request that has run, such as a script's PUBLISH.
 
         It is too late to refuse that request, so this never raises.
@@ -179,7 +179,7 @@ class LoginChecker:
             name, limit = user.info.name, user.info.requests_per_s
             self._requests.charge(name, limit, self._clock_s(), 1)
 
-    def count_keys_within_rate(
+    def charge_keys_up_to_rate_limit(
         self, credentials: LoginCredentials | None, keys: int
     ) -> tuple[int, TooManyRequests | None]:
         """Charge the rate limit key by key, for a bulk request; `check` has charged the first.
@@ -305,7 +305,9 @@ class LoginChecker:
     def _charge_keys(self, user: User, keys: int) -> TooManyRequests | None:
         """Charge a user's rate limit one request per key. Returns the error if it is exceeded."""
         name, limit = user.info.name, user.info.requests_per_s
-        if keys and (wait_s := self._requests.try_acquire(name, limit, self._clock_s(), keys)):
+        if keys and (
+            wait_s := self._requests.acquire_or_get_wait_s(name, limit, self._clock_s(), keys)
+        ):
             return TooManyRequests(f"{name} may make {limit} requests a second at a node", wait_s)
         return None
 
@@ -319,7 +321,9 @@ class LoginChecker:
         # An unknown user name is not logged: it may be a password in the wrong field.
         user = credentials.user if credentials and credentials.user in self._users else "-"
         self._refusal_counts[type(error)] += 1
-        if not self._log_rates.try_acquire((user, type(error).__name__), 1, self._clock_s()):
+        if not self._log_rates.acquire_or_get_wait_s(
+            (user, type(error).__name__), 1, self._clock_s()
+        ):
             log.warning(
                 "a request was refused" if enforce else "a request would be refused",
                 extra={"user": user, "client": origin.host, "reason": str(error)[:300]},

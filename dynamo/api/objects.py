@@ -16,21 +16,21 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from dynamo.api.buckets import BucketService
 from dynamo.api.conditions import condition_for_key, make_replace_operation
-from dynamo.api.contexts import ContextBinder, context_for_key, is_foreign
+from dynamo.api.contexts import ContextBinder, context_for_key, is_context_of_other_key
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.keys import KeyRequest, Work
 from dynamo.api.large_reads import VALUE_BYTES, LargeReadLimiter, decode_view_in_steps
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Content
-from dynamo.core.datatypes.join import content_now, values_of
+from dynamo.core.datatypes.join import content_at_current_time, decoded_siblings_of
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.datatypes.operations import ReplaceObject, TouchObject
 from dynamo.core.encoding.codec import decode_siblings, encode_value
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
 from dynamo.core.objects.conflicts import visible_values
-from dynamo.core.objects.views import ObjectView, view_of
+from dynamo.core.objects.views import ObjectView, object_view_of
 from dynamo.core.values import Value, value_bytes
 from dynamo.core.versioning.conditions import Condition, find_mismatch, require_match
 from dynamo.core.versioning.siblings import Context
@@ -99,7 +99,7 @@ class ObjectService:
         """A record of what the replicas answer, from which a receipt is made."""
         return Trace(self._stopwatch_s)
 
-    def session(self, tokens: str) -> SessionState:
+    def decode_session_token(self, tokens: str) -> SessionState:
         """Decode a client's session token, which lets it read its own writes.
 
         Raises:
@@ -172,7 +172,7 @@ class ObjectService:
     ) -> ObjectView:
         """The object that a finished `read` found. Counts a hit or a miss."""
         if view is None:
-            view = view_of(
+            view = object_view_of(
                 request.state,
                 request.conflicts,
                 self._sure_ms,
@@ -185,7 +185,9 @@ class ObjectService:
             # clock counts. So show the value as it was just before its expiry.
             [(_, value)] = visible_values(request.state, request.conflicts)
             last_ms, key_hash = (value.expires_at_ms or 0) - 1, self._key_hash_for(request.key)
-            view = view_of(request.state, request.conflicts, lambda: last_ms, key_hash=key_hash)
+            view = object_view_of(
+                request.state, request.conflicts, lambda: last_ms, key_hash=key_hash
+            )
         if request.size_bytes > VALUE_BYTES and any(
             len(v.body) > VALUE_BYTES for _, v in view.values
         ):
@@ -203,14 +205,14 @@ class ObjectService:
     async def _read_uncounted(self, request: KeyRequest[Any]) -> ObjectView:
         seen = request.state, request.conflicts, self._sure_ms, not request.primaries
         if request.query_results is not None or request.size_bytes <= VALUE_BYTES:
-            return view_of(*seen, request.query_results, self._key_hash_for(request.key))
+            return object_view_of(*seen, request.query_results, self._key_hash_for(request.key))
         return await decode_view_in_steps(*seen, self._key_hash_for(request.key))
 
     def datatype_content_of(self, request: KeyRequest[Any]) -> Content | None:
         """The data type content that a finished `read` found, or None. Counts a hit or a miss."""
-        values = values_of(request.state)
+        values = decoded_siblings_of(request.state)
         content = (
-            content_now(values, self._sure_ms)
+            content_at_current_time(values, self._sure_ms)
             if request.query_results is None
             else request.query_results.found
         )
@@ -378,7 +380,7 @@ class ObjectService:
             )
             try:
                 state = decode_siblings(result.state)
-                view = view_of(state, conflicts, self._cluster_ms, key_hash=key_hash)
+                view = object_view_of(state, conflicts, self._cluster_ms, key_hash=key_hash)
             except CodecError as error:  # raising it would tell the client that nothing was stored
                 reason = "the write is stored, but the state after it makes no sense"
                 raise request.unknown_outcome_error(reason) from error
@@ -391,7 +393,9 @@ class ObjectService:
         view = None
         if return_object:
             key_hash = self._key_hash_for(request.key)
-            view = view_of(request.state, request.conflicts, self._cluster_ms, key_hash=key_hash)
+            view = object_view_of(
+                request.state, request.conflicts, self._cluster_ms, key_hash=key_hash
+            )
         return PutResult(view, self._ttl_left_ms(at_ms), request.is_at_stand_ins_only)
 
     async def touch(
@@ -449,7 +453,7 @@ class ObjectService:
         is_decided = properties.consistent
         if condition is not None and not is_decided:
             has_level = self._node.view.level >= Feature.CONDITIONS_AT_ONE_NODE.level
-            is_decided = has_level and not is_foreign(context, key)
+            is_decided = has_level and not is_context_of_other_key(context, key)
             if session is not None or not is_decided:
                 timeout_s = await self.require_condition(
                     key, condition, asked, timeout_s, trace, session
@@ -465,7 +469,7 @@ class ObjectService:
             return DeleteResult(result.existed, result.is_from_stand_ins)
         # The context was read from another key, so delete nothing. In a bucket without siblings, a
         # tombstone would still win against the key's value.
-        if is_foreign(context, key):
+        if is_context_of_other_key(context, key):
             return DeleteResult(was_there=False, is_from_stand_ins=False)
         return await self._coordinator.delete(
             key,

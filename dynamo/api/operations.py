@@ -8,7 +8,7 @@ from typing import Any, Final, TypeAlias
 from msgspec.structs import replace
 
 from dynamo.api.admission import AdmissionControl
-from dynamo.api.answer_memory import AnswerMemory
+from dynamo.api.answer_memory import AnswerMemoryReservation
 from dynamo.api.datatypes import DatatypeService
 from dynamo.api.keys import KeyRequest, MultiKeyRunner, Work
 from dynamo.api.objects import ObjectService
@@ -73,7 +73,7 @@ class OperationRunner:
         self,
         steps: Sequence[Step],
         timeout_s: float,
-        memory: AnswerMemory | None,
+        memory: AnswerMemoryReservation | None,
         order: PipelineOrder | None = None,
     ) -> list[Done]:
         """Run these reads and updates of keys. Returns the outcomes or the error of each.
@@ -130,7 +130,7 @@ class OperationRunner:
         key: Key,
         operation: Operation,
         timeout_s: float,
-        memory: AnswerMemory,
+        memory: AnswerMemoryReservation,
         on_done: Callable[[KeyRequest[Sequence[Outcome]]], None],
     ) -> KeyRequest[Sequence[Outcome]] | None:
         """Start one operation without an asyncio task; the caller must call `end` afterwards.
@@ -174,23 +174,23 @@ class OperationRunner:
         key: Key,
         operations: Sequence[Operation],
         timeout_s: float,
-        memory: AnswerMemory | None,
+        memory: AnswerMemoryReservation | None,
     ) -> Work[Sequence[Outcome]]:
         if is_read(operations):
             if not self._datatypes.has_linearizable_reads(key):
                 queries = () if operations == _ONLY_READ else _queries_of(operations)
                 make_result = partial(self._read_outcome, memory)
                 return self._objects.read(key, NO_OPTIONS, timeout_s, make_result, queries=queries)
-            self._datatypes.require_strict_quorums(key)
+            self._datatypes.require_linearizable_reads(key)
         if memory is not None and Pop in map(type, operations):
-            memory.admit_pop()
+            memory.allow_excess_for_pop()
         timeout_s += extra_timeout_s(operations)
         request = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
         request.make_result = partial(self._update_results, operations, memory)
         return request
 
     def _read_outcome(
-        self, memory: AnswerMemory | None, request: KeyRequest[Any]
+        self, memory: AnswerMemoryReservation | None, request: KeyRequest[Any]
     ) -> Sequence[Outcome]:
         content = self._objects.datatype_content_of(request)
         seen = request.query_results or ReadResult(content)
@@ -201,7 +201,7 @@ class OperationRunner:
     def _update_results(
         self,
         operations: Sequence[Operation],
-        memory: AnswerMemory | None,
+        memory: AnswerMemoryReservation | None,
         request: AnyUpdateRequest,
     ) -> Sequence[Outcome]:
         if request.results and request.results[0].refusal is Refusal.TOO_EARLY:

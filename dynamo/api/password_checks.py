@@ -77,7 +77,7 @@ class PasswordChecker:
         attempt = subject, keyed
         if attempt not in self._counted_attempts:
             now_s = asyncio.get_running_loop().time()
-            if wait_s := self._attempts.try_acquire(subject, ATTEMPTS_MAX, now_s):
+            if wait_s := self._attempts.acquire_or_get_wait_s(subject, ATTEMPTS_MAX, now_s):
                 raise TooManyRequests("too many wrong passwords from this address", wait_s)
             _remember(self._counted_attempts, attempt, None)
         for form in stored:

@@ -70,7 +70,7 @@ class PipelineOrder:
         if is_failed_write:
             self._first_failed_write = min(self._first_failed_write, at)
 
-    def next_to_resume(self) -> int | None:
+    def take_next_to_resume(self) -> int | None:
         """The index of the request that may now resume, if any.
 
         Call after `queue_for_retry` and `record_end`.

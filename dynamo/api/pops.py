@@ -8,14 +8,14 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
-from dynamo.api.answer_memory import AnswerMemory
+from dynamo.api.answer_memory import AnswerMemoryReservation
 from dynamo.api.databases import DatabaseService
 from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.pops import PopRequest
 from dynamo.core.datatypes.operations import READ_KEY, Outcome, Refusal
 from dynamo.core.ids import Key
 from dynamo.errors import AccessRefused, BadRequest, DynamoError, NotReady
-from dynamo.node.extensions.blocking_pops.waiters import Waiter as Waiter
+from dynamo.node.extensions.blocking_pops.waiters import BlockedPop as BlockedPop
 from dynamo.node.node import Node
 from dynamo.node.tasks import wait_for_event
 
@@ -44,8 +44,8 @@ class PopClient(NamedTuple):
         probe: checks the socket, and cancels the wait if the client has disconnected.
     """
 
-    waiter: Waiter
-    memory: AnswerMemory
+    waiter: BlockedPop
+    memory: AnswerMemoryReservation
     timeout_s: float
     check: Callable[[], Awaitable[None] | None]
     probe: Callable[[], None] = lambda: None
@@ -155,6 +155,6 @@ class PopRunner:
         return PopResult(key, outcome) if outcome.number or outcome.refusal else None
 
 
-def _require_present(waiter: Waiter) -> None:
+def _require_present(waiter: BlockedPop) -> None:
     if waiter.is_ended:
         raise NotReady("the connection is being closed")

@@ -18,10 +18,10 @@ from dynamo.errors import NotReady
 from dynamo.node.extensions.pubsub.broker import Delivery, Subscriber
 from dynamo.node.node import Node
 
-__all__ = ["Delivery", "PubSub", "Recipient"]
+__all__ = ["Delivery", "PubSub", "SubscriberCallbacks"]
 
 
-class Recipient(NamedTuple):
+class SubscriberCallbacks(NamedTuple):
     """A connection that subscribes.
 
     Attributes:
@@ -42,8 +42,8 @@ class PubSub:
         self._matching_work = node.broker.table.work
         self._logins = logins
         # For each connection: its topics, and the credentials with which it subscribed to each.
-        self._subscriptions: dict[Recipient, dict[Topic, LoginCredentials | None]] = {}
-        self.require_capacity = node.broker.require_capacity
+        self._subscriptions: dict[SubscriberCallbacks, dict[Topic, LoginCredentials | None]] = {}
+        self.require_capacity = node.broker.require_send_capacity
         self.confirmed = node.broker.feed.wait_until_confirmed
         node.view.on_change.append(self._on_fact)
 
@@ -53,7 +53,7 @@ class PubSub:
             raise NotReady("this node is starting or stopping")
         self._broker.cluster_subscriptions()
 
-    def grants_for_script(self, credentials: LoginCredentials | None) -> ChannelGrants:
+    def channel_grants_for_script(self, credentials: LoginCredentials | None) -> ChannelGrants:
         """The channels that a script of this user may use."""
         is_usable = self._node.view.level >= Feature.PUBSUB.level
         return self._logins.allowed_channels(credentials) if is_usable else NO_CHANNELS
@@ -104,7 +104,10 @@ class PubSub:
             )
 
     def subscribe(
-        self, recipient: Recipient, credentials: LoginCredentials | None, topics: Iterable[Topic]
+        self,
+        recipient: SubscriberCallbacks,
+        credentials: LoginCredentials | None,
+        topics: Iterable[Topic],
     ) -> None:
         """Subscribe a connection to channels or patterns. The caller has checked the grants.
 
@@ -118,7 +121,7 @@ class PubSub:
             self._broker.subscribe(recipient.receive, new)
             self._subscriptions.setdefault(recipient, held).update(new)
 
-    def renew_login(self, recipient: Recipient, credentials: LoginCredentials) -> None:
+    def renew_login(self, recipient: SubscriberCallbacks, credentials: LoginCredentials) -> None:
         """After a new login, let a connection's subscriptions use the new credentials.
 
         Only subscriptions that were made by the same user change.
@@ -128,7 +131,7 @@ class PubSub:
             if login and login.user == credentials.user:
                 held[topic] = credentials
 
-    def unsubscribe(self, recipient: Recipient, topics: Iterable[Topic]) -> bool:
+    def unsubscribe(self, recipient: SubscriberCallbacks, topics: Iterable[Topic]) -> bool:
         """Unsubscribe from these topics. Returns whether the recipient had subscribed to any."""
         held = self._subscriptions.get(recipient, {})
         ended = {topic: held.pop(topic) for topic in topics if topic in held}

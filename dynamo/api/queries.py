@@ -9,7 +9,7 @@ from dynamo.api.work_budget import WorkBudget
 from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import RangeQuery
-from dynamo.core.queries.rows import term_in
+from dynamo.core.queries.rows import decode_row_term
 from dynamo.core.queries.term_patterns import TermPattern
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
@@ -19,7 +19,7 @@ from dynamo.node.node import Node
 _MATCHED_PER_STEP: Final = 128
 
 
-class TermFilter:
+class IndexTermFilter:
     """Selects index terms by a regular expression, yielding to the event loop as it goes."""
 
     def __init__(self, pattern: bytes) -> None:
@@ -31,7 +31,7 @@ class TermFilter:
         """The rows in whose terms the pattern is found."""
         found, work_counter = [], self._work_budget
         for row in rows:
-            if self._pattern.is_found_in(term_in(field, row)):
+            if self._pattern.is_found_in(decode_row_term(field, row)):
                 found.append(row)
             work_counter.steps += 1 + len(row) * self._pattern.items // _MATCHED_PER_STEP
             if work_counter.is_pause_due:
@@ -65,7 +65,7 @@ class QueryService:
         self._view.require_feature(Feature.QUERIES)
         properties = self._buckets.properties(*bucket)
         self._view.regions.check_bucket_is_served(query.bucket)
-        terms = None if term_regex is None else TermFilter(term_regex)
+        terms = None if term_regex is None else IndexTermFilter(term_regex)
         if terms and query.field.endswith(b"_int"):
             raise BadRequest("Can not use term regular expressions on integer queries")
         pages = self._key_lister.find_rows(
@@ -79,7 +79,10 @@ class QueryService:
 
 
 async def _filter_pages(
-    pages: AsyncGenerator[list[bytes], None], terms: TermFilter, field: bytes, wanted: int | None
+    pages: AsyncGenerator[list[bytes], None],
+    terms: IndexTermFilter,
+    field: bytes,
+    wanted: int | None,
 ) -> AsyncGenerator[list[bytes], None]:
     async with aclosing(pages):
         async for page in pages:

@@ -64,7 +64,9 @@ class ReadinessCheck:
         self._reports.offers["readiness"] = lambda _: [
             front_end for front_end in FrontEnd if not self.why_not_ready(front_end)
         ]
-        self._served_by_peers = SingleFlight(self._ask_peers, PEERS_S_MAX, node.reports.cache_key)
+        self._served_by_peers = SingleFlight(
+            self._ask_peers, PEERS_S_MAX, node.reports.cluster_state_cache_key
+        )
 
     async def require_ready(self, front_end: FrontEnd | None) -> None:
         """Raise `NotReady` if clients should use other nodes.
@@ -94,7 +96,9 @@ class ReadinessCheck:
 
         A peer that does not answer is taken to be ready for all.
         """
-        verdicts = await self._reports.ask("readiness", list[str], timeout_s=PEERS_S_MAX)
+        verdicts = await self._reports.collect_reports(
+            "readiness", list[str], timeout_s=PEERS_S_MAX
+        )
         peers = self._view.reachable_storage_nodes() - {self._view.me}
         return {
             front_end
@@ -134,7 +138,7 @@ class ReadinessCheck:
 
         If no node is fully ready but this one can still serve, the result has only this node.
         """
-        addresses, avoided = self._redis_addresses, self._view.avoided_nodes()
+        addresses, avoided = self._redis_addresses, self._view.lagging_nodes_to_avoid()
         ready = {
             node: at for node, at in addresses.ready_addresses().items() if node not in avoided
         }
@@ -149,7 +153,7 @@ class ReadinessCheck:
         `databases_without_quorum`.
         """
         me = self._view.me
-        if me in self._view.avoided_nodes() and self.redis_nodes().keys() - {me}:
+        if me in self._view.lagging_nodes_to_avoid() and self.redis_nodes().keys() - {me}:
             return set(DATABASES)
         return self.databases_without_quorum()
 

@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
-from dynamo.api.answer_memory import AnswerMemory
+from dynamo.api.answer_memory import AnswerMemoryReservation
 from dynamo.api.operations import OperationRunner, combined_error_of
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Content, Kind
@@ -40,7 +40,11 @@ class RenameCommand:
     """Runs one RENAME command, with one deadline for all its steps."""
 
     def __init__(
-        self, node: Node, operations: OperationRunner, timeout_s: float, memory: AnswerMemory
+        self,
+        node: Node,
+        operations: OperationRunner,
+        timeout_s: float,
+        memory: AnswerMemoryReservation,
     ) -> None:
         self._node = node
         self._operations = operations
@@ -76,7 +80,7 @@ class RenameCommand:
         encoded = generations.encode_key(old)
         while True:
             version, seen = await self._apply(old, RenameLock(None, holder), ReadKey(EVERY_MEMBER))
-            if self._copy_version is None and not generations.is_current(encoded):
+            if self._copy_version is None and not generations.is_in_current_generation(encoded):
                 # A FLUSHDB has run, and the read may be from before or after it: read again.
                 encoded = generations.encode_key(old)
                 continue
@@ -86,11 +90,11 @@ class RenameCommand:
             except DynamoError:
                 with suppress(DynamoError):
                     await self._apply(old, release)
-                if generations.is_current(encoded):
+                if generations.is_in_current_generation(encoded):
                     raise
                 return
             _, deleted = await self._apply(old, release, Delete())
-            if deleted.refusal is None or not generations.is_current(encoded):
+            if deleted.refusal is None or not generations.is_in_current_generation(encoded):
                 return
             if found.expiry_ms <= self._node.time.now_ms():
                 _, left = await self._apply(old, CheckVersion(), READ_KEY)
@@ -99,7 +103,7 @@ class RenameCommand:
             self._memory.release()
 
     async def _copy(self, new: Key, content: Content, encoded_old: bytes) -> None:
-        if not self._node.view.generations.is_current(encoded_old):
+        if not self._node.view.generations.is_in_current_generation(encoded_old):
             return
         unchanged = CheckVersion(self._copy_version)
         *_, after = await self._apply(new, unchanged, Restore(content), CheckVersion())

@@ -14,7 +14,7 @@ from typing import Final
 from dynamo.api.databases import DatabaseService
 from dynamo.core.buckets.property_settings import SCRIPTS_BUCKET
 from dynamo.core.cluster.features import Feature
-from dynamo.core.commands.scripts import SOURCE_BYTES_MAX, sha_of
+from dynamo.core.commands.scripts import SOURCE_BYTES_MAX, script_sha1
 from dynamo.core.datatypes import content
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.draft import Draft
@@ -65,13 +65,13 @@ class ScriptStore:
         if sha in self._cache:
             self._cache_bytes -= len(self._cache.pop(sha)) + _ENTRY_BYTES
 
-    async def fetch(self, shas: Collection[bytes], timeout_s: float) -> None:
+    async def fetch_into_cache(self, shas: Collection[bytes], timeout_s: float) -> None:
         """Load these scripts from the cluster into the cache. Unknown scripts are skipped."""
         deadline_s = self._clock_s() + timeout_s
         wanted = {sha for sha in shas if _SHA.fullmatch(sha) and sha not in self._cache}
         for key in sorted(set(map(script_storage_key, wanted))):
             for sha, field in (await self._read(key, deadline_s)).items():
-                if sha in wanted and sha not in self._cache and sha_of(field.text) == sha:
+                if sha in wanted and sha not in self._cache and script_sha1(field.text) == sha:
                     self._cache_source(sha, field.text)
 
     async def store(self, source: bytes, timeout_s: float) -> None:
@@ -109,7 +109,7 @@ class ScriptStore:
         )
         work.steps += own.steps
         if result.messages:
-            node.broker.require_capacity()
+            node.broker.require_send_capacity()
         return result
 
     async def _read(self, key: Key, deadline_s: float) -> dict[bytes, content.ContentNode]:
@@ -126,7 +126,7 @@ class ScriptStore:
 def _checked_sha(source: bytes) -> bytes:
     if len(source) > SOURCE_BYTES_MAX:
         raise BadRequest(f"a script has at most {SOURCE_BYTES_MAX} bytes")
-    return sha_of(source)
+    return script_sha1(source)
 
 
 def script_storage_key(sha: bytes) -> Key:

@@ -7,7 +7,7 @@ from dynamo.api.password_checks import PasswordChecker
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.features import Feature
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
-from dynamo.core.users.grant_warnings import warnings_about
+from dynamo.core.users.grant_warnings import warnings_about_user_change
 from dynamo.core.users.passwords import (
     GENERATED_BYTES,
     SALT_BYTES,
@@ -90,7 +90,9 @@ class UserAdmin:
             user=user.info if user else None,
             password=password,
             unaware=[*unaware],
-            warnings=warnings_about(change, user, self._properties.activity_by_type())
+            warnings=warnings_about_user_change(
+                change, user, self._properties.active_flag_by_type()
+            )
             if user
             else [],
         )

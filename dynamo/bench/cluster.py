@@ -10,7 +10,7 @@ import aiohttp
 
 from dynamo.bench.cpu import cpu_s
 from dynamo.bench.plan import BenchPlan, NodeAddress
-from dynamo.core.cluster.routing_table import RoutingTable, decode_table
+from dynamo.core.cluster.routing_table import RoutingTable, decode_routing_table
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import CodecError, ConfigError
 
@@ -111,11 +111,11 @@ async def _fetch_placement(plan: BenchPlan) -> RoutingTable:
         async with asyncio.timeout(ANSWERS_S), _session(plan) as session:
             for node in plan.nodes:
                 with suppress(aiohttp.ClientConnectorError, CodecError):
-                    return decode_table(await _get(session, node, "/admin/placement"))
+                    return decode_routing_table(await _get(session, node, "/admin/placement"))
     raise ConfigError("--direct needs /admin/placement, and no node answers that")
 
 
-async def find_processes(plan: BenchPlan) -> NodeProcesses:
+async def find_node_processes(plan: BenchPlan) -> NodeProcesses:
     """Find the process ids of all members, to measure their CPU time.
 
     This works only if all run on this machine and report their ids in `/stats`. Otherwise the

@@ -14,7 +14,7 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
 from dynamo.bench.plan import BenchPlan, NodeAddress
 from dynamo.bench.report import to_json, to_table
-from dynamo.bench.run import BenchEnvironment, run
+from dynamo.bench.run import BenchEnvironment, run_benchmark
 from dynamo.credentials import find_credentials
 from dynamo.errors import DynamoError
 from dynamo.net.open_files import raise_open_file_limit
@@ -23,7 +23,7 @@ from dynamo.terminal.options import (
     STANDARD_OUTPUT,
     FiniteRange,
     OutputPath,
-    credential_options,
+    given_credential_options,
     validate_quorum,
     with_node_options,
 )
@@ -221,7 +221,7 @@ def bench(
         preload=preload,
         seed=seed,
         direct=direct,
-        credentials=find_credentials(**credential_options()),
+        credentials=find_credentials(**given_credential_options()),
     )
     if (files := raise_open_file_limit(connections + _OWN_FILES)) < connections + _OWN_FILES:
         raise click.ClickException(
@@ -234,7 +234,7 @@ def bench(
                 env = BenchEnvironment(
                     now_s=time.perf_counter, own_cpu_s=time.process_time, progress=progress
                 )
-                summary = _run_with_uvloop(run(plan, env, pids))
+                summary = _run_with_uvloop(run_benchmark(plan, env, pids))
         except DynamoError as error:
             raise click.ClickException(str(error)) from error
         if file is not None:

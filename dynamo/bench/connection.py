@@ -12,8 +12,8 @@ from typing import cast
 import httptools
 
 from dynamo.bench.pool import IdleConnectionPool
-from dynamo.bench.requests import BenchRequests
-from dynamo.bench.schedule import NextRequest, RequestSchedule, Workload
+from dynamo.bench.requests import BenchRequestEncoder
+from dynamo.bench.schedule import PlannedRequest, RequestSchedule, Workload
 from dynamo.bench.tally import BenchResults
 
 _REFUSAL_BYTES_MAX = 300
@@ -50,7 +50,7 @@ class BenchConnection(asyncio.Protocol):
         has_worked: at least one answer has arrived.
     """
 
-    def __init__(self, phase: PhaseState, requests: BenchRequests) -> None:
+    def __init__(self, phase: PhaseState, requests: BenchRequestEncoder) -> None:
         self.ended = asyncio.Event()
         self.sent_s: float | None = None
         self.leave = False
@@ -60,11 +60,11 @@ class BenchConnection(asyncio.Protocol):
         self._requests = requests
         self._parser = httptools.HttpResponseParser(self)
         self._transport: asyncio.Transport | None = None
-        self._current_request = NextRequest(False, 0)
+        self._current_request = PlannedRequest(False, 0)
         self._began_s = 0.0
         self._failure_reason = "connection lost"
 
-    def begin(self, began_s: float, now_s: float) -> None:
+    def send_next_request(self, began_s: float, now_s: float) -> None:
         """Send the next request, whose latency counts from `began_s`.
 
         If the workload has no request left, the connection goes into the idle pool.
@@ -138,14 +138,14 @@ class BenchConnection(asyncio.Protocol):
         if began_s is None:
             self._phase.idle.add(self._requests, self)
         else:
-            self.begin(began_s, now_s)
+            self.send_next_request(began_s, now_s)
 
-    def _start_request(self, choice: NextRequest, began_s: float, now_s: float) -> None:
+    def _start_request(self, choice: PlannedRequest, began_s: float, now_s: float) -> None:
         key = self._phase.keys[choice.key]
         request = self._requests.write(key) if choice.is_write else self._requests.read(key)
         self._send(request, choice, began_s, now_s)
 
-    def _send(self, request: bytes, choice: NextRequest, began_s: float, now_s: float) -> None:
+    def _send(self, request: bytes, choice: PlannedRequest, began_s: float, now_s: float) -> None:
         self._current_request = choice
         self._began_s = began_s
         self.sent_s = now_s
@@ -161,7 +161,7 @@ class BenchConnection(asyncio.Protocol):
 class PreloadConnection(BenchConnection):
     """A connection for the preload. It saves the text of the first 4xx answer for the error."""
 
-    def __init__(self, phase: PhaseState, requests: BenchRequests) -> None:
+    def __init__(self, phase: PhaseState, requests: BenchRequestEncoder) -> None:
         super().__init__(phase, requests)
         self._body = b""
 
@@ -179,19 +179,19 @@ class PreloadConnection(BenchConnection):
 class ContextConnection(BenchConnection):
     """A connection that reads the key before each write, and sends the context with the write."""
 
-    def __init__(self, phase: PhaseState, requests: BenchRequests) -> None:
+    def __init__(self, phase: PhaseState, requests: BenchRequestEncoder) -> None:
         super().__init__(phase, requests)
-        self._pending_write: NextRequest | None = None
+        self._pending_write: PlannedRequest | None = None
         self._context = b""
 
     def on_header(self, name: bytes, text: bytes) -> None:
         if name.lower() == b"x-riak-vclock":
             self._context = text
 
-    def _start_request(self, choice: NextRequest, began_s: float, now_s: float) -> None:
+    def _start_request(self, choice: PlannedRequest, began_s: float, now_s: float) -> None:
         self._pending_write = choice if choice.is_write else None
         self._context = b""
-        super()._start_request(NextRequest(False, choice.key), began_s, now_s)
+        super()._start_request(PlannedRequest(False, choice.key), began_s, now_s)
 
     def _after_answer(self, ok: bool, now_s: float) -> None:
         choice, self._pending_write = self._pending_write, None

@@ -8,7 +8,7 @@ _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
-def parse_stat(text: str, ticks_per_s: int) -> float:
+def parse_proc_stat_cpu_s(text: str, ticks_per_s: int) -> float:
     """The CPU seconds (user and system, all threads) in a line of `/proc/PID/stat`.
 
     Raises:
@@ -25,7 +25,10 @@ def parse_stat(text: str, ticks_per_s: int) -> float:
 def cpu_s(pids: Sequence[int]) -> float | None:
     """The CPU seconds that these processes have used together; None if one has ended."""
     try:
-        return sum(parse_stat(Path(f"/proc/{pid}/stat").read_text(), _TICKS_PER_S) for pid in pids)
+        return sum(
+            parse_proc_stat_cpu_s(Path(f"/proc/{pid}/stat").read_text(), _TICKS_PER_S)
+            for pid in pids
+        )
     except OSError:
         return None
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from dynamo.bench.connection import BenchConnection, PhaseState
 from dynamo.bench.plan import BenchPlan
-from dynamo.bench.requests import BenchRequests
+from dynamo.bench.requests import BenchRequestEncoder
 from dynamo.bench.schedule import TICK_S, OpenLoop
 
 DIAL_S = 1.0
@@ -70,12 +70,12 @@ class NodeSelector:
         """Reset the backoff of a node that answered."""
         self._pause_s[node] = REST_S_MIN
 
-    def should_return_home(self, node: int, now_s: float) -> bool:
+    def should_return_to_first_choice(self, node: int, now_s: float) -> bool:
         """Whether a connection to `node` should go back to its first choice."""
         return node != self.home and now_s >= self._paused_until_s[self.home]
 
 
-class LoadPhase:
+class PhaseConnectionRunner:
     """Runs all connections during one phase of a run: the preload or the load."""
 
     def __init__(
@@ -90,7 +90,7 @@ class LoadPhase:
         self._tls = plan.credentials.tls or (ssl.create_default_context() if has_tls else None)
         self._dials = [asyncio.Semaphore(DIALS_MAX) for _ in plan.nodes]
         self.sweep_s = max(SWEEP_S, plan.connections / SWEPT_PER_S_MAX)
-        self._requests = [BenchRequests(plan, node) for node in plan.nodes]
+        self._requests = [BenchRequestEncoder(plan, node) for node in plan.nodes]
         self._up: dict[BenchConnection, tuple[NodeSelector, int]] = {}
 
     @property
@@ -156,7 +156,7 @@ class LoadPhase:
         while True:
             now_s = self._phase.now_s()
             for connection, (route, node) in self._up.items():
-                connection.leave = route.should_return_home(node, now_s)
+                connection.leave = route.should_return_to_first_choice(node, now_s)
                 sent_s = connection.sent_s
                 if sent_s is not None and now_s - sent_s > self._plan.timeout_s:
                     connection.abort_request("timeout")
@@ -174,7 +174,7 @@ class LoadPhase:
                 if not self._phase.idle or (began_s := self._phase.pace.next(now_s)) is None:
                     pause_s = TICK_S
                     break
-                self._phase.idle.pop().begin(began_s, now_s)
+                self._phase.idle.pop().send_next_request(began_s, now_s)
             await asyncio.sleep(pause_s)
 
 

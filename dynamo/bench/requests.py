@@ -15,7 +15,7 @@ _PARAMETERS = {
 }
 
 
-class BenchRequests:
+class BenchRequestEncoder:
     """The requests of a run to one node. All writes have the same value."""
 
     def __init__(self, plan: BenchPlan, node: NodeAddress) -> None:

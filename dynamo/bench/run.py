@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from math import inf
 from random import Random
 
-from dynamo.bench.cluster import NodeProcesses, find_processes, keys_by_primary, set_n_val
+from dynamo.bench.cluster import NodeProcesses, find_node_processes, keys_by_primary, set_n_val
 from dynamo.bench.connection import (
     BenchConnection,
     ContextConnection,
@@ -14,7 +14,7 @@ from dynamo.bench.connection import (
     PreloadConnection,
 )
 from dynamo.bench.cpu import cpu_s, rss_bytes
-from dynamo.bench.load import LoadPhase
+from dynamo.bench.load import PhaseConnectionRunner
 from dynamo.bench.plan import BenchPlan
 from dynamo.bench.pool import IdleConnectionPool
 from dynamo.bench.requests import key_names
@@ -47,7 +47,9 @@ class BenchEnvironment:
     progress: Callable[[str, float, int], None]
 
 
-async def run(plan: BenchPlan, env: BenchEnvironment, pids: tuple[int, ...]) -> BenchSummary:
+async def run_benchmark(
+    plan: BenchPlan, env: BenchEnvironment, pids: tuple[int, ...]
+) -> BenchSummary:
     """Run the benchmark, and return its result.
 
     Args:
@@ -68,7 +70,7 @@ async def run(plan: BenchPlan, env: BenchEnvironment, pids: tuple[int, ...]) -> 
         plan, shares = replace(plan, nodes=tuple(by_primary)), list(by_primary.values())
     if plan.preload:
         await _preload(plan, env, shares)
-    processes = NodeProcesses(pids=pids) if pids else await find_processes(plan)
+    processes = NodeProcesses(pids=pids) if pids else await find_node_processes(plan)
     return await _measure(plan, env, shares, processes)
 
 
@@ -82,7 +84,7 @@ async def _preload(plan: BenchPlan, env: BenchEnvironment, shares: list[list[byt
         )
         for keys in shares
     ]
-    load = LoadPhase(plan, phases, PreloadConnection)
+    load = PhaseConnectionRunner(plan, phases, PreloadConnection)
     stored, stored_at_s = 0, env.now_s()
     async with asyncio.TaskGroup() as group:
         carrying = group.create_task(load.run())
@@ -134,7 +136,9 @@ async def _measure(
         )
         for keys in shares
     ]
-    load = LoadPhase(plan, phases, ContextConnection if plan.contexts else BenchConnection)
+    load = PhaseConnectionRunner(
+        plan, phases, ContextConnection if plan.contexts else BenchConnection
+    )
     async with asyncio.TaskGroup() as group:
         carrying = group.create_task(load.run())
         cpu = group.create_task(_cpu_between(start_s, end_s, env, processes))

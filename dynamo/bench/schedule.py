@@ -15,7 +15,7 @@ TICK_S = 0.001
 late timer never adds to the measured latency."""
 
 
-class NextRequest(NamedTuple):
+class PlannedRequest(NamedTuple):
     """The next request: a read or a write, and the number of its key."""
 
     is_write: bool
@@ -35,10 +35,10 @@ class RequestSchedule(Protocol):
 class Workload(Protocol):
     """Decides what requests do."""
 
-    def next(self) -> NextRequest | None:
+    def next(self) -> PlannedRequest | None:
         """The next request; None if there are no more."""
 
-    def record_failure(self, choice: NextRequest) -> None:
+    def record_failure(self, choice: PlannedRequest) -> None:
         """Record that a request has failed, so that the workload can repeat it."""
 
 
@@ -86,10 +86,12 @@ class ReadWriteMix:
         self._read_fraction = read_fraction
         self._random = rng.random
 
-    def next(self) -> NextRequest | None:
-        return NextRequest(self._random() >= self._read_fraction, int(self._random() * self._keys))
+    def next(self) -> PlannedRequest | None:
+        return PlannedRequest(
+            self._random() >= self._read_fraction, int(self._random() * self._keys)
+        )
 
-    def record_failure(self, choice: NextRequest) -> None:
+    def record_failure(self, choice: PlannedRequest) -> None:
         """Failed requests are not repeated."""
 
 
@@ -99,8 +101,8 @@ class PreloadWorkload:
     def __init__(self, *, keys: int) -> None:
         self._keys_left = deque(range(keys))
 
-    def next(self) -> NextRequest | None:
-        return NextRequest(True, self._keys_left.popleft()) if self._keys_left else None
+    def next(self) -> PlannedRequest | None:
+        return PlannedRequest(True, self._keys_left.popleft()) if self._keys_left else None
 
-    def record_failure(self, choice: NextRequest) -> None:
+    def record_failure(self, choice: PlannedRequest) -> None:
         self._keys_left.append(choice.key)

@@ -116,7 +116,7 @@ def summarize(
     """Compute the result from a tally and the CPU times of `duration_s` of load."""
     operations = {
         str(operation): _summarize_operation(answers, duration_s)
-        for operation, answers in tally.operations()
+        for operation, answers in tally.tallies_by_request_kind()
     }
     ok = sum(operation.ok for operation in operations.values())
     us_per_operation = 1e6 / max(1, ok)

@@ -96,14 +96,14 @@ class BenchResults:
     def describe_failures(self) -> str:
         """A list of all failures and their numbers, as text; "" if there are none."""
         reasons = Counter(self.dials_failed)
-        for _, answers in self.operations():
+        for _, answers in self.tallies_by_request_kind():
             reasons.update(answers.failures)
             for status, count in enumerate(answers.statuses):
                 if count and status > 300:
                     reasons[f"status {status}"] += count
         return ", ".join(f"{reason}: {count}" for reason, count in reasons.most_common())
 
-    def operations(self) -> Iterator[tuple[RequestKind, OperationTally]]:
+    def tallies_by_request_kind(self) -> Iterator[tuple[RequestKind, OperationTally]]:
         """Each kind of request with its results."""
         yield RequestKind.READ, self._operations[False]
         yield RequestKind.WRITE, self._operations[True]

@@ -68,7 +68,7 @@ class HttpAnswer:
     body: bytes
 
 
-def server_error(answer: HttpAnswer, *, read: bool) -> ClientError | RequestError | None:
+def error_of_5xx_answer(answer: HttpAnswer, *, read: bool) -> ClientError | RequestError | None:
     """The error for an answer with a status of 500 or more; None for others."""
     if answer.status < 500:
         return None

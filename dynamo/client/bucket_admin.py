@@ -10,11 +10,11 @@ from dynamo.client.answers import (
     expect_status,
     parse_json_object,
 )
-from dynamo.client.bucket_requests import LISTING_S, BucketRequests
+from dynamo.client.bucket_requests import LISTING_S, BucketRequestSender
 from dynamo.client.errors import BadAnswer, Denied, Unsupported
 from dynamo.client.indexes import IndexQuery, Page, Term
 from dynamo.client.options import ReadOptions
-from dynamo.client.paths import Name, admin_path, bucket_path, name_bytes
+from dynamo.client.paths import Name, bucket_path, key_report_path, name_bytes
 from dynamo.client.requests import ClientRequest
 from dynamo.client.usage_warnings import (
     warn_of_dropped_expiry,
@@ -36,7 +36,7 @@ This bounds memory, since an application may have a bucket for each of its users
 class BucketAdmin:
     """Base of `BucketClient`: listings, queries, properties, and once-per-bucket warnings."""
 
-    def __init__(self, requests: BucketRequests) -> None:
+    def __init__(self, requests: BucketRequestSender) -> None:
         self._requests = requests
         self._client_parts = requests.client_parts
         self._path = bucket_path(requests.bucket)
@@ -51,7 +51,7 @@ class BucketAdmin:
         """The keys that begin with `prefix`. Without a prefix, the whole bucket is read."""
         start = None if prefix is None else name_bytes(prefix)
         options = ("sloppy_quorum", sloppy_quorum), ("prefix", start)
-        async for key in self._client_parts.stream_names(self._path, "keys", timeout_s, *options):
+        async for key in self._client_parts.stream_listing(self._path, "keys", timeout_s, *options):
             # nodes before 0.3.0 ignore the prefix
             if not start or name_bytes(key).startswith(start):
                 yield key
@@ -139,14 +139,14 @@ class BucketAdmin:
     async def clocks(self, key: Name, **options: Unpack[ReadOptions]) -> JsonObject:
         """Read `key`, and report its siblings' dots and its vector clock, with node names."""
         full_key = self._requests.key(key)
-        request = ClientRequest(method="GET", path=admin_path("clocks", full_key))
+        request = ClientRequest(method="GET", path=key_report_path("clocks", full_key))
         answer = await self._requests.send_request(full_key, request, options, ReadOptions)
         if answer.status == 404 and b"bucket type" not in answer.body:
             raise Unsupported("clocks cannot be shown", definite=True)
         return parse_json_object(answer)
 
     async def _get_report(self, report: str, key: Name) -> JsonObject:
-        path = admin_path(report, self._requests.key(key))
+        path = key_report_path(report, self._requests.key(key))
         return parse_json_object(
             await self._client_parts.exchange(ClientRequest(method="GET", path=path))
         )

@@ -13,7 +13,7 @@ from dynamo.client.network.connections import Connections
 from dynamo.client.options import KeyOptions, query_parameters_of
 from dynamo.client.paths import Name, Option, name_bytes
 from dynamo.client.requests import ClientRequest
-from dynamo.client.usage_warnings import warn, warn_of_stand_ins
+from dynamo.client.usage_warnings import warn_at_caller, warn_of_stand_ins
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.receipts import Receipt, decode_receipt
 from dynamo.errors import CodecError, DynamoError
@@ -51,7 +51,7 @@ class SharedClientState:
         time_s = self.timeout_s if timeout_s is None else timeout_s
         return await self.connections.exchange(request, time_s)
 
-    async def stream_names(
+    async def stream_listing(
         self, path: str, what: str, timeout_s: float, *options: Option
     ) -> AsyncIterator[str]:
         """Yield the names in a streamed listing below `path`. `what` is "keys" or "buckets"."""
@@ -69,7 +69,7 @@ class SharedClientState:
 
 
 @dataclass(frozen=True, slots=True)
-class BucketRequests:
+class BucketRequestSender:
     """The requests for the keys of one bucket."""
 
     client_parts: SharedClientState
@@ -106,7 +106,7 @@ class BucketRequests:
         if answer.status < 400 and _sets_expiry(options) and TTL not in answer.headers:
             raise Unsupported("the value is stored, but does not expire")
         if WARNING in answer.headers:
-            warn(answer.headers[WARNING])
+            warn_at_caller(answer.headers[WARNING])
         return answer
 
     async def _exchange_traced(self, request: ClientRequest, timeout_s: float | None) -> HttpAnswer:

@@ -9,21 +9,21 @@ from typing import TypeVar, Unpack
 
 from dynamo.client.bucket_requests import LISTING_S as LISTING_S
 from dynamo.client.bucket_requests import OnReceipt as OnReceipt
-from dynamo.client.bulk.reads import make_read_call
+from dynamo.client.bulk.reads import make_bulk_read_call
 from dynamo.client.bulk.writes import Put, delete_many, put_many
 from dynamo.client.codecs import T, decode_with, encode_with
 from dynamo.client.conditions import condition_headers
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.headers import TTL
-from dynamo.client.indexes import Indexes, inherited_index_entries, with_indexes
+from dynamo.client.indexes import Indexes, inherited_index_entries, with_index_entries
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
     ReadOptions,
     UpdateOptions,
     check_options,
-    select_options,
+    options_declared_by,
 )
 from dynamo.client.paths import Name
 from dynamo.client.retries import RETRY_S, UpdateRetries
@@ -53,7 +53,9 @@ class BucketClient(SingleKeyRequests[T]):
         Raises:
             BulkError: some keys failed; it has the results of the others.
         """
-        pages = make_read_call(self._requests, keys, options, self._codec, self._resolve, self.get)
+        pages = make_bulk_read_call(
+            self._requests, keys, options, self._codec, self._resolve, self.get
+        )
         return await pages.run()
 
     async def get_each(
@@ -63,7 +65,9 @@ class BucketClient(SingleKeyRequests[T]):
 
         It needs only bounded memory, however many keys there are.
         """
-        pages = make_read_call(self._requests, keys, options, self._codec, self._resolve, self.get)
+        pages = make_bulk_read_call(
+            self._requests, keys, options, self._codec, self._resolve, self.get
+        )
         async for entry, result in pages.iter_results():
             yield entry.given, result
 
@@ -165,7 +169,7 @@ class BucketClient(SingleKeyRequests[T]):
     ) -> T | ConditionFailed | None:
         """One attempt of `update`."""
         asked_at_s = time.monotonic()  # before the read, so a slow answer cannot extend the TTL
-        seen = await self.get(key, **select_options(options, ReadOptions))
+        seen = await self.get(key, **options_declared_by(options, ReadOptions))
         if await self._could_hide_value(seen, options):
             raise only_stand_ins()
         before = seen.value
@@ -181,9 +185,9 @@ class BucketClient(SingleKeyRequests[T]):
         value = encode_with(changed, self._codec, content_type)
         if kept and not isinstance(changed, Value):
             value = replace(value, indexes=(*value.indexes, *kept))
-        value = with_indexes(value, indexes)
+        value = with_index_entries(value, indexes)
         after = decode_with(value, self._codec)
-        put, expires_at_s = select_options(options, PutOptions), None
+        put, expires_at_s = options_declared_by(options, PutOptions), None
         if keep_ttl and seen:
             put["ttl_s"] = put["ttl_jitter"] = None
             if seen.ttl_s is None:
@@ -217,7 +221,7 @@ class BucketClient(SingleKeyRequests[T]):
 
         async def read_again_or_load() -> Value:
             seen = await self.get(
-                key, **select_options(options, ReadOptions)
+                key, **options_declared_by(options, ReadOptions)
             )  # read again, since another caller may just have loaded the key
             if (cached := _newest(seen.siblings)) is not None:
                 return cached
@@ -230,13 +234,13 @@ class BucketClient(SingleKeyRequests[T]):
                 return value
             try:
                 await self.put(
-                    key, value, context=seen.context, **select_options(options, PutOptions)
+                    key, value, context=seen.context, **options_declared_by(options, PutOptions)
                 )
             except ConditionFailed:  # the bucket is consistent, and another process was first
-                seen = await self.get(key, **select_options(options, ReadOptions))
+                seen = await self.get(key, **options_declared_by(options, ReadOptions))
             return _newest(seen.siblings) or value
 
-        value = _newest((await self.get(key, **select_options(options, ReadOptions))).siblings)
+        value = _newest((await self.get(key, **options_declared_by(options, ReadOptions))).siblings)
         if value is None:
             wait_s = options.get("timeout_s") or self._client_parts.timeout_s
             full_key = self._requests.key(key)

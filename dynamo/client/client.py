@@ -18,7 +18,12 @@ from typing import TYPE_CHECKING, ClassVar, Literal, Self
 from urllib.parse import quote
 
 from dynamo.client.answers import JsonObject, expect_status, parse_json_object
-from dynamo.client.bucket_requests import LISTING_S, BucketRequests, OnReceipt, SharedClientState
+from dynamo.client.bucket_requests import (
+    LISTING_S,
+    BucketRequestSender,
+    OnReceipt,
+    SharedClientState,
+)
 from dynamo.client.buckets import BucketClient
 from dynamo.client.codecs import NO_CODEC, Codec, T
 from dynamo.client.errors import Unavailable
@@ -26,7 +31,7 @@ from dynamo.client.loading import SingleFlightLoads
 from dynamo.client.network.connections import Connections, LoopConnections
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.transport import Transport
-from dynamo.client.paths import Name, Option, name_bytes, type_path
+from dynamo.client.paths import Name, Option, bucket_type_path, name_bytes
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.requests import ClientRequest, checked_timeout_s
 from dynamo.client.usage_warnings import warn_of_misspelt_properties
@@ -158,14 +163,16 @@ class Client:
                 f"codec must be dynamo.JSON, dynamo.TEXT or a Codec, not {codec!r:.80}"
             )
         bucket = Bucket(name_bytes(bucket_type), name_bytes(name))
-        return BucketClient(BucketRequests(self._client_parts, bucket, on_receipt), codec, resolve)
+        return BucketClient(
+            BucketRequestSender(self._client_parts, bucket, on_receipt), codec, resolve
+        )
 
     def list_buckets(
         self, *, bucket_type: Name = DEFAULT_BUCKET_TYPE, timeout_s: float = LISTING_S
     ) -> AsyncIterator[str]:
         """The buckets of a type that have a value, in no order. Costly: it asks all nodes."""
-        return self._client_parts.stream_names(
-            type_path(name_bytes(bucket_type)), "buckets", timeout_s
+        return self._client_parts.stream_listing(
+            bucket_type_path(name_bytes(bucket_type)), "buckets", timeout_s
         )
 
     async def ping(self) -> None:

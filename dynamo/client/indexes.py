@@ -9,7 +9,7 @@ from dynamo.client.answers import parse_json_object
 from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.codecs import NO_CODEC, Codec, T, encode_with
 from dynamo.client.errors import BadAnswer
-from dynamo.client.paths import name_bytes, query_path
+from dynamo.client.paths import index_query_path, name_bytes
 from dynamo.client.requests import ClientRequest
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
@@ -41,7 +41,7 @@ class Page(NamedTuple):
     continuation: str | None
 
 
-def with_indexes(value: Value, indexes: Indexes | None) -> Value:
+def with_index_entries(value: Value, indexes: Indexes | None) -> Value:
     """The value with these index entries, which replace its entries for the same fields.
 
     Raises:
@@ -104,7 +104,7 @@ class IndexQuery:
         terms = [
             name_bytes(_term_text(field, one)) for one in (first, first if last is None else last)
         ]
-        self._path = query_path(bucket, name_bytes(field), *terms)
+        self._path = index_query_path(bucket, name_bytes(field), *terms)
 
     async def page(self, size: int, continuation: str | None, timeout_s: float | None) -> Page:
         """The first page, or the page after `continuation`."""

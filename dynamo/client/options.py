@@ -4,7 +4,7 @@ from typing import TypedDict, TypeVar, cast
 
 from dynamo.client.paths import Option, Quorum
 from dynamo.client.sessions import Session
-from dynamo.client.usage_warnings import warn
+from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.core.support.typos import probably_meant_name
 from dynamo.errors import BadRequest
 
@@ -88,7 +88,7 @@ def check_options(options: KeyOptions, kind: type[KeyOptions]) -> None:
         raise BadRequest("session must be a Session; `Session(token)` makes one of a token")
 
 
-def select_options(options: KeyOptions, kind: type[_O]) -> _O:
+def options_declared_by(options: KeyOptions, kind: type[_O]) -> _O:
     """The subset of `options` that `kind` declares."""
     known = kind.__annotations__.keys()
     return cast("_O", {name: value for name, value in options.items() if name in known})
@@ -109,5 +109,5 @@ def _sloppy_quorum(value: object) -> object:
     if isinstance(value, int):
         return bool(value)
     if str(value).lower() not in ("true", "false", "default"):
-        warn(f"sloppy_quorum={value!r:.80} has no effect: it must be True or False")
+        warn_at_caller(f"sloppy_quorum={value!r:.80} has no effect: it must be True or False")
     return value

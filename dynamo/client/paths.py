@@ -33,7 +33,7 @@ def name_bytes(name: Name) -> bytes:
         raise BadRequest(f"not a name: {name!r}") from error
 
 
-def type_path(bucket_type: bytes) -> str:
+def bucket_type_path(bucket_type: bytes) -> str:
     """The prefix of the paths of a type's buckets.
 
     Raises:
@@ -50,7 +50,7 @@ def bucket_path(bucket: Bucket) -> str:
         BadRequest: a name is empty or too long.
     """
     encode_bucket(bucket)  # checks the limits without a round trip
-    return f"{type_path(bucket.bucket_type)}/buckets/{_segment(bucket.bucket)}"
+    return f"{bucket_type_path(bucket.bucket_type)}/buckets/{_segment(bucket.bucket)}"
 
 
 def key_path(key: Key, resource: Literal["keys", "datatypes", "counters", "redis"] = "keys") -> str:
@@ -63,7 +63,7 @@ def key_path(key: Key, resource: Literal["keys", "datatypes", "counters", "redis
     return f"{bucket_path(Bucket(key.bucket_type, key.bucket))}/{resource}/{_segment(key.key)}"
 
 
-def query_path(bucket: str, field: bytes, first: bytes, last: bytes) -> str:
+def index_query_path(bucket: str, field: bytes, first: bytes, last: bytes) -> str:
     """The path of an index query. `bucket` is the bucket's path.
 
     Raises:
@@ -74,7 +74,7 @@ def query_path(bucket: str, field: bytes, first: bytes, last: bytes) -> str:
     return f"{bucket}/index/{_segment(field)}/{_segment(first or bytes(1))}/{_segment(last)}"
 
 
-def admin_path(report: str, key: Key) -> str:
+def key_report_path(report: str, key: Key) -> str:
     """The path of a report about a key. It always contains the bucket type.
 
     Raises:

@@ -18,7 +18,7 @@ from dynamo.client.answers import HttpAnswer, expect_status
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.network.connections import Connections
 from dynamo.client.requests import checked_timeout_s
-from dynamo.core.support.backoff import next_pause_s
+from dynamo.core.support.backoff import next_backoff_s
 from dynamo.errors import DynamoError
 
 RETRY_S: Final = 30.0
@@ -108,7 +108,7 @@ class UpdateRetries:
 
         Returns False, without sleeping, if the pause would reach the deadline.
         """
-        self._pause_s = next_pause_s(self._pause_s, _PAUSE_S_MIN, _PAUSE_S_MAX)
+        self._pause_s = next_backoff_s(self._pause_s, _PAUSE_S_MIN, _PAUSE_S_MAX)
         pause_s = random.uniform(0, self._pause_s)
         if time.monotonic() + pause_s >= self._deadline_s:
             return False

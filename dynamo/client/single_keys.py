@@ -12,11 +12,11 @@ from dynamo.client.answers import (
     require_route,
 )
 from dynamo.client.bucket_admin import BucketAdmin
-from dynamo.client.bucket_requests import BucketRequests
+from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.codecs import Codec, T, encode_with
 from dynamo.client.conditions import Expected, condition_headers
 from dynamo.client.headers import VCLOCK, headers_for_put
-from dynamo.client.indexes import Indexes, with_indexes
+from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
@@ -37,7 +37,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
     """The part of `BucketClient` whose methods each send one request for one key."""
 
     def __init__(
-        self, requests: BucketRequests, codec: Codec[T], resolve: Resolver[T] | None
+        self, requests: BucketRequestSender, codec: Codec[T], resolve: Resolver[T] | None
     ) -> None:
         super().__init__(requests)
         self._codec = codec
@@ -80,7 +80,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
             QuorumError: also if `if_none_match` was given, only stand-ins say that there is no
                 value, and the bucket keeps no siblings.
         """
-        written = with_indexes(encode_with(value, self._codec, content_type), indexes)
+        written = with_index_entries(encode_with(value, self._codec, content_type), indexes)
         conditions = condition_headers(context, if_match, if_none_match=if_none_match)
         answer = await self._write(key, written, conditions, options)
         expect_status(answer, 204, read=False)
@@ -100,7 +100,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         **options: Unpack[PutOptions],
     ) -> Found[T]:
         """Like `put`, but return the state after the write, with the context for the next one."""
-        written = with_indexes(encode_with(value, self._codec, content_type), indexes)
+        written = with_index_entries(encode_with(value, self._codec, content_type), indexes)
         conditions = condition_headers(context, if_match, if_none_match=if_none_match)
         answer = await self._write(key, written, conditions, options, returns=True)
         return parse_get_result(answer, read=False, resolve=self._resolve, codec=self._codec)

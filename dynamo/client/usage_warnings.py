@@ -36,7 +36,7 @@ def warn_of_misspelt_properties(names: Iterable[str]) -> None:
     """Warn of each property whose name is a near miss of a known one."""
     for name, suspected in unknown_properties(names).items():
         if suspected is not None:
-            warn(
+            warn_at_caller(
                 f"the property {name!r} is stored, but has no effect. Did you mean {suspected}?"
                 " If not, pass allow_unknown=True"
             )
@@ -53,7 +53,7 @@ def why_no_siblings(properties: Mapping[str, object]) -> str | None:
 def warn_of_unused_resolver(bucket: str, properties: Mapping[str, object]) -> None:
     """Warn if the bucket keeps no siblings, so that its resolver is never called."""
     if not properties.get("consistent") and (reason := why_no_siblings(properties)):
-        warn(
+        warn_at_caller(
             f"the resolver of the bucket {bucket!r} is never called: the bucket has"
             f" {reason}, so of concurrent updates one"
             " is kept and the others are lost. Use a bucket with allow_mult=true and without"
@@ -63,7 +63,7 @@ def warn_of_unused_resolver(bucket: str, properties: Mapping[str, object]) -> No
 
 def warn_of_dropped_expiry(bucket: str) -> None:
     """Warn that an update has replaced a value that expires by one that does not."""
-    warn(
+    warn_at_caller(
         f"update() has removed the expiry of a value in the bucket {bucket!r}, so it never expires."
         " Pass keep_ttl=True to keep the expiry, ttl_s to set a new one, or ttl_s=0 to remove it"
     )
@@ -71,13 +71,13 @@ def warn_of_dropped_expiry(bucket: str) -> None:
 
 def warn_of_stand_ins(consequence: str) -> None:
     """Warn that no primary answered. `consequence` says what that means for the result."""
-    warn(
+    warn_at_caller(
         f"{consequence}: no primary was reached, and stand-ins hold only recent writes",
         StandInWarning,
     )
 
 
-def warn(text: str, category: type[Warning] = UsageWarning) -> None:
+def warn_at_caller(text: str, category: type[Warning] = UsageWarning) -> None:
     """Issue a warning, attributed to the line of the application that called the client."""
     frame, level = inspect.currentframe(), 1
     while frame is not None and frame.f_globals.get("__name__", "").startswith("dynamo.client."):

@@ -42,10 +42,15 @@ from dynamo.storage.disk.directory import (
     lock_for_reading,
     other_process_directories,
 )
-from dynamo.storage.disk.files import fsync_path, sync_directory
+from dynamo.storage.disk.files import fsync_descriptor, sync_directory
 from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, detached_lineage, encode_lineage
-from dynamo.storage.disk.lmdb_check import DATA_FILE, find_damage, require_intact, why_suspect
-from dynamo.storage.disk.lmdb_copy import Snapshot
+from dynamo.storage.disk.lmdb_check import (
+    DATA_FILE,
+    find_damage,
+    reason_to_suspect_damage,
+    require_intact,
+)
+from dynamo.storage.disk.lmdb_copy import LmdbSnapshot
 from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.lmdb_files import is_own_pid_in_use
 from dynamo.storage.disk.local_admin import LOCAL_ADMIN_FILE
@@ -119,7 +124,9 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
         (copy / home).mkdir(DIRECTORY_MODE)
     for node in _nodes_in(source):
         _require_current(source / node)
-    suspicions = {node: why_suspect(source / node / ENGINE) for node in _nodes_in(source)}
+    suspicions = {
+        node: reason_to_suspect_damage(source / node / ENGINE) for node in _nodes_in(source)
+    }
     made_at_ms = time.time_ns() // 1_000_000
     with ExitStack() as held:
         stores = {node: _snapshot(source / node, held, compact=compact) for node in suspicions}
@@ -154,7 +161,7 @@ def _require_current(node: Path) -> None:
         )
 
 
-def _snapshot(node: Path, held: ExitStack, *, compact: bool) -> Snapshot:
+def _snapshot(node: Path, held: ExitStack, *, compact: bool) -> LmdbSnapshot:
     """A snapshot of a data directory's store, valid until `held` is closed."""
     is_read_only = not os.access(node / ENGINE, os.W_OK)
     if is_read_only:
@@ -165,11 +172,11 @@ def _snapshot(node: Path, held: ExitStack, *, compact: bool) -> Snapshot:
                 f"{node} is read-only here and its node runs, which would overwrite what is being"
                 " copied; mount it read-write and run as the node's user, or stop the node"
             ) from error
-    return held.enter_context(Snapshot(node / ENGINE, compact=compact, is_idle=is_read_only))
+    return held.enter_context(LmdbSnapshot(node / ENGINE, compact=compact, is_idle=is_read_only))
 
 
 def _copy_nodes(
-    source: Path, copy: Path, stores: Mapping[Path, Snapshot], console: Console, made_at_ms: int
+    source: Path, copy: Path, stores: Mapping[Path, LmdbSnapshot], console: Console, made_at_ms: int
 ) -> None:
     """Copy data directories. `stores` has their paths relative to `source`."""
     bytes_max = sum(store.bytes_max for store in stores.values())
@@ -184,7 +191,10 @@ def _copy_nodes(
         for node, store in stores.items():
             for directory in (*reversed((node / ENGINE).parents), node / ENGINE):
                 (copy / directory).mkdir(DIRECTORY_MODE, exist_ok=True)
-            _write(copy / node / ENGINE / DATA_FILE, _with_progress(store.chunks(), bar, task))
+            _write(
+                copy / node / ENGINE / DATA_FILE,
+                _with_progress(store.read_data_file_pieces(), bar, task),
+            )
             for name, content in store.log.items():
                 _write(copy / node / ENGINE / name, [content])
             lineage = detached_lineage(LineageFile(source / node).read(), os.urandom(ID_BYTES))
@@ -217,4 +227,4 @@ def _write(path: Path, chunks: Iterable[bytes]) -> None:
     with open(path, "xb", opener=private_opener) as file:
         file.writelines(chunks)
         file.flush()
-        fsync_path(file.fileno())
+        fsync_descriptor(file.fileno())

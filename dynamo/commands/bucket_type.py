@@ -26,7 +26,11 @@ from dynamo.commands.properties_option import (
     server_message_of,
 )
 from dynamo.errors import BadRequest
-from dynamo.terminal.options import credential_options, suggested_command_line, with_node_options
+from dynamo.terminal.options import (
+    given_credential_options,
+    suggested_command_line,
+    with_node_options,
+)
 
 ANSWER_S_MAX = 30.0
 """The request timeout. It is long, because an activation waits for all nodes to answer."""
@@ -171,7 +175,7 @@ async def _without_http_status(work: Coroutine[object, object, ExitStatus]) -> E
 
 
 async def _create(urls: Sequence[str], name: str, properties: JsonObject) -> ExitStatus:
-    async with Client(urls, timeout_s=ANSWER_S_MAX, **credential_options()) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
         await client.create_bucket_type(name, properties, allow_unknown=True)
     click.echo(
         f"{name} created; `{suggested_command_line('bucket-type', 'activate', name)}`"
@@ -181,14 +185,14 @@ async def _create(urls: Sequence[str], name: str, properties: JsonObject) -> Exi
 
 
 async def _activate(urls: Sequence[str], name: str) -> ExitStatus:
-    async with Client(urls, timeout_s=ANSWER_S_MAX, **credential_options()) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
         is_new = await client.activate_bucket_type(name)
     click.echo(f"{name} has been activated" if is_new else f"{name} is active already")
     return ExitStatus.DONE
 
 
 async def _update(urls: Sequence[str], name: str, properties: JsonObject) -> ExitStatus:
-    async with Client(urls, timeout_s=ANSWER_S_MAX, **credential_options()) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
         try:
             await client.update_bucket_type(name, properties, allow_unknown=True)
         except Refused as refused:
@@ -198,7 +202,7 @@ async def _update(urls: Sequence[str], name: str, properties: JsonObject) -> Exi
 
 
 async def _status(urls: Sequence[str], name: str, *, as_json: bool) -> ExitStatus:
-    async with Client(urls, timeout_s=ANSWER_S_MAX, **credential_options()) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
         try:
             report = await client.bucket_type(name)
         except Refused as refused:
@@ -232,7 +236,7 @@ def _describe(seen: BucketTypeStatus) -> str:
 
 
 async def _list(urls: Sequence[str], *, as_json: bool) -> ExitStatus:
-    async with Client(urls, timeout_s=ANSWER_S_MAX, **credential_options()) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
         report = await client.bucket_types()
     seen = parse_report(report, TypeListReply)
     if as_json:

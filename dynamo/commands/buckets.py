@@ -22,7 +22,7 @@ from dynamo.commands.properties_option import (
 )
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.errors import BadRequest
-from dynamo.terminal.options import credential_options, with_node_options
+from dynamo.terminal.options import given_credential_options, with_node_options
 
 
 def _warn_of_missing_type(ctx: click.Context, _param: click.Parameter, name: str) -> str:
@@ -78,7 +78,7 @@ def keys(
         raise click.UsageError("give either --prefix or one --index")
     if last is not None and not entries:
         raise click.UsageError("--to needs --index FIELD=TERM, which begins the range")
-    with SyncClient(urls, **credential_options()) as client:
+    with SyncClient(urls, **given_credential_options()) as client:
         asked = client.bucket(name, bucket_type=bucket_type)
         if entries:
             listed = asked.query(*entries[0], last, timeout_s=timeout_s)
@@ -97,7 +97,7 @@ def buckets(urls: list[str], bucket_type: str, timeout_s: float, as_json: bool) 
 
     Prints those of one bucket type, like `dynamo keys`. `dynamo bucket-type list` shows the types.
     """
-    with SyncClient(urls, **credential_options()) as client:
+    with SyncClient(urls, **given_credential_options()) as client:
         listed = client.list_buckets(bucket_type=bucket_type, timeout_s=timeout_s)
         _print_names(listed, as_json=as_json)
 
@@ -127,7 +127,7 @@ def bucket() -> None:
 @_name
 def show(urls: list[str], bucket_type: str, as_json: bool, name: str) -> None:
     """Print all properties of a bucket."""
-    with SyncClient(urls, **credential_options()) as client:
+    with SyncClient(urls, **given_credential_options()) as client:
         properties = client.bucket(name, bucket_type=bucket_type).properties()
     (print_json if as_json else print_properties)(properties)
 
@@ -147,7 +147,7 @@ def update(
     """
     if not allow_unknown:
         check_property_names(properties)
-    with SyncClient(urls, **credential_options()) as client:
+    with SyncClient(urls, **given_credential_options()) as client:
         changed = client.bucket(name, bucket_type=bucket_type)
         try:
             changed.set_properties(properties, allow_unknown=True)
@@ -164,7 +164,7 @@ def update(
 @_name
 def reset(urls: list[str], bucket_type: str, name: str) -> None:
     """Give a bucket the properties of its type again. Its keys stay."""
-    with SyncClient(urls, **credential_options()) as client:
+    with SyncClient(urls, **given_credential_options()) as client:
         client.bucket(name, bucket_type=bucket_type).reset_properties()
     click.echo(f"{as_one_line(name)} has the properties of its type")
 
@@ -178,7 +178,7 @@ def reset(urls: list[str], bucket_type: str, name: str) -> None:
 @_name
 def count(urls: list[str], bucket_type: str, timeout_s: float, name: str) -> None:
     """Print the number of keys in a bucket. The nodes read all of it."""
-    with SyncClient(urls, **credential_options()) as client:
+    with SyncClient(urls, **given_credential_options()) as client:
         click.echo(client.bucket(name, bucket_type=bucket_type).count_keys(timeout_s=timeout_s))
 
 
@@ -196,7 +196,7 @@ def flush(urls: list[str], bucket_type: str, yes: bool, name: str) -> None:
     a dump brings the keys back.
     """
     named = f"{as_one_line(name)} (type {as_one_line(bucket_type)})"
-    with SyncClient(urls, **credential_options()) as client:
+    with SyncClient(urls, **given_credential_options()) as client:
         flushed = client.bucket(name, bucket_type=bucket_type)
         if not yes:
             if not (sys.stdin and sys.stdin.isatty()):

@@ -11,7 +11,7 @@ from dynamo.core.ids import PROCESSES_MAX, is_node_id, process_node_id
 from dynamo.errors import ConfigError
 from dynamo.tls.authority import (
     CA_KEY_FILE,
-    Authority,
+    CertificateAuthority,
     subject_alt_name_of,
     why_invalid_cluster_name,
 )
@@ -52,7 +52,7 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
     if not (wanted or (directory / CA_FILE).exists()):
         raise click.UsageError(f"{directory} has no certificates to renew: name the nodes")
     try:
-        authority = Authority(directory, cluster, datetime.now(UTC))
+        authority = CertificateAuthority(directory, cluster, datetime.now(UTC))
         issued = wanted or {node: [] for node in authority.nodes()}
         for node, hosts in issued.items():
             named = hosts or authority.hosts_of(node)
@@ -80,7 +80,7 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
         )
 
 
-def _warn(authority: Authority, issued: Iterable[str]) -> None:
+def _warn(authority: CertificateAuthority, issued: Iterable[str]) -> None:
     if flaw := why_invalid_cluster_name(authority.cluster):
         click.echo(f"Warning: {flaw}; show them another with [node] http_cert.", err=True)
     hosts = {node: set(authority.hosts_of(node)) for node in authority.nodes()}

@@ -9,7 +9,13 @@ from dynamo.client.paths import Quorum
 from dynamo.client.reports import parse_report
 from dynamo.client.values import Context
 from dynamo.commands.key_requests import KeyTarget, exit_status_of_read, print_how_to_resolve
-from dynamo.commands.printing import ExitStatus, as_one_line, new_table, print_json, printable_text
+from dynamo.commands.printing import (
+    ExitStatus,
+    as_one_line,
+    escape_unprintable,
+    new_table,
+    print_json,
+)
 from dynamo.core.reports.key_clocks import KeyClocks
 from dynamo.core.reports.key_copies import Sibling
 from dynamo.terminal.console import plain_console
@@ -51,7 +57,7 @@ def _print(seen: KeyClocks) -> None:
     for line in console.render_lines(table, pad=False):
         console.print("".join(segment.text for segment in line).rstrip())
     shared = ", shared by all siblings" if table.row_count > 1 else ""
-    console.print(printable_text(f"vector clock [{', '.join(map(str, seen.clock))}]{shared}"))
+    console.print(escape_unprintable(f"vector clock [{', '.join(map(str, seen.clock))}]{shared}"))
 
 
 def _cells(one: Sibling) -> tuple[str, str]:
@@ -61,4 +67,4 @@ def _cells(one: Sibling) -> tuple[str, str]:
         shown = f"({one.members:,} members)"
     elif len(text) > _SHOWN_CHARS_MAX or len(one.body) < one.size_bytes:
         shown += f"... ({one.size_bytes:,} bytes)"
-    return shown, printable_text(str(one.named_dot))
+    return shown, escape_unprintable(str(one.named_dot))

@@ -9,7 +9,7 @@ import click
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
-from dynamo.commands.moves_printing import print_preview, print_status
+from dynamo.commands.moves_printing import print_move_status, print_plan_preview
 from dynamo.commands.printing import ExitStatus, print_json
 from dynamo.commands.upgrade import upgrade
 from dynamo.core.cluster.placement import WEIGHT_MAX
@@ -17,7 +17,7 @@ from dynamo.core.ids import is_node_id
 from dynamo.core.rebalancing.report import MoveStatus, PlanPreview
 from dynamo.terminal.options import (
     FiniteRange,
-    credential_options,
+    given_credential_options,
     suggested_command_line,
     with_connection_options,
     with_node_options,
@@ -152,7 +152,7 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
     if as_json:
         print_json(answer)
     elif plan is None:
-        print_preview(preview, _suggested_command("change", "--commit", preview.plan))
+        print_plan_preview(preview, _suggested_command("change", "--commit", preview.plan))
     else:
         click.echo(f"plan {plan} has begun; to follow it: {_suggested_command('status')}")
 
@@ -172,7 +172,7 @@ def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
     if as_json:
         print_json(answer)
     else:
-        print_status(now)
+        print_move_status(now)
     if wait_s is not None and not _is_settled(now):
         raise SystemExit(ExitStatus.UNSETTLED)
 
@@ -191,12 +191,12 @@ def abort(urls: list[str]) -> None:
             "the move is given up; `dynamo cluster change` plans to even out the shares"
         )
     )
-    print_status(now)
+    print_move_status(now)
 
 
 def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]) -> JsonObject:
     async def asked() -> JsonObject:
-        async with Client(urls, timeout_s=TIMEOUT_S, **credential_options()) as client:
+        async with Client(urls, timeout_s=TIMEOUT_S, **given_credential_options()) as client:
             return await request(client)
 
     return asyncio.run(asked())

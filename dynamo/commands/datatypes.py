@@ -13,9 +13,14 @@ from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncBucketClient, SyncClient
 from dynamo.commands import key_options as options
 from dynamo.commands.key_options import Command, help_examples
-from dynamo.commands.key_requests import KeyTarget, expiry_text, warn_of_stand_ins, write_options
+from dynamo.commands.key_requests import (
+    KeyTarget,
+    expiry_text,
+    put_options_of_flags,
+    warn_of_stand_ins,
+)
 from dynamo.commands.printing import ExitStatus, as_one_line, print_json
-from dynamo.terminal.options import credential_options
+from dynamo.terminal.options import given_credential_options
 
 _members = click.argument("members", metavar="MEMBER...", nargs=-1, required=True)
 _amount = click.argument("amount", type=click.IntRange(min=0), default=1)
@@ -28,7 +33,7 @@ def _update_options(command: Command) -> Command:
 @contextmanager
 def _open_bucket(target: KeyTarget) -> Iterator[SyncBucketClient]:
     with SyncClient(
-        target.urls, timeout_s=target.timeout_s, direct=False, **credential_options()
+        target.urls, timeout_s=target.timeout_s, direct=False, **given_credential_options()
     ) as client:
         yield client.bucket(target.bucket, bucket_type=target.bucket_type)
 
@@ -99,7 +104,7 @@ counter = _command_group(
 def increment(target: KeyTarget, ttl_s: float | None, w: Quorum | None, amount: int) -> None:
     """Add AMOUNT, 1 by default, and print the sum."""
     with _open_bucket(target) as bucket:
-        click.echo(bucket.counter(target.key).increment(amount, **write_options(w, ttl_s)))
+        click.echo(bucket.counter(target.key).increment(amount, **put_options_of_flags(w, ttl_s)))
 
 
 @counter.command()
@@ -108,7 +113,7 @@ def increment(target: KeyTarget, ttl_s: float | None, w: Quorum | None, amount: 
 def decrement(target: KeyTarget, ttl_s: float | None, w: Quorum | None, amount: int) -> None:
     """Subtract AMOUNT, 1 by default, and print the rest."""
     with _open_bucket(target) as bucket:
-        click.echo(bucket.counter(target.key).increment(-amount, **write_options(w, ttl_s)))
+        click.echo(bucket.counter(target.key).increment(-amount, **put_options_of_flags(w, ttl_s)))
 
 
 # -- sets and HyperLogLogs -----------------------------------------------------------------------
@@ -127,7 +132,7 @@ set_ = _command_group(
 def add(target: KeyTarget, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
     """Add members."""
     with _open_bucket(target) as bucket:
-        bucket.set(target.key).add(*members, **write_options(w, ttl_s))
+        bucket.set(target.key).add(*members, **put_options_of_flags(w, ttl_s))
 
 
 @set_.command()
@@ -138,7 +143,7 @@ def remove(
 ) -> None:
     """Remove members. One that is missing is no error."""
     with _open_bucket(target) as bucket:
-        bucket.set(target.key).remove(*members, **write_options(w, ttl_s))
+        bucket.set(target.key).remove(*members, **put_options_of_flags(w, ttl_s))
 
 
 hll = _command_group(
@@ -155,7 +160,7 @@ hll = _command_group(
 def count(target: KeyTarget, ttl_s: float | None, w: Quorum | None, members: Sequence[str]) -> None:
     """Count members; each only once."""
     with _open_bucket(target) as bucket:
-        bucket.hll(target.key).add(*members, **write_options(w, ttl_s))
+        bucket.hll(target.key).add(*members, **put_options_of_flags(w, ttl_s))
 
 
 # -- maps ----------------------------------------------------------------------------------------
@@ -190,7 +195,7 @@ def update(
     if not changes:
         raise click.UsageError("give at least one change, such as --assign FIELD TEXT")
     with _open_bucket(target) as bucket:
-        bucket.map(target.key).update(changes, **write_options(w, ttl_s))
+        bucket.map(target.key).update(changes, **put_options_of_flags(w, ttl_s))
 
 
 def _map_changes(given: dict[str, Sequence[Any]]) -> Iterator[tuple[str, object]]:

@@ -12,10 +12,10 @@ from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
-from dynamo.commands.printing import ExitStatus, new_table, print_json, printable_text
+from dynamo.commands.printing import ExitStatus, escape_unprintable, new_table, print_json
 from dynamo.core.reports.divergence import ComparedPartition, Divergence
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import credential_options, with_node_options
+from dynamo.terminal.options import given_credential_options, with_node_options
 
 TIMEOUT_S: Final = 65.0
 """The request timeout. It is long, because a node needs up to a minute to compare all replicas."""
@@ -52,7 +52,7 @@ def divergence(urls: list[str], keys_max: int, as_json: bool) -> None:
 
 
 async def _ask(urls: Sequence[str], keys_max: int) -> JsonObject:
-    async with Client(urls, timeout_s=TIMEOUT_S, **credential_options()) as client:
+    async with Client(urls, timeout_s=TIMEOUT_S, **given_credential_options()) as client:
         return await client.divergence(keys_max=keys_max)
 
 
@@ -80,7 +80,7 @@ def _print_divergence(seen: Divergence, console: Console) -> None:
     table = new_table("partition", "type", "bucket", "key", "digests of what is held")
     for key in seen.keys:
         held = " ".join(f"{node}: {digest or 'nothing'}" for node, digest in key.digests.items())
-        name = map(printable_text, (key.bucket_type, key.bucket, key.key))
+        name = map(escape_unprintable, (key.bucket_type, key.bucket, key.key))
         table.add_row(str(key.partition), *name, held)
     console.print(table)
     if seen.keys_left_out:

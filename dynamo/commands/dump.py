@@ -17,10 +17,10 @@ import click
 from dynamo.commands.dump_requests import (
     DumpClient,
     ProgressLine,
-    dump_options,
     key_selection_of,
+    retry_request,
     urls_supporting_route,
-    with_retries,
+    with_dump_options,
 )
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.output_files import is_stream, open_atomic_file, open_stream, partial_path_of
@@ -63,7 +63,7 @@ class _DumpProgress:
     )
 )
 @with_node_options
-@dump_options
+@with_dump_options
 @click.option("--resume", is_flag=True, help="Continue an interrupted dump, from FILE.partial.")
 @click.option(
     "--best-effort",
@@ -193,7 +193,7 @@ async def _dump(
             out.write(FIRST_LINES[header.format] + written.frames.encode_frame(header))
         progress = ProgressLine("dumping", header.partitions)
         while written.cursor.partition < header.partitions:
-            page = await with_retries(next_page, retry_s)
+            page = await retry_request(next_page, retry_s)
             out.write(written.frames.encode_frame(page))
             out.flush()
             written.count(page)

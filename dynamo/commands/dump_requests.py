@@ -20,7 +20,11 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.reports.wording import pluralize
 from dynamo.credentials import CredentialOptions
 from dynamo.errors import BadRequest, DynamoError
-from dynamo.terminal.options import FiniteRange, credential_options, current_command_with_option
+from dynamo.terminal.options import (
+    FiniteRange,
+    current_command_with_option,
+    given_credential_options,
+)
 from dynamo.terminal.text import unescaped_stream
 
 _T = TypeVar("_T")
@@ -54,7 +58,7 @@ _OPTIONS: Final = (
 )
 
 
-def dump_options(command: _F) -> _F:
+def with_dump_options(command: _F) -> _F:
     """Decorator that adds the options `--type`, `--bucket`, `--prefix` and `--retry`."""
     for option in reversed(_OPTIONS):
         command = option(command)
@@ -84,7 +88,7 @@ class DumpClient(Client):
 
     def __init__(self, urls: Sequence[str], login: CredentialOptions | None = None) -> None:
         super().__init__(
-            urls, timeout_s=ANSWER_S_MAX, direct=False, **(login or credential_options())
+            urls, timeout_s=ANSWER_S_MAX, direct=False, **(login or given_credential_options())
         )
 
     async def send_request(
@@ -147,7 +151,7 @@ async def urls_supporting_route(urls: list[str], path: str) -> list[str]:
     return [url for url, is_old in zip(urls, older, strict=True) if not is_old] or urls
 
 
-async def with_retries(attempt: Callable[[bool], Awaitable[_T]], retry_s: float) -> _T:
+async def retry_request(attempt: Callable[[bool], Awaitable[_T]], retry_s: float) -> _T:
     """Retry `attempt` until it succeeds. Its argument says whether an earlier attempt failed.
 
     Raises:

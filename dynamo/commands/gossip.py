@@ -20,14 +20,14 @@ from dynamo.client.errors import Refused
 from dynamo.client.reports import fetch_member_list, parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import ANSWER_S_MAX
-from dynamo.commands.printing import new_table, print_json, printable_text
+from dynamo.commands.printing import escape_unprintable, new_table, print_json
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.gossip import GossipReport, LearnedChange, PeerStatusReport
 from dynamo.core.reports.wording import format_duration
 from dynamo.errors import DynamoError
 from dynamo.local.discovery import urls_of_local_cluster
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import credential_options, with_node_options
+from dynamo.terminal.options import given_credential_options, with_node_options
 
 _COLUMNS_MAX: Final = 9
 """The most nodes that get a table column each. A larger cluster gets summaries."""
@@ -66,7 +66,7 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
         console.print(changes)
     console.print()
     for line in _notes(nodes, reports):
-        console.print(printable_text(line))
+        console.print(escape_unprintable(line))
 
 
 async def _ask(urls: Sequence[str]) -> _Reports:
@@ -82,7 +82,9 @@ async def _ask(urls: Sequence[str]) -> _Reports:
     for url, report in asked.items():
         if report.digest and not (reached := _believed_up(report)) <= tried:
             with suppress(DynamoError):
-                async with Client([url], timeout_s=ANSWER_S_MAX, **credential_options()) as client:
+                async with Client(
+                    [url], timeout_s=ANSWER_S_MAX, **given_credential_options()
+                ) as client:
                     each = parse_report(
                         await client.each("gossip"), dict[NodeId, GossipReport | None]
                     )
@@ -93,7 +95,7 @@ async def _ask(urls: Sequence[str]) -> _Reports:
 
 async def _report_of_node(url: str) -> GossipReport | DynamoError:
     """One node's gossip report. Nodes before release 0.5.0 report only which members are up."""
-    async with Client([url], timeout_s=ANSWER_S_MAX, **credential_options()) as client:
+    async with Client([url], timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
         try:
             with suppress(Refused):
                 return parse_report(await client.gossip(), GossipReport)
@@ -169,7 +171,7 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
             slowest = f"{later[-1][0]} {cells[later[-1][0]]}" if later else ""
             row = [origin, slowest, f"{len(cells)} of {len(told)}"]
         age = format_duration((reports[origin].now_ms - first.learned_at_ms) / 1000)
-        table.add_row(printable_text(first.text), age, *row)
+        table.add_row(escape_unprintable(first.text), age, *row)
     return table
 
 

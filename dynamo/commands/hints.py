@@ -21,8 +21,8 @@ from dynamo.local.discovery import urls_of_local_cluster
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import (
     FiniteRange,
-    connection_options,
-    credential_options,
+    given_credential_options,
+    typed_connection_options,
     with_node_options,
 )
 
@@ -46,7 +46,7 @@ def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
     A write that cannot reach a node is kept as a hint on another until it returns.
     """
     if ctx.invoked_subcommand is not None:
-        if as_json or connection_options():
+        if as_json or typed_connection_options():
             raise click.UsageError(f"options go after `{ctx.invoked_subcommand}`")
         return
     each = asyncio.run(_ask(urls))
@@ -70,7 +70,7 @@ async def _ask(urls: Sequence[str]) -> _HintsByNode:
 
 async def _hints_of_node(url: str) -> Hints | None:
     with suppress(DynamoError):
-        async with Client([url], timeout_s=PING_S_MAX, **credential_options()) as client:
+        async with Client([url], timeout_s=PING_S_MAX, **given_credential_options()) as client:
             return parse_report(await client.hints(), Hints)
     return None
 

@@ -29,7 +29,7 @@ from dynamo.commands.printing import ExitStatus, as_one_line, new_table, print_j
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError
-from dynamo.terminal.options import connection_options, credential_options
+from dynamo.terminal.options import given_credential_options, typed_connection_options
 
 _LOCATE_S_MAX = 1.0
 
@@ -56,7 +56,9 @@ class KeyTarget:
 
     def new_client(self) -> Client:
         """A new client, to be used with `async with`."""
-        return Client(self.urls, timeout_s=self.timeout_s, direct=False, **credential_options())
+        return Client(
+            self.urls, timeout_s=self.timeout_s, direct=False, **given_credential_options()
+        )
 
     def bucket_of(self, client: Client, trace: Console | None = None) -> BucketClient:
         """The bucket of the key. Receipts of its requests are printed to `trace`."""
@@ -183,7 +185,7 @@ def _print_siblings(target: KeyTarget, found: Found) -> None:
 def print_how_to_resolve(target: KeyTarget, count: int, context: Context | None) -> None:
     """Print the command that replaces `count` siblings."""
     click.echo(f"--- {count} concurrent writes; a write with this context replaces them:")
-    options = [*connection_options(), "--context", str(context)]
+    options = [*typed_connection_options(), "--context", str(context)]
     if target.bucket_type != DEFAULT_BUCKET_TYPE.decode():
         options += ["--type", target.bucket_type]
     if target.bucket.startswith("-") or target.key.startswith("-"):
@@ -238,7 +240,7 @@ async def put(
     """
     seen = None if context is None else Context.parse(context)
     async with target.open_bucket(trace) as bucket:
-        options = write_options(w, ttl_s, ttl_jitter)
+        options = put_options_of_flags(w, ttl_s, ttl_jitter)
         options |= PutOptions(pw=target.pw, sloppy_quorum=target.sloppy)
         try:
             await bucket.put(
@@ -256,7 +258,7 @@ async def put(
     return ExitStatus.DONE
 
 
-def write_options(
+def put_options_of_flags(
     w: Quorum | None, ttl_s: float | None, ttl_jitter: float | None = None
 ) -> PutOptions:
     """The client's write options for a command's flags."""
@@ -274,7 +276,7 @@ async def touch(
         DynamoError: the touch failed, or its outcome is unknown.
     """
     async with target.open_bucket() as bucket:
-        options = write_options(w, ttl_s, ttl_jitter)
+        options = put_options_of_flags(w, ttl_s, ttl_jitter)
         return _exit_for(was_there=await bucket.touch(target.key, **options))
 
 

@@ -5,7 +5,7 @@ from typing import Final
 
 from rich.filesize import decimal
 
-from dynamo.commands.printing import new_table, printable_text
+from dynamo.commands.printing import escape_unprintable, new_table
 from dynamo.core.rebalancing.report import MoveStatus, NodeShare, PlanPreview, State
 from dynamo.core.reports.wording import format_duration, group_by_machine
 from dynamo.terminal.console import plain_console
@@ -14,7 +14,7 @@ from dynamo.terminal.options import suggested_command_line, with_connection_opti
 _PARTITIONS_SHOWN_MAX: Final = 12
 
 
-def print_preview(preview: PlanPreview, commit: str) -> None:
+def print_plan_preview(preview: PlanPreview, commit: str) -> None:
     """Print what a planned membership change would move, and the command that starts it."""
     headline = f"plan {preview.plan}   {preview.copies_moving} of {preview.copies} copies move"
     if preview.copies_moving:
@@ -28,7 +28,7 @@ def print_preview(preview: PlanPreview, commit: str) -> None:
     _print(headline, preview.nodes, [*notes, ("to do it", commit)])
 
 
-def print_status(status: MoveStatus) -> None:
+def print_move_status(status: MoveStatus) -> None:
     """Print the progress of rebalancing, and any problems that need an operator."""
     notes = [
         ("waits", f"for {wait.node}{held_up if wait.partitions else ''}: it {wait.reason}")
@@ -53,10 +53,10 @@ def print_status(status: MoveStatus) -> None:
         more = " ..." if len(shared) > _PARTITIONS_SHOWN_MAX else ""
         notes.append(("less safe", f"{len(shared)} partitions lack a zone: {shown}{more}"))
     notes += [("note", note) for note in status.notes]
-    _print(f"epoch {status.epoch}   {progress_line(status)}", status.nodes, notes)
+    _print(f"epoch {status.epoch}   {move_progress_line(status)}", status.nodes, notes)
 
 
-def progress_line(status: MoveStatus) -> str:
+def move_progress_line(status: MoveStatus) -> str:
     """The progress of rebalancing, in one line."""
     if not status.moves:
         return "a new n_val is not placed yet" if status.resize_due else "nothing moves"
@@ -86,12 +86,14 @@ def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str
             _state_text(node),
             node.zone,
         )
-        table.add_row(*map(printable_text, names), *numbers, decimal(node.bytes_then), free_space)
+        table.add_row(
+            *map(escape_unprintable, names), *numbers, decimal(node.bytes_then), free_space
+        )
     console = plain_console()
     console.print(headline)
     console.print(table)
     for label, note in (*_zone_lines(nodes), *notes):
-        console.print(printable_text(f"{label:<12}  {with_connection_options(note)}"))
+        console.print(escape_unprintable(f"{label:<12}  {with_connection_options(note)}"))
 
 
 def _state_text(node: NodeShare) -> str:

@@ -15,7 +15,7 @@ from dynamo.client.client import Client
 from dynamo.client.reports import fetch_member_list
 from dynamo.core.reports.members import MemberList
 from dynamo.errors import DynamoError
-from dynamo.terminal.options import credential_options
+from dynamo.terminal.options import given_credential_options
 
 PING_S_MAX: Final = 2.0
 ANSWER_S_MAX: Final = 4.0
@@ -59,11 +59,11 @@ async def connect_to_one_node(urls: Sequence[str]) -> AsyncIterator[ReportingNod
     """
     for url in urls if len(urls) > 1 else ():
         with suppress(DynamoError):
-            async with Client([url], timeout_s=PING_S_MAX, **credential_options()) as client:
+            async with Client([url], timeout_s=PING_S_MAX, **given_credential_options()) as client:
                 await client.ping()
             urls = [url]
             break
-    async with Client(urls, timeout_s=ANSWER_S_MAX, **credential_options()) as client:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
         yield ReportingNode(client, await fetch_member_list(client))
 
 

@@ -14,7 +14,7 @@ from typing import BinaryIO
 
 import click
 
-from dynamo.storage.disk.files import fsync_path, sync_directory
+from dynamo.storage.disk.files import fsync_descriptor, sync_directory
 from dynamo.terminal.options import STANDARD_OUTPUT
 
 
@@ -58,7 +58,7 @@ def open_atomic_file(path: Path) -> Iterator[BinaryIO]:
         os.fchmod(out.fileno(), 0o600)  # an existing file may have a wider mode
         yield out
         out.flush()
-        fsync_path(out.fileno())
+        fsync_descriptor(out.fileno())
         partial.replace(path)
         sync_directory(path.parent)
 

@@ -27,7 +27,7 @@ def new_table(*columns: str) -> Table:
     return Table(*columns, box=None, pad_edge=False)
 
 
-def printable_text(text: str) -> str:
+def escape_unprintable(text: str) -> str:
     """Escape line breaks and other unprintable characters, so the text fits one line or cell."""
     return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
 

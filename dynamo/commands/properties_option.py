@@ -14,7 +14,7 @@ from dynamo.client.answers import JsonObject
 from dynamo.client.errors import Refused
 from dynamo.client.usage_warnings import unknown_properties
 from dynamo.commands.printing import as_one_line
-from dynamo.core.buckets.property_rules import allowed_values
+from dynamo.core.buckets.property_rules import describe_allowed_values
 from dynamo.files.text_files import NotTextError, read_text
 
 _CODE = re.compile(r"\b(\w+): not_\w+")
@@ -109,7 +109,7 @@ def explain_refusal(refusal: str) -> str:
 
     def explained(found: re.Match[str]) -> str:
         try:
-            return f"{found[0]} (it must be {allowed_values(found[1])})"
+            return f"{found[0]} (it must be {describe_allowed_values(found[1])})"
         except KeyError:
             return found[0]
 

@@ -4,14 +4,14 @@ from collections.abc import Iterator
 
 import click
 
-from dynamo.commands.printing import new_table, printable_text
-from dynamo.core.reports.region_rules import PAUSE_KEYS_MIN, region_warnings
+from dynamo.commands.printing import escape_unprintable, new_table
+from dynamo.core.reports.region_rules import PAUSE_KEYS_MIN, clock_and_authority_findings
 from dynamo.core.reports.regions import Regions, ShareStatus, SlowKey
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import with_connection_options
 
 
-def print_status(report: Regions) -> None:
+def print_region_status(report: Regions) -> None:
     """Print the tables, and below them what needs attention."""
     console = plain_console()
     no_region = "this cluster is no region; `dynamo region card NAME` makes it one"
@@ -27,16 +27,21 @@ def print_status(report: Regions) -> None:
     for it in report.shares:
         counts = f"{it.keys_received:,}", f"{it.dead_keys:,}"
         shares.add_row(
-            printable_text(it.name), ",".join(it.among), it.claims, it.deletes, it.stage, *counts
+            escape_unprintable(it.name),
+            ",".join(it.among),
+            it.claims,
+            it.deletes,
+            it.stage,
+            *counts,
         )
     channels = new_table("channels", "among")
     for shared in report.channels:
-        channels.add_row(printable_text(shared.prefix), ",".join(shared.among))
+        channels.add_row(escape_unprintable(shared.prefix), ",".join(shared.among))
     for table in (regions, shares, channels):
         if table.rows:
             console.print(table)
-    for line in (*_notes(report), *problems_in(report)):
-        console.print(printable_text(with_connection_options(line)))
+    for line in (*_notes(report), *region_problem_messages(report)):
+        console.print(escape_unprintable(with_connection_options(line)))
     for it in report.shares:
         warn_of_delete_policy_mismatch(it)
 
@@ -48,7 +53,7 @@ def warn_of_delete_policy_mismatch(share: ShareStatus) -> None:
             f"Warning: {share.name} has a different --deletes in {', '.join(share.other_deletes)}."
             " Unless you want that, run `dynamo region share` with the same --deletes everywhere."
         )
-        click.echo(printable_text(warning), err=True)
+        click.echo(escape_unprintable(warning), err=True)
 
 
 def _notes(report: Regions) -> Iterator[str]:
@@ -70,7 +75,7 @@ def _describe_slow_key(slow: SlowKey) -> str:
     return f"{name} in {slow.bucket} ({size_mb:,.1f} MB, waiting for {waited_s:,.0f} s)"
 
 
-def problems_in(report: Regions) -> list[str]:
+def region_problem_messages(report: Regions) -> list[str]:
     """The problems in a status report, one message for each."""
     found = [*report.fenced]
     found += [f"{node} does not answer, so the lag is unknown" for node in report.silent]
@@ -83,7 +88,9 @@ def problems_in(report: Regions) -> list[str]:
             found.append(
                 f"{one.name} lacks {_describe_slow_key(one.slow_key)}: {one.slow_key.problem}"
             )
-        found += [f"{it.sentence} {it.to_do}" for it in region_warnings(report.name, one)]
+        found += [
+            f"{it.sentence} {it.to_do}" for it in clock_and_authority_findings(report.name, one)
+        ]
     found += [
         f"{name} does not share the channels {shared.prefix!r}: run `dynamo region share"
         " --channels` there, or `unshare` here"

@@ -12,14 +12,22 @@ from dynamo.client.client import Client
 from dynamo.client.errors import Denied
 from dynamo.client.regions import RegionAdmin
 from dynamo.commands.key_options import as_json, help_examples
-from dynamo.commands.printing import ExitStatus, print_json, printable_text
+from dynamo.commands.printing import ExitStatus, escape_unprintable, print_json
 from dynamo.commands.region_options import validate_region_name, validate_region_names
-from dynamo.commands.region_status import print_status, problems_in, warn_of_delete_policy_mismatch
-from dynamo.core.regions.changes import claims_takeover_warning, unshare_warning
+from dynamo.commands.region_status import (
+    print_region_status,
+    region_problem_messages,
+    warn_of_delete_policy_mismatch,
+)
+from dynamo.core.regions.changes import conditional_takeover_warning, unshare_warning
 from dynamo.core.regions.region_config import Card, Deletes
 from dynamo.core.reports.regions import Regions
 from dynamo.files.text_files import NotTextError, read_text
-from dynamo.terminal.options import credential_options, with_connection_options, with_node_options
+from dynamo.terminal.options import (
+    given_credential_options,
+    with_connection_options,
+    with_node_options,
+)
 
 TIMEOUT_S: Final = 60.0
 CARD_BYTES_MAX: Final = 64 * 1024
@@ -61,7 +69,7 @@ def region() -> None:
 
 def _ask(urls: Sequence[str], request: Callable[[RegionAdmin], Awaitable[_T]]) -> _T:
     async def asked() -> _T:
-        async with Client(urls, timeout_s=TIMEOUT_S, **credential_options()) as client:
+        async with Client(urls, timeout_s=TIMEOUT_S, **given_credential_options()) as client:
             return await request(client.regions)
 
     try:
@@ -92,15 +100,15 @@ def _confirm_change(
             risks["leaving"] = f"{risk} Stop sharing {name} with {' and '.join(left)}?"
         paused = [one.name for one in report.regions if one.state == "paused" and one.name in among]
         if paused and before.claims != claims == here:
-            risks["takeover"] = f"{claims_takeover_warning(paused)} Take the claims over?"
+            risks["takeover"] = f"{conditional_takeover_warning(paused)} Take the claims over?"
     for question in risks.values():
-        click.confirm(printable_text(question), abort=True)
+        click.confirm(escape_unprintable(question), abort=True)
     return {*risks}
 
 
 def _warn(report: Regions, confirmed: set[str]) -> None:
     if report.warning and "leaving" not in confirmed:
-        click.echo(f"Warning: {printable_text(report.warning)}", err=True)
+        click.echo(f"Warning: {escape_unprintable(report.warning)}", err=True)
 
 
 @region.command(epilog=help_examples("dynamo region card eu > eu.card"))
@@ -329,6 +337,6 @@ def status(urls: list[str], as_json: bool) -> None:
     if as_json:
         print_json(msgspec.to_builtins(report))
     else:
-        print_status(report)
-    if problems_in(report):
+        print_region_status(report)
+    if region_problem_messages(report):
         raise SystemExit(ExitStatus.UNSETTLED)

@@ -12,7 +12,7 @@ from dynamo.client.reports import parse_report
 from dynamo.core.rebalancing.report import MoveStatus
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
-from dynamo.terminal.options import credential_options, with_node_options
+from dynamo.terminal.options import given_credential_options, with_node_options
 
 STATUS_S_MAX: Final = 4.0
 TIMEOUT_S: Final = 10.0
@@ -47,7 +47,7 @@ def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
 async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
     """Warn if removing the node would lose keys or replicas, or if the cluster cannot tell."""
     try:
-        async with Client(urls, timeout_s=STATUS_S_MAX, **credential_options()) as client:
+        async with Client(urls, timeout_s=STATUS_S_MAX, **given_credential_options()) as client:
             status = parse_report(await client.cluster(), MoveStatus)
             partitions = parse_report(await client.stats(), _RingReport).ring_num_partitions
     except DynamoError:
@@ -67,5 +67,5 @@ async def _warn_of_loss(urls: Sequence[str], node: str) -> None:
 
 
 async def _remove(urls: Sequence[str], node: str, *, even_if_up: bool) -> None:
-    async with Client(urls, timeout_s=TIMEOUT_S, **credential_options()) as client:
+    async with Client(urls, timeout_s=TIMEOUT_S, **given_credential_options()) as client:
         await client.remove(node, even_if_up=even_if_up)

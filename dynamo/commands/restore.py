@@ -15,13 +15,13 @@ from dynamo.commands.dump_requests import (
     DumpClient,
     KeysInConflict,
     ProgressLine,
-    dump_options,
     key_selection_of,
+    retry_request,
     urls_supporting_route,
-    with_retries,
+    with_dump_options,
 )
 from dynamo.commands.key_options import help_examples
-from dynamo.commands.printing import as_one_line, printable_text
+from dynamo.commands.printing import as_one_line, escape_unprintable
 from dynamo.commands.transfer.lines import COMPRESSED
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.dumps.contents import (
@@ -33,7 +33,7 @@ from dynamo.core.dumps.contents import (
 from dynamo.core.dumps.frames import FrameReader
 from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.dumps.states import validate_states
-from dynamo.core.dumps.tries import ChunkOrderCheck
+from dynamo.core.dumps.tries import ChunkOrderChecker
 from dynamo.core.ids import decode_key
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
@@ -61,7 +61,7 @@ _NONE_SELECTED: Final = "it has no key of this --type, --bucket and --prefix"
     ),
 )
 @with_node_options
-@dump_options
+@with_dump_options
 @click.option("--undelete", is_flag=True, help="Also bring back keys that were deleted since.")
 @click.option(
     "--replace", "replaces", is_flag=True, help="Overwrite the keys that are in conflict."
@@ -161,7 +161,7 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> str:
         CodecError: it is truncated or altered, or has a key whose state a node would refuse.
     """
     header, keys, prefix, may_lack = reader.header, 0, selection.encoded_key_prefix(), False
-    progress, tries = ProgressLine("checking", header.partitions), ChunkOrderCheck()
+    progress, tries = ProgressLine("checking", header.partitions), ChunkOrderChecker()
     for page in reader.read_pages():
         tries.add(page)
         try:
@@ -178,7 +178,7 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> str:
     began_at = datetime.fromtimestamp(header.began_at_ms // 1000, UTC)
     return (
         f"the dump is whole: {pluralize(keys, 'key')} of the cluster"
-        f" {printable_text(header.origin.name)},"
+        f" {escape_unprintable(header.origin.name)},"
         f" {began_at:%Y-%m-%d %H:%M} UTC" + (f"\n{_MAY_LACK}" if may_lack else "")
     )
 
@@ -220,7 +220,7 @@ async def _restore(
             left = {key: state for key, state in pairs if key.startswith(prefix)}
             pieces = [piece for piece in page.pieces if piece.key.startswith(prefix)]
             while left or pieces:
-                done = await with_retries(send, retry_s)
+                done = await retry_request(send, retry_s)
                 outcomes.update(done)
                 for key, outcome in zip(left, done, strict=False):
                     if outcome == "conflict":
@@ -240,7 +240,7 @@ def _print_notes(prepared: RestoreNotes) -> None:
             "\n".join(
                 [
                     "nothing was restored, because reads would not return what was dumped:",
-                    *(f"  {printable_text(conflict)}" for conflict in prepared.conflicts),
+                    *(f"  {escape_unprintable(conflict)}" for conflict in prepared.conflicts),
                     f"Change that with `{suggested_command_line('bucket-type', 'update')}` or"
                     f" `{suggested_command_line('bucket', 'update')}`, or accept it with"
                     " --keep-properties.",
@@ -248,4 +248,4 @@ def _print_notes(prepared: RestoreNotes) -> None:
             )
         )
     for note in prepared.notes:
-        ProgressLine.print_message(printable_text(note))
+        ProgressLine.print_message(escape_unprintable(note))

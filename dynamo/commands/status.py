@@ -12,7 +12,7 @@ from dynamo.client.client import Client
 from dynamo.client.reports import HintUsage, parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, connect_to_one_node
-from dynamo.commands.printing import ExitStatus, new_table, print_json, printable_text
+from dynamo.commands.printing import ExitStatus, escape_unprintable, new_table, print_json
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.health_summary import Severity
 from dynamo.core.reports.hidden_writes import HiddenWrites
@@ -189,18 +189,18 @@ def _print(seen: _StatusReports) -> None:
             (one and one.version) or _UNKNOWN,
         )
         table.add_row(
-            *map(printable_text, (member.node, *cells, member.zone, member.http, member.rpc))
+            *map(escape_unprintable, (member.node, *cells, member.zone, member.http, member.rpc))
         )
     console.print(table)
     for line in (*_notes(seen), "", *_verdict_lines(health, members.node)):
-        console.print(printable_text(with_connection_options(line)))
+        console.print(escape_unprintable(with_connection_options(line)))
     if (hidden := seen.hidden_writes).sentence:
-        console.print(printable_text(hidden.sentence))
+        console.print(escape_unprintable(hidden.sentence))
     if hidden.to_do:
-        console.print(printable_text(f"  What to do: {hidden.to_do}"))
+        console.print(escape_unprintable(f"  What to do: {hidden.to_do}"))
     if exposed := [node for node, one in seen.vitals.items() if one.is_unprotected]:
         message = f"Other machines reach {list_nodes(exposed)} without a login or certificate"
-        console.print(printable_text(f"{message}; see docs/operate/security.md."))
+        console.print(escape_unprintable(f"{message}; see docs/operate/security.md."))
 
 
 def _state_text(member: Member, one: NodeHealth | None, seen: _StatusReports) -> str:

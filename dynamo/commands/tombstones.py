@@ -9,7 +9,7 @@ from dynamo.client.answers import JsonObject
 from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import connect_to_one_node
-from dynamo.commands.printing import new_table, print_json, printable_text
+from dynamo.commands.printing import escape_unprintable, new_table, print_json
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import with_node_options
@@ -33,9 +33,9 @@ def tombstones(urls: list[str], as_json: bool) -> None:
     for node, report in each.items():
         numbers = (node, str(report.held), str(report.owned)) if report else (node, "no answer", "")
         first, *others = (report and [*_wait_reason_rows(report)]) or [()]
-        table.add_row(*numbers, *map(printable_text, first))
+        table.add_row(*numbers, *map(escape_unprintable, first))
         for row in others:
-            table.add_row("", "", "", *map(printable_text, row))
+            table.add_row("", "", "", *map(escape_unprintable, row))
     plain_console().print(table)
 
 

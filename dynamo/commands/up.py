@@ -188,7 +188,7 @@ async def _move_lines(moves: MoveReporter, node: NodeProcess) -> list[str]:
             report = parse_report(await client.cluster(), MoveStatus)
     except DynamoError:
         return []
-    return moves.unreported_lines(report, asyncio.get_running_loop().time())
+    return moves.take_new_progress_lines(report, asyncio.get_running_loop().time())
 
 
 async def _observe(

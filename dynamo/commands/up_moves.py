@@ -3,7 +3,7 @@
 import math
 from collections import defaultdict
 
-from dynamo.commands.moves_printing import progress_line
+from dynamo.commands.moves_printing import move_progress_line
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.report import MoveStatus
 
@@ -20,7 +20,7 @@ class MoveReporter:
         self._progress = ""
         self._progress_s = -math.inf
 
-    def unreported_lines(self, report: MoveStatus, now_s: float) -> list[str]:
+    def take_new_progress_lines(self, report: MoveStatus, now_s: float) -> list[str]:
         """The lines to print for what has changed since the previous call's report."""
         aim = {share.node: share.copies_then for share in report.nodes if share.copies_then}
         before, self._target = self._target, aim
@@ -52,4 +52,4 @@ def _plan_lines(report: MoveStatus) -> list[str]:
 
 def _progress(report: MoveStatus) -> str:
     waits = [f"; {wait.partitions} partitions wait for {wait.node}" for wait in report.waits]
-    return f"moving: {progress_line(report)}{''.join(waits)}"
+    return f"moving: {move_progress_line(report)}{''.join(waits)}"

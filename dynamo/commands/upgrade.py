@@ -11,7 +11,7 @@ from dynamo.client.client import Client
 from dynamo.client.errors import Refused
 from dynamo.client.reports import parse_report
 from dynamo.core.cluster.levels import LEVEL_MAX, UpgradeStatus, describe_upgrade_blockers
-from dynamo.terminal.options import credential_options, with_node_options
+from dynamo.terminal.options import given_credential_options, with_node_options
 from dynamo.version import VERSION
 
 TIMEOUT_S: Final = 30.0
@@ -52,7 +52,7 @@ def upgrade(urls: list[str], yes: bool) -> None:
 
 def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]) -> UpgradeStatus:
     async def asked() -> JsonObject:
-        async with Client(urls, timeout_s=TIMEOUT_S, **credential_options()) as client:
+        async with Client(urls, timeout_s=TIMEOUT_S, **given_credential_options()) as client:
             return await request(client)
 
     try:

@@ -13,17 +13,17 @@ import msgspec
 from dynamo.client.errors import Denied
 from dynamo.client.sync_client import SyncClient, SyncUsers
 from dynamo.commands.key_options import as_json, help_examples
-from dynamo.commands.printing import ExitStatus, new_table, print_json, printable_text
+from dynamo.commands.printing import ExitStatus, escape_unprintable, new_table, print_json
 from dynamo.core.users.changes import RATE_MAX, UserChanged, UserInfo
 from dynamo.core.users.passwords import CHOSEN_CHARS_MAX, CHOSEN_CHARS_MIN
 from dynamo.core.users.permissions import Permission
-from dynamo.credentials import trim_password, write_login
+from dynamo.credentials import trim_password, write_login_file
 from dynamo.files.text_files import NotTextError, decode_text
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import (
     STANDARD_OUTPUT,
     OutputPath,
-    credential_options,
+    given_credential_options,
     suggested_command_line,
     with_connection_options,
     with_node_options,
@@ -206,7 +206,7 @@ def _parse_grant(words: Sequence[str], preposition: str) -> tuple[str, list[str]
 @contextmanager
 def _users_client(urls: Sequence[str]) -> Iterator[SyncUsers]:
     try:
-        with SyncClient(urls, **credential_options()) as client:
+        with SyncClient(urls, **given_credential_options()) as client:
             yield client.users
     except Denied as error:
         error.add_note("On the machine of a node, --config with its settings file needs no login.")
@@ -253,7 +253,7 @@ def _output_password(
         click.echo(f"{name}:{chosen or changed.password}")
     elif save is not None:
         try:
-            write_login(save, name, chosen or changed.password or "")
+            write_login_file(save, name, chosen or changed.password or "")
         except OSError as error:
             raise click.ClickException(
                 f"the password of {name} is set, but {save} cannot be written: {error.strerror};"
@@ -269,7 +269,7 @@ def _report_change(done: str, changed: UserChanged, save: Path | None = None) ->
     # Use stderr if stdout has the password or login, so that `$(...)` captures only that.
     click.echo(done, err=changed.password is not None or save == STANDARD_OUTPUT)
     for warning in changed.warnings:
-        click.echo(f"Warning: {printable_text(warning)}", err=True)
+        click.echo(f"Warning: {escape_unprintable(warning)}", err=True)
     if changed.unaware:
         click.echo(
             f"no answer from {', '.join(changed.unaware)}: the old passwords and grants may hold"
@@ -287,7 +287,7 @@ def _describe_user(info: UserInfo | None) -> str:
     for _, group in groupby(sorted(info.grants, key=lambda g: g.scope), key=lambda g: g.scope):
         grants = list(group)
         on = shlex.join(filter(None, (grants[0].bucket_type, grants[0].bucket))) or "any"
-        lines.append(f"  {','.join(one.permission for one in grants)} on {printable_text(on)}")
+        lines.append(f"  {','.join(one.permission for one in grants)} on {escape_unprintable(on)}")
     return "\n".join(lines) + " none" * (not info.grants)
 
 

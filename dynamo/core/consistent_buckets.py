@@ -35,9 +35,9 @@ from dynamo.core.encoding.codec import (
     encode_siblings,
     encode_value,
     is_tombstone,
-    times_of,
     with_stamp_and_version,
-    with_times,
+    with_write_and_expiry_times,
+    write_and_expiry_times,
 )
 from dynamo.core.expiry.expiry_times import values_with_expiry
 from dynamo.core.ids import Actor, Dot
@@ -134,7 +134,8 @@ class _KeyInOrder:
         if (live := self.live) is None:
             return self.keep(ObjectResult(False).to_result())
         after = self._write(
-            with_times(live.value, live.modified_at_ms, expires_at_ms), live.version
+            with_write_and_expiry_times(live.value, live.modified_at_ms, expires_at_ms),
+            live.version,
         )
         due_ms = None if live.expires_at_ms is None else live.expires_at_ms + LATE_MS
         results = [ObjectResult(True).to_result()]
@@ -207,7 +208,7 @@ def _object_in(state: Siblings, now_ms: int, remedy: str = _REMEDY_FOR_STORED) -
     """
     siblings = state.dots()
     if len(siblings) == 1 and (version := consistent_version_of(value := siblings[0][1])):
-        return _Object(value, version, *times_of(value))
+        return _Object(value, version, *write_and_expiry_times(value))
     if holds_datatype(state):
         raise BadRequest("a consistent bucket holds only plain objects, and this is a data type")
     for dot, shown in visible_values(state, Conflicts.LATEST):
@@ -221,5 +222,7 @@ def _object_in(state: Siblings, now_ms: int, remedy: str = _REMEDY_FOR_STORED) -
                 " and replace them there by a write with their context"
             )
         value, times = dict(siblings)[dot], (shown.modified_at_ms, shown.expires_at_ms)
-        return _Object(with_times(value, *times), consistent_version_of(value) or dot, *times)
+        return _Object(
+            with_write_and_expiry_times(value, *times), consistent_version_of(value) or dot, *times
+        )
     return None

@@ -48,7 +48,7 @@ _DIGEST_BYTES = 8
 _DIGEST_BITS = 64
 
 
-def position_of(key: bytes) -> int:
+def key_position_in_tree(key: bytes) -> int:
     """The 32 bits of an encoded key's hash that select its leaf in its partition's hash tree.
 
     The ring chooses the partition by other bits of the hash.
@@ -117,7 +117,7 @@ def _little_endian(digests: "array[int]") -> "array[int]":
 
 
 class PositionSpan(NamedTuple):
-    """A range of key hashes (`position_of`) in one partition, with `first` and `last` included.
+    """A range of key hashes in one partition's tree, with `first` and `last` included.
 
     Attributes:
         tree: index of the partition among the shared ones.
@@ -144,7 +144,7 @@ class CombinedHashTree:
         self._width = 1 << max(len(trees) - 1, 0).bit_length()
         self.nodes = 2 * self._width * leaves
 
-    def partition_node(self, index: int) -> int:
+    def partition_root_number(self, index: int) -> int:
         """The number of the tree node that is the root of the partition with this index."""
         return self._width + index
 

@@ -1,8 +1,8 @@
 """What happens to every request: admission, handler, errors, limits.
 
-A connection reads a `HttpRequest`, calls `admit` and `handle`, awaits `answer`, and sends what that
-returns. If the handler returns a single key request, the connection starts it without a task, and
-calls `render_finished_request` when it ends.
+A connection reads a `HttpRequest`, calls `admit_or_reply` and `call_handler`, awaits `await_reply`,
+and sends what that returns. If the handler returns a single key request, the connection starts it
+without a task, and calls `render_finished_request` when it ends.
 """
 
 import logging
@@ -116,7 +116,7 @@ class Dispatcher:
 
     # -- answers ---------------------------------------------------------------------------------
 
-    def handle(self, request: HttpRequest) -> Awaitable[HttpReply | StreamedReply]:
+    def call_handler(self, request: HttpRequest) -> Awaitable[HttpReply | StreamedReply]:
         """Call the handler of a request that was admitted."""
         try:
             return self._router.reply(request)
@@ -128,7 +128,7 @@ class Dispatcher:
     ) -> HttpReply | Awaitable[HttpReply]:
         """Render the result of a finished single-key read or write.
 
-        Returns a small reply directly; otherwise an awaitable that must be passed to `answer`.
+        Returns a small reply directly; otherwise an awaitable that must be passed to `await_reply`.
         """
         key_request = ended.key_request
         if key_request.size_bytes > AT_ONCE_BYTES_MAX or key_request.return_state:
@@ -148,10 +148,13 @@ class Dispatcher:
         is_script = reply.status == 401 and request.headers.get("X-Requested-With")
         return without_auth_challenge(reply) if is_script else reply
 
-    async def answer(
+    async def await_reply(
         self, request: HttpRequest, handled: Awaitable[HttpReply | StreamedReply]
     ) -> tuple[HttpReply | StreamedReply, OnSent | None]:
-        """Await the result of `handle`. Returns the reply, and a callback for after it is sent."""
+        """Await the result of `call_handler`.
+
+        Returns the reply, and a callback for after it is sent.
+        """
         try:
             try:
                 reply = await handled
@@ -261,7 +264,7 @@ class Dispatcher:
 
     # -- admission -------------------------------------------------------------------------------
 
-    def admit(self, request: HttpRequest) -> HttpReply | None:
+    def admit_or_reply(self, request: HttpRequest) -> HttpReply | None:
         """Admit a request and return None, or return the reply that ends it at once.
 
         That reply answers a CORS preflight, or refuses the request for overload.
@@ -279,12 +282,12 @@ class Dispatcher:
         if admission.is_at_adaptive_limit and (
             admission.is_at_fixed_limit or is_data_path(request.raw_path)
         ):
-            return self.refuse(method)
+            return self.refuse_for_overload(method)
         self._requests += 1
         admission.count_started()
         return None
 
-    def refuse(self, method: str) -> HttpReply:
+    def refuse_for_overload(self, method: str) -> HttpReply:
         """Count a request that is not admitted, and return its answer."""
         is_full = self.admission.is_at_fixed_limit
         self._requests += 1

@@ -248,7 +248,7 @@ def parse_http_date_s(date: str | None) -> int | None:
 # -- ranges --------------------------------------------------------------------------------------
 
 
-def wanted_range(headers: Headers, tag: str) -> str | None:
+def applicable_range_header(headers: Headers, tag: str) -> str | None:
     """The `Range` header, unless `If-Range` names another version of the value.
 
     `If-Range` must be the ETag of the uncompressed value. A date in it never matches, because two

@@ -123,7 +123,7 @@ def parse_parameters(query: str) -> ObjectParameters:
 
 def _parameters(query: str) -> ObjectParameters:
     given = parse_query(query)
-    timeout_ms = timeout_of(given)
+    timeout_ms = parse_timeout_ms(given)
     wrong: list[str] = []
     counts = {name: _parse_count(name, given, wrong) for name in QUORUM_PARAMETERS}
     if given.get("sync_on_write", "default").lower() not in SYNC_WORDS:
@@ -160,7 +160,7 @@ def sloppy_quorum_of(given: Mapping[str, str]) -> bool | None:
     return _SLOPPY.get(given.get("sloppy_quorum", "").lower())
 
 
-def timeout_of(given: Mapping[str, str]) -> int | None:
+def parse_timeout_ms(given: Mapping[str, str]) -> int | None:
     """The `timeout` parameter in milliseconds, None if it is not given.
 
     It is clamped to the range from 0 to `COUNT_MAX`. Riak also treats a negative timeout as 0.

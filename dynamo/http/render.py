@@ -56,7 +56,7 @@ def _date_and_hour(hours: int) -> str | None:
 # -- paths and links -----------------------------------------------------------------------------
 
 
-def quote(name: bytes) -> str:
+def quote_path_part(name: bytes) -> str:
     """A bucket, key or other name, percent-encoded for a path in `Link` or `Location`."""
     return quote_plus(name)
 
@@ -65,20 +65,20 @@ def object_path(target: PathNames) -> str:
     """The path of an object, in the style of the request's path."""
     path = _path(target.style, target.bucket, target.key)
     if target.style is PathStyle.TYPES:
-        return f"/types/{quote(target.bucket_type)}{path}"
+        return f"/types/{quote_path_part(target.bucket_type)}{path}"
     return path
 
 
 def _path(style: PathStyle, bucket: bytes, key: bytes) -> str:
     if style is PathStyle.OLD:
-        return f"/riak/{quote(bucket)}/{quote(key)}"
-    return f"/buckets/{quote(bucket)}/keys/{quote(key)}"
+        return f"/riak/{quote_path_part(bucket)}/{quote_path_part(key)}"
+    return f"/buckets/{quote_path_part(bucket)}/keys/{quote_path_part(key)}"
 
 
 @lru_cache(maxsize=1024)
 def _link_up(style: PathStyle, bucket: bytes) -> str:
     prefix = "riak" if style is PathStyle.OLD else "buckets"
-    return f'Link: </{prefix}/{quote(bucket)}>; rel="up"'
+    return f'Link: </{prefix}/{quote_path_part(bucket)}>; rel="up"'
 
 
 def link_line(target: PathNames, links: Iterable[Link]) -> str:
@@ -88,7 +88,7 @@ def link_line(target: PathNames, links: Iterable[Link]) -> str:
     """
     line = _link_up(target.style, target.bucket)
     for bucket, key, tag in links:
-        line += f', <{_path(target.style, bucket, key)}>; riaktag="{quote(tag)}"'
+        line += f', <{_path(target.style, bucket, key)}>; riaktag="{quote_path_part(tag)}"'
     return line
 
 

@@ -45,7 +45,7 @@ def text_reply(status: int, message: str) -> HttpReply:
     return HttpReply(status, PLAIN, message.encode("utf-8", "surrogateescape"))
 
 
-def html_page(status: int, head: str = "") -> HttpReply:
+def html_status_reply(status: int, head: str = "") -> HttpReply:
     """An HTML page with the phrase of the status."""
     phrase = HTTPStatus(status).phrase
     body = (
@@ -75,12 +75,12 @@ STATUS_LINES: Final = {
 }
 
 
-NO_PATH = html_page(404)
-NOT_ACCEPTABLE = html_page(406)
-CONFLICT = html_page(409)
-PRECONDITION_FAILED = html_page(412)
-UNSUPPORTED_MEDIA_TYPE = html_page(415)
-NOT_IMPLEMENTED = html_page(501)
+NO_PATH = html_status_reply(404)
+NOT_ACCEPTABLE = html_status_reply(406)
+CONFLICT = html_status_reply(409)
+PRECONDITION_FAILED = html_status_reply(412)
+UNSUPPORTED_MEDIA_TYPE = html_status_reply(415)
+NOT_IMPLEMENTED = html_status_reply(501)
 
 NOT_FOUND = text_reply(404, "not found\n")
 

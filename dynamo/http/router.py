@@ -19,14 +19,14 @@ from dynamo.http.reply import (
     HttpReply,
     StreamedReply,
     as_awaitable,
-    html_page,
+    html_status_reply,
     text_reply,
 )
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.resources import Handler, ResourceHandlers
 from dynamo.http.routes.route import HttpRoute
 from dynamo.http.routes.table import ROUTES
-from dynamo.http.unknown_parameters import warnings_for
+from dynamo.http.unknown_parameters import query_warnings
 from dynamo.net.browser_guard import allowed_hosts_of, host_refusal_reason, refusal_reason
 from dynamo.version import VERSION
 
@@ -71,7 +71,7 @@ class Router:
             if request.method not in _KNOWN_METHODS:
                 return as_awaitable(NOT_IMPLEMENTED)
             allowed = [method for method, (route, _) in methods.items() if route.is_advertised]
-            return as_awaitable(html_page(405, f"Allow: {', '.join(allowed)}\r\n"))
+            return as_awaitable(html_status_reply(405, f"Allow: {', '.join(allowed)}\r\n"))
         route, handler = methods[request.method]
         is_allowed_page = self.cors.origins and self.cors.allows(
             request.headers.get("Origin"), request.raw_path
@@ -80,7 +80,7 @@ class Router:
         if refused is not None and not route.any_site:
             return as_awaitable(text_reply(403, f"{refused}\n"))
         if query:
-            request.warnings = warnings_for(query, tuple(route.parameters))
+            request.warnings = query_warnings(query, tuple(route.parameters))
         if not (self._api.is_serving or route.before_join):
             raise NotReady("joining")
         if self._logins.applies_to(route.needs or ()):

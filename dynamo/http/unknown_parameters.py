@@ -26,7 +26,7 @@ _FLAGS: Final = frozenset(
 )
 
 
-def warnings_for(query: str, accepted: tuple[str, ...]) -> tuple[str, ...]:
+def query_warnings(query: str, accepted: tuple[str, ...]) -> tuple[str, ...]:
     """The warnings for a query string, given the parameters that its route accepts."""
     return (_warnings if len(query) > _CACHED_CHARS_MAX else _warnings_cached)(query, accepted)
 

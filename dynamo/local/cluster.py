@@ -24,7 +24,7 @@ from dynamo.local.readiness import (
     POLL_S,
     ask_for_removed_nodes,
     wait_until_connected,
-    why_unsettled,
+    why_still_rebalancing,
 )
 from dynamo.net.ports import http_port, redis_port, rpc_port
 from dynamo.settings.schema import ClusterConfig, NodeConfig, Seed
@@ -158,7 +158,7 @@ class LocalCluster:
             if self._locked_directory().is_new:
                 await self.wait_until_settled(SETTLED_S_MAX + _READY_S_EACH * len(self.nodes))
             if self.is_secure:
-                await security.make_admin(self.data_dir, self._serving_nodes()[0])
+                await security.ensure_admin_login(self.data_dir, self._serving_nodes()[0])
         except BaseException:
             await self.stop()
             raise
@@ -224,7 +224,7 @@ class LocalCluster:
         """Stop the nodes named in `removed`, and never start them again. Returns those nodes."""
         # Recording the removals may fail on a full disk. The next start then finds them again.
         with suppress(StartupError):
-            self._locked_directory().note_removed(removed)
+            self._locked_directory().record_removed_nodes(removed)
         gone = [node for node in self.nodes.values() if node.node_id in removed]
         for node in gone:
             await node.stop()
@@ -248,7 +248,7 @@ class LocalCluster:
     async def _why_unsettled(self) -> str:
         serving = self._serving_nodes()
         expected = {node.node_id for node in serving if node.config.join == "auto"}
-        return await why_unsettled(serving, expected)
+        return await why_still_rebalancing(serving, expected)
 
     async def _start(self, nodes: Sequence[NodeProcess]) -> None:
         # Start n1 last: it creates the cluster, and waits only briefly for the other nodes.

@@ -135,7 +135,7 @@ class ClusterDirectory:
         self._save(self._history)
         self.node_ids += node_ids
 
-    def note_removed(self, node_ids: Iterable[str]) -> None:
+    def record_removed_nodes(self, node_ids: Iterable[str]) -> None:
         """Record these nodes as removed, so that they are never started again. Their files stay.
 
         Raises:

@@ -29,7 +29,7 @@ def running_clusters(under: Path = Path()) -> list[Path]:
     return []
 
 
-def running_cluster(under: Path = Path()) -> Path | None:
+def only_running_cluster(under: Path = Path()) -> Path | None:
     """The directory of the only cluster that `running_clusters` finds; None if it finds none.
 
     Raises:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from dynamo.client.reports import MemberList, fetch_member_list
-from dynamo.core.cluster.routing_table import decode_table
+from dynamo.core.cluster.routing_table import decode_routing_table
 from dynamo.errors import DynamoError
 from dynamo.local.node_process import NodeProcess
 
@@ -44,7 +44,7 @@ async def wait_until_connected(node: NodeProcess, peers: Set[str]) -> None:
         await asyncio.sleep(POLL_S)
 
 
-async def why_unsettled(nodes: Iterable[NodeProcess], expected: Set[str]) -> str:
+async def why_still_rebalancing(nodes: Iterable[NodeProcess], expected: Set[str]) -> str:
     """Why the cluster's membership or placement is still changing; "" if both are stable.
 
     Args:
@@ -57,7 +57,7 @@ async def why_unsettled(nodes: Iterable[NodeProcess], expected: Set[str]) -> str
             async with node.client(_ASK_S_MAX) as client:
                 report, table = (
                     await fetch_member_list(client),
-                    decode_table(await client.placement()),
+                    decode_routing_table(await client.placement()),
                 )
         except DynamoError as error:
             return f"{node.node_id} does not answer: {error}"

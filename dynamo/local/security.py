@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.core.users.permissions import Permission
-from dynamo.credentials import CredentialOptions, write_login
+from dynamo.credentials import CredentialOptions, write_login_file
 from dynamo.errors import DynamoError, StartupError
 from dynamo.local.admin_login import local_address
 from dynamo.local.cluster_directory import ADMIN_LOGIN, CERTS
@@ -42,10 +42,12 @@ def issue_certificates(directory: Path, cluster: str, configs: Sequence[NodeConf
         ConfigError: the authority is damaged.
         StartupError: the files cannot be written.
     """
-    from dynamo.tls.authority import Authority  # slow to import, and most clusters have no TLS
+    from dynamo.tls.authority import (
+        CertificateAuthority,  # slow to import, and most clusters have no TLS
+    )
 
     try:
-        authority = Authority(directory / CERTS, cluster, datetime.now(UTC))
+        authority = CertificateAuthority(directory / CERTS, cluster, datetime.now(UTC))
         for config in configs:
             hosts = [local_address(config).host, *authority.hosts_of(config.node_id)]
             authority.issue(config.node_id, hosts)
@@ -53,7 +55,7 @@ def issue_certificates(directory: Path, cluster: str, configs: Sequence[NodeConf
         raise StartupError(f"cannot write {directory / CERTS}: {error.strerror}") from error
 
 
-async def make_admin(directory: Path, node: NodeProcess) -> None:
+async def ensure_admin_login(directory: Path, node: NodeProcess) -> None:
     """Give the user `admin` a new password and a login file, unless that file exists.
 
     The file is also missing after a restore, since backups omit it.
@@ -69,6 +71,6 @@ async def make_admin(directory: Path, node: NodeProcess) -> None:
                 made = await client.users.set_password(ADMIN)
             else:
                 made = await client.users.add(ADMIN, permissions=Permission)
-        write_login(directory / ADMIN_LOGIN, ADMIN, made.password or "")
+        write_login_file(directory / ADMIN_LOGIN, ADMIN, made.password or "")
     except (DynamoError, OSError) as error:
         raise StartupError(f"cannot make the user {ADMIN} for --secure: {error}") from error

@@ -15,18 +15,18 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.core.ids import NodeId
-from dynamo.core.support.backoff import next_pause_s
+from dynamo.core.support.backoff import next_backoff_s
 from dynamo.errors import StartupError
 from dynamo.local.processes import REMOVED_STATUS, configs_of_processes, require_enough_processes
 from dynamo.net.ports import require_free_ports
 from dynamo.process.installation import dynamo_command
 from dynamo.process.logs import log_to_stderr
-from dynamo.process.signals import STOP_SIGNALS, handle_signals
+from dynamo.process.signals import STOP_SIGNALS, install_signal_handlers
 from dynamo.process.standard_streams import (
     call_at_end_of_input,
+    install_background_writers,
     open_missing_streams,
     print_line,
-    write_in_background,
 )
 from dynamo.settings.schema import NodeConfig
 from dynamo.settings.toml_files import load
@@ -60,9 +60,9 @@ def supervise(path: Path, processes: int, *, stop_on_eof: bool) -> None:
     for config in configs:
         require_free_ports(config)
         certificates_of(config, settings.cluster.name, lambda: time.time_ns() // 1_000_000)
-    write_in_background()
+    install_background_writers()
     log_to_stderr(settings.node.node_id, settings.node.log_level, settings.node.log_format)
-    handle_signals()
+    install_signal_handlers()
     command = (*dynamo_command(), "serve", f"--config={path}")
     asyncio.run(_run(configs, (*command, f"--processes={processes}"), stop_on_eof=stop_on_eof))
 
@@ -80,7 +80,7 @@ async def _run(configs: Sequence[NodeConfig], command: Sequence[str], *, stop_on
 
 def next_restart_delay_s(pause_s: float, ran_s: float) -> float:
     """The next restart delay, given the previous delay and how long the process ran."""
-    return next_pause_s(0 if ran_s >= 2 * PAUSE_S_MAX else pause_s, PAUSE_S_MIN, PAUSE_S_MAX)
+    return next_backoff_s(0 if ran_s >= 2 * PAUSE_S_MAX else pause_s, PAUSE_S_MIN, PAUSE_S_MAX)
 
 
 class Supervisor:

@@ -24,7 +24,7 @@ from dynamo.core.commands.replies import (
     float_text,
     unsupported_error,
 )
-from dynamo.core.commands.scripts import NOT_COMPILED, STEPS_MAX, TOO_LONG, Call, sha_of
+from dynamo.core.commands.scripts import NOT_COMPILED, STEPS_MAX, TOO_LONG, Call, script_sha1
 from dynamo.core.datatypes.operations import Script
 from dynamo.core.support.work_units import WorkCounter
 
@@ -121,7 +121,9 @@ class Sandbox:
         if reply is None:
             raise Failure(_failure_text(failure))
         where = f"on @user_script:{_failure_text(reply) if isinstance(reply, bytes) else reply}."
-        raise Failure(f"{_failure_text(failure)} script: {sha_of(script.source).decode()}, {where}")
+        raise Failure(
+            f"{_failure_text(failure)} script: {script_sha1(script.source).decode()}, {where}"
+        )
 
     @contextmanager
     def _charge_cpu_time(self, work: WorkCounter) -> Iterator[None]:
@@ -197,7 +199,7 @@ class Sandbox:
             left_s = self._left_s()
             if question == b"left_s":
                 return left_s, None
-            reply = self._call((*given.values(),)) if question == b"call" else sha_of(given)
+            reply = self._call((*given.values(),)) if question == b"call" else script_sha1(given)
             return self._reply_to_lua(reply), None
         except Failure as failure:
             return None, _failure_bytes(failure)

@@ -161,7 +161,7 @@ class Listener:
                 )
         except OSError as error:  # the client has gone, or one side refused the other
             client.close()
-            if isinstance(error, ssl.SSLError) and not self._log_rates.try_acquire(
+            if isinstance(error, ssl.SSLError) and not self._log_rates.acquire_or_get_wait_s(
                 host, 1, self._loop.time()
             ):
                 why = getattr(error, "verify_message", "") or error.reason or error.strerror

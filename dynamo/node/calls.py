@@ -66,7 +66,7 @@ async def await_commit(begin: Callable[[OnCommit], None]) -> None:
     raise_if_error(await ended)
 
 
-async def await_restartable_commit(
+async def await_commit_after_reads(
     steps: RestartableReadRunner, begin: Callable[[OnCommit], _T]
 ) -> _T:
     """As `await_commit`, for a `begin` that reads from the disk before it commits.

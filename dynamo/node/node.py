@@ -21,8 +21,8 @@ from dynamo.errors import (
 )
 from dynamo.node.assembly.assembly import NodeAssembly
 from dynamo.node.context import new_context
-from dynamo.node.membership.clone_check import check_old_address, forget_original_starts
-from dynamo.node.placement.planner import PlacementPlanner
+from dynamo.node.membership.clone_check import check_not_running_elsewhere, forget_original_starts
+from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.tasks import wait_for_event
 from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.rpc.frames import FRAME_BYTES_MAX
@@ -89,7 +89,7 @@ class Node(NodeAssembly):
         frame_bytes_max: int = FRAME_BYTES_MAX,
         level_max: int = LEVEL_MAX,
         backup: BackupInterval | None = None,
-        planner: PlacementPlanner | None = None,
+        planner: PlacementComputeRunner | None = None,
         region_wire: RegionWire | None = None,
     ) -> None:
         """Create the node on the running event loop; `start` starts it.
@@ -135,7 +135,7 @@ class Node(NodeAssembly):
             region_wire=region_wire or PlainRegionWire(wire),
             level_max=level_max,
             backup=backup,
-            planner=planner or PlacementPlanner(),
+            planner=planner or PlacementComputeRunner(),
         )
         self.servers: list[ClientServer] = []
         self.is_withdrawn = False
@@ -159,14 +159,14 @@ class Node(NodeAssembly):
             try:
                 self.view.merge_fact(fact)
                 self._senders.epochs.on_fact_stored(fact)
-                self.view.generations.note_stored(fact)
+                self.view.generations.record_fact_on_disk(fact)
             except (CodecError, Overloaded) as error:  # gossip brings it again if it is valid
                 log.error("a stored fact is not valid", extra={"reason": str(error)})
         self.reports.journal.changes.clear()  # facts loaded from disk are not new
-        self.stores.trees.restore()
+        self.stores.trees.restore_from_snapshots()
         self.view.on_change.append(self._on_fact)
-        self.view.on_return.append(self._versions.on_return)
-        await check_old_address(
+        self.view.on_return.append(self._versions.forget_all_detached_writes)
+        await check_not_running_elsewhere(
             self.view,
             self.links.peers,
             self.ctx.clock_s,
@@ -174,7 +174,7 @@ class Node(NodeAssembly):
             data_dir=self.config.data_dir,
             taken_s_max=self._name_taken_s_max,
         )
-        self._restore.announce()
+        self._restore.announce_backup()
         self.rebalancing.voter.store_disk_id()
         await self.links.listen()
         await self.regions.start()
@@ -318,6 +318,6 @@ class Node(NodeAssembly):
         if fact.name[:1] == MEMBER:
             self.links.update_connections()
         # Save the newest gossiped fact of this name: another callback may have replaced `fact`.
-        self._facts.save(fact.name)
+        self._facts.save_in_background(fact.name)
         if fact.name[:1] in (PROPERTIES, TYPE):
             self.stores.trees.on_properties_changed()

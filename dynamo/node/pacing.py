@@ -234,11 +234,11 @@ class Pacer(Part):
         if (pause_s := self._charge_s(units, rate_min)) > 0:
             await asyncio.sleep(pause_s)
 
-    def charge_ms(self, units: float) -> int:
+    def charge_and_get_pause_ms(self, units: float) -> int:
         """Count work that is done already. Returns how long to wait before more is done."""
         return max(int(1000 * self._charge_s(units, 0.0)), 0) if units else 0
 
-    def charge_copy_ms(self, units: float, rate_min: float) -> int:
+    def charge_copy_get_pause_ms(self, units: float, rate_min: float) -> int:
         """Count a copied page of a partition. Returns how long to wait before the next page.
 
         The copy is guaranteed `rate_min` units per second. A rate of 0 marks a planned move.
@@ -333,7 +333,7 @@ def _p99_s(sorted_s: Sequence[float]) -> float:
     return sorted_s[int(len(sorted_s) * (1 - _SLOW_FRACTION))]
 
 
-class MinimumRate:
+class EventDrivenMinimumRate:
     """A minimum rate for background work that clients cause, such as collecting their deletes.
 
     Each event earns some units of work, as each allocation pays for a part of an incremental

@@ -268,7 +268,7 @@ class Stats:
             ),
         ]
 
-    def record_answered_states(self, states: Iterable[Siblings]) -> list[int]:
+    def record_read_sizes(self, states: Iterable[Siblings]) -> list[int]:
         """Record the sibling counts and sizes of states that were read. Returns the sizes."""
         counts, sizes_bytes = [], []
         for state in states:

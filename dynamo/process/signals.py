@@ -22,7 +22,7 @@ Operators may send them out of habit, since other servers reload settings or reo
 _PR_SET_PDEATHSIG = 1  # sys/prctl.h
 
 
-def handle_signals() -> None:
+def install_signal_handlers() -> None:
     """Install the signal handlers. Once the event loop runs, it takes over the stop signals."""
 
     def ignore(number: int, _: object) -> None:

@@ -96,7 +96,7 @@ class BackgroundWriter(io.RawIOBase):
         return True
 
 
-def write_in_background() -> Callable[[], None]:
+def install_background_writers() -> Callable[[], None]:
     """Give standard output and error a `BackgroundWriter` each, for the rest of the process.
 
     Returns:

@@ -76,6 +76,6 @@ class CommandStats:
             usage = self.usage[command.name]
             usage.calls += 1
             usage.took_s += took_s
-        return took_s >= SLOW_S and not self._slowlog_rates.try_acquire(
+        return took_s >= SLOW_S and not self._slowlog_rates.acquire_or_get_wait_s(
             "", SLOW_PER_S_MAX, now_s, len(calls)
         )

@@ -104,7 +104,7 @@ class RedisConnection(asyncio.Protocol):
         self.client = client = RedisClient(
             self._api,
             origin_of(transport),
-            self._api.answer_memory(),
+            self._api.new_answer_memory(),
             self._totals.accepted,
             self._totals,
             _socket_of(transport, now_s),

@@ -64,7 +64,7 @@ class SentinelFailover:
             if not (client := connection.client).subscriptions:
                 continue
             if nodes:
-                sentinel.send_events(client, self._nodes_before or nodes, nodes)
+                sentinel.send_failover_events(client, self._nodes_before or nodes, nodes)
             elif not subscriptions.is_used_for_pubsub(client):
                 connection.close_gracefully()
 

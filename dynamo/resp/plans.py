@@ -41,14 +41,16 @@ def _render_replies(
     PUBLISH sends its message when it is rendered, so the message follows all earlier writes.
     """
     for plan, key_requests in zip(plans, of_plans, strict=True):
-        reply = reply_of(client, plan, key_requests, done := [next(rest) for _ in key_requests])
+        reply = render_plan_reply(
+            client, plan, key_requests, done := [next(rest) for _ in key_requests]
+        )
         if isinstance(reply, Failure) and may_write(plan):
             client.has_failed_write |= any(isinstance(one, DynamoError) for one in done)
         yield reply
     client.has_failed_write = False
 
 
-def join_plans(plans: Sequence[CommandPlan]) -> CommandPlan:
+def combine_multi_plans(plans: Sequence[CommandPlan]) -> CommandPlan:
     """Combine the plans of a MULTI's commands into the plan of its EXEC.
 
     Its reply is the array of all replies, or a single error if the request for any key fails.
@@ -98,7 +100,7 @@ def _key_requests(plan: CommandPlan) -> list[Step]:
     return list(by_key.items())
 
 
-def reply_of(
+def render_plan_reply(
     client: RedisClient, plan: CommandPlan, key_requests: Sequence[Step], done: Sequence[Done]
 ) -> Reply:
     """Render a plan's reply from the results of its operations, which are grouped by key."""

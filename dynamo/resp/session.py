@@ -15,7 +15,7 @@ from typing import Final
 
 from dynamo.api.databases import DATABASES
 from dynamo.api.keys import KeyRequest
-from dynamo.core.commands.command import CommandPlan, Words, constant_plan
+from dynamo.core.commands.command import CommandPlan, Words, constant_reply_plan
 from dynamo.core.commands.replies import (
     OK,
     Failure,
@@ -153,7 +153,7 @@ class RedisSession:
         plan, done = self._batch[0], self._operations.end(key_request)
         if isinstance(done, DynamoError):
             ((key, operation),) = plan.steps
-            reply = plans.reply_of(client, plan, [(key, [operation])], [done])
+            reply = plans.render_plan_reply(client, plan, [(key, [operation])], [done])
         else:
             reply = plan.render(done)
         may_send = may_send and not (client.is_closing or client.deliveries)
@@ -181,7 +181,7 @@ class RedisSession:
                     self._add(command, words)
                 else:
                     replies = [await self._run_unbatched(command, words)]
-                    batch.append(constant_plan(replies[0]))
+                    batch.append(constant_reply_plan(replies[0]))
             except (Failure, DynamoError) as error:
                 self._refuse(command, words, error)
         await client.work_counter.pause()
@@ -253,7 +253,7 @@ class RedisSession:
     ) -> None:
         if words:
             self._refused[len(self._batch)] = words[0][:32].lower().decode(errors="replace")
-        self._batch.append(constant_plan(plans.failure_reply(self._client, error)))
+        self._batch.append(constant_reply_plan(plans.failure_reply(self._client, error)))
         self._abort(command)
         if command and command.changes_connection and isinstance(error, _OVERLOAD_ERRORS):
             self._client.is_closing = True
@@ -328,25 +328,25 @@ class RedisSession:
             case "multi" if transaction is None:
                 self._transaction = Transaction()
             case "multi":
-                return constant_plan(Failure("ERR MULTI calls can not be nested"))
+                return constant_reply_plan(Failure("ERR MULTI calls can not be nested"))
             case "exec" if len(words) > 1:
                 why = "wrong number of arguments for 'exec' command"
                 raise Failure(f"EXECABORT Transaction discarded because of: {why}")
             case _ if transaction is None:
                 raise Failure(f"ERR {command.name.upper()} without MULTI")
             case "watch":
-                return constant_plan(Failure("ERR WATCH inside MULTI is not allowed"))
+                return constant_reply_plan(Failure("ERR WATCH inside MULTI is not allowed"))
             case "discard":
                 self._end_transaction()
             case "exec":
                 self._end_transaction()
                 self._batch_bytes += transaction.size_bytes
                 plan = transaction.plan(self._client)
-                return plan if watched is None else watching.plan_if_unchanged(plan, watched)
+                return plan if watched is None else watching.plan_watched_exec(plan, watched)
             case _:
                 self._queue(transaction, command, words)
-                return constant_plan(_QUEUED)
-        return constant_plan(OK)
+                return constant_reply_plan(_QUEUED)
+        return constant_reply_plan(OK)
 
     def _queue(self, transaction: Transaction, command: Command, words: Words) -> None:
         if command.plan is None:

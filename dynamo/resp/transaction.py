@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from dynamo.core.commands.command import CommandPlan, Words, constant_plan
+from dynamo.core.commands.command import CommandPlan, Words, constant_reply_plan
 from dynamo.core.commands.replies import Failure, unsupported_error
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import DynamoError
@@ -43,5 +43,5 @@ class Transaction:
             try:
                 all_plans.append(command.plan(client, words))
             except (Failure, DynamoError) as error:
-                all_plans.append(constant_plan(plans.failure_reply(client, error)))
-        return plans.join_plans(all_plans)
+                all_plans.append(constant_reply_plan(plans.failure_reply(client, error)))
+        return plans.combine_multi_plans(all_plans)

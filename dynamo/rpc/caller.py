@@ -59,7 +59,7 @@ class PeersLimits:
     dial_timeout_s: float = HANDSHAKE_S_MAX
 
 
-class OutgoingState(PeerConnections):
+class OutgoingConnections(PeerConnections):
     """The state that all `OutgoingConnection`s of a node share.
 
     Attributes:
@@ -97,7 +97,9 @@ class OutgoingConnection(PeerConnection):
         is_announced: `on_connected` was called, so `on_lost` must follow.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, owner: OutgoingState, node: NodeId) -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, owner: OutgoingConnections, node: NodeId
+    ) -> None:
         super().__init__(loop, owner, owner.limits.frame_bytes_max)
         self._caller_owner = owner
         self._encoder = owner.encoder

@@ -186,7 +186,7 @@ def judge_hello(me: ClusterHandshakeParty, body: Body, proven: str | None = None
     Raises:
         ProtocolError: not a hello of any version.
     """
-    version, rest = split_first_frame(body, "hello")
+    version, rest = split_handshake_frame(body, "hello")
     if version != PROTOCOL_VERSION:
         return HelloVerdict(
             None,
@@ -237,7 +237,7 @@ def judge_hello(me: ClusterHandshakeParty, body: Body, proven: str | None = None
         me.last_start_of(node), originals
     ):
         return _refuse_copy(me, node, address)
-    if me.lineage.lacks_start(my_start):
+    if me.lineage.lacks_process_start(my_start):
         return HelloVerdict(node, _other_data_refusal(me.node_id, known_by=node))
     if node == me.node_id:
         return HelloVerdict(node, f"{node} runs already at {me.address}", name_taken_at=me.address)
@@ -383,7 +383,7 @@ def check_answer(
         HandshakeRefused: the listener refused, or is not the wanted node.
         ProtocolError: not an answer of any version.
     """
-    version, rest = split_first_frame(body, "answer to a hello")
+    version, rest = split_handshake_frame(body, "answer to a hello")
     match rest:
         case [bool(welcomed), str(text), *more]:
             pass
@@ -407,7 +407,7 @@ def check_answer(
         raise HandshakeRefused(f"{wanted} speaks protocol version {version}", incompatible=True)
     if text != wanted:
         raise HandshakeRefused(f"{_quote(text)} listens where {wanted} was dialled")
-    if refusal or me.lineage.lacks_start(my_start):
+    if refusal or me.lineage.lacks_process_start(my_start):
         refusal = refusal or _other_data_refusal(me.node_id, known_by=wanted)
         raise HandshakeRefused(refusal, outdated=outdated)
     match more:
@@ -419,7 +419,7 @@ def check_answer(
     raise ProtocolError("a welcome has six parts")
 
 
-def split_first_frame(body: Body, what: str) -> tuple[int, list[object]]:
+def split_handshake_frame(body: Body, what: str) -> tuple[int, list[object]]:
     """The version in a first frame, and its other parts. Raises `ProtocolError` if it has none."""
     try:
         # Other versions may send anything after the version, so maps and extensions are allowed.

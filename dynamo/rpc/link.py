@@ -7,7 +7,7 @@ from contextlib import nullcontext, suppress
 from typing import Protocol
 
 from dynamo.core.ids import NodeId
-from dynamo.core.support.backoff import next_pause_s
+from dynamo.core.support.backoff import next_backoff_s
 from dynamo.errors import PeerError, PeerUnreachable
 from dynamo.rpc.caller import OutgoingConnection
 
@@ -97,7 +97,7 @@ class PeerLink:
                     await self._has_restarted.wait()
                 self._has_restarted.clear()
                 redial_s, was_silent = REDIAL_S_MIN, False
-            redial_s = next_pause_s(redial_s, REDIAL_S_MIN, REDIAL_S_MAX)
+            redial_s = next_backoff_s(redial_s, REDIAL_S_MIN, REDIAL_S_MAX)
 
     async def _dial(self) -> OutgoingConnection | None:
         try:

@@ -20,7 +20,7 @@ WAIT_S_MAX = HANDSHAKE_S_MAX / 2
 """How long a dial waits for a look-up. It needs the rest of its time for the handshake."""
 
 
-class HostName:
+class HostNameResolver:
     """A host name and the addresses that it last resolved to."""
 
     def __init__(self, host: str) -> None:

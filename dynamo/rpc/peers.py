@@ -16,7 +16,7 @@ from functools import partial
 
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError, HandshakeRefused, PeerError, PeerUnreachable
-from dynamo.rpc.caller import OnReply, OutgoingConnection, OutgoingState, PeersLimits
+from dynamo.rpc.caller import OnReply, OutgoingConnection, OutgoingConnections, PeersLimits
 from dynamo.rpc.handshake import HandshakeParty
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.link import REDIALS_AT_ONCE, PeerLink
@@ -28,7 +28,7 @@ log = logging.getLogger(__name__)
 DEFAULT_LIMITS = PeersLimits()
 
 
-class Peers(OutgoingState):
+class Peers(OutgoingConnections):
     """Calls to other nodes.
 
     Counters: `requests_out`, `replies_late`, `bytes_in`, `bytes_out`, `protocol_errors`,
@@ -144,7 +144,7 @@ class Peers(OutgoingState):
         if (link := self._links.get(node)) is not None:
             link.on_hello(start)
 
-    def was_tried(self, node: NodeId) -> bool:
+    def has_finished_a_dial(self, node: NodeId) -> bool:
         """Whether at least one dial to a wanted peer has succeeded or failed."""
         link = self._links.get(node)
         return link is not None and link.tried
@@ -157,7 +157,7 @@ class Peers(OutgoingState):
         """The refusals of peers that are connected to another process with this node's id."""
         return {node: why for node, why in self._refusals().items() if why.name_taken_at}
 
-    def outdated_refusals(self) -> dict[NodeId, HandshakeRefused]:
+    def outdated_disk_refusals(self) -> dict[NodeId, HandshakeRefused]:
         """The handshake refusals that show this node's disk to be an old snapshot or a clone.
 
         These peers remember a process start of this node that its disk has no record of.

@@ -13,8 +13,8 @@ from typing import Protocol
 
 from dynamo.core.ids import Address
 from dynamo.net.listener import Listener as PortListener
-from dynamo.rpc.names import HostName
-from dynamo.tls.certificates import Certificates
+from dynamo.rpc.names import HostNameResolver
+from dynamo.tls.certificates import NodeCertificates
 
 BACKLOG = 1024
 
@@ -53,9 +53,9 @@ class TcpWire:
     """The real network. With certificates it accepts TLS, and dials with TLS if `dials_tls`."""
 
     def __init__(
-        self, certificates: Certificates | None = None, *, dials_tls: bool = False
+        self, certificates: NodeCertificates | None = None, *, dials_tls: bool = False
     ) -> None:
-        self._names: dict[str, HostName] = {}
+        self._names: dict[str, HostNameResolver] = {}
         self._certificates = certificates
         self._dials_tls = dials_tls
 
@@ -64,7 +64,7 @@ class TcpWire:
         if self._certificates and self._dials_tls:
             connect = partial(connect, ssl=self._context(is_server=False))
         *first, last = await self._names.setdefault(
-            address.host, HostName(address.host)
+            address.host, HostNameResolver(address.host)
         ).addresses()
         for host in first:
             with suppress(OSError):

@@ -22,8 +22,8 @@ import msgspec
 from dynamo.core.buckets.property_rules import (
     DEFAULTS,
     TYPE_DEFAULTS,
-    allowed_values,
     coerce_properties,
+    describe_allowed_values,
     find_contradictions,
     known_property_names,
     nearest_property_name,
@@ -73,7 +73,7 @@ def load(path: Path, environment: Mapping[str, str] | None = None) -> Settings:
     tables, environment = _read(path), environment or {}
     given = {
         variable: variables.VARIABLES[variable]
-        for variable in variables.given_variables(environment)
+        for variable in variables.setting_variables_in(environment)
     }
     for variable, setting in given.items():
         tables[setting.table][setting.name] = variables.parse_variable(
@@ -259,7 +259,7 @@ def _check_properties(
     good, reasons = coerce_properties(given)
     for name in reasons | non_riak_property_errors(good):
         raise ConfigError(
-            f"{where} {name} is {_shown(given[name])}, but must be {allowed_values(name)}"
+            f"{where} {name} is {_shown(given[name])}, but must be {describe_allowed_values(name)}"
         )
     bucket_type = title.partition(".")[2].encode()
     for name, reason in ineffective_property_errors(Bucket(bucket_type, b""), good).items():
@@ -274,9 +274,8 @@ def _check_properties(
             "allow_mult": "true where there is a datatype",
             "datatype": "left out where write_once is true" if made["write_once"] else None,
         }.get(name)
-        raise ConfigError(
-            f"{where} {name} is {_shown(made[name])}, but must be {right or allowed_values(name)}"
-        )
+        allowed = right or describe_allowed_values(name)
+        raise ConfigError(f"{where} {name} is {_shown(made[name])}, but must be {allowed}")
 
 
 def _nearest(name: str) -> str:

@@ -48,7 +48,7 @@ VARIABLES: Final = {
 }
 
 
-def given_variables(environment: Mapping[str, str]) -> list[str]:
+def setting_variables_in(environment: Mapping[str, str]) -> list[str]:
     """The names of the setting variables that are set.
 
     Empty variables are ignored, since templates leave many empty.

@@ -43,7 +43,7 @@ class BucketReplicaCounts:
             self._last = key[:bucket_end], n
         return n
 
-    def refresh(self, known: dict[bytes, int]) -> bool:
+    def reload_and_check_unchanged(self, known: dict[bytes, int]) -> bool:
         """Look up the `known` buckets again, and cache only those.
 
         Returns whether each of them still has the replica count that `known` gives.

@@ -12,7 +12,7 @@ from itertools import compress
 from typing import NamedTuple
 
 from dynamo.core.queries.query import RangeQuery
-from dynamo.core.queries.rows import KEYS, key_name_in
+from dynamo.core.queries.rows import KEYS, key_name_in_row
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine
 from dynamo.storage.records import (
     CUT_BYTES,
@@ -91,7 +91,7 @@ def _within(
         for storage_key in storage_keys:
             stem = storage_key[row_at:CUT_BYTES]
             if len(storage_key) < KEY_BYTES_MAX:
-                key = query.bucket + key_name_in(query.field, storage_key[row_at:])
+                key = query.bucket + key_name_in_row(query.field, storage_key[row_at:])
                 yield Candidate(stem, storage_key, key, b"")
             else:
                 object_storage_key = (

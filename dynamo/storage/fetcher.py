@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 
 from dynamo.storage.engine import Engine
 from dynamo.storage.large_objects import LargeObjectTable, size_and_clock_row_key
-from dynamo.storage.records import PARTITION_BYTES, unseal_in_steps
+from dynamo.storage.records import PARTITION_BYTES, unseal_large_record
 from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import TreeIndex
 
@@ -170,7 +170,7 @@ class ObjectPrefetcher:
         for table, rows in self._small_rows(keys, ()).items() if self.steps.may_restart else ():
             self.steps.require_cached(table, [*rows])
 
-    def require_index_cached(self, keys: Iterable[bytes]) -> None:
+    def require_tree_index_cached(self, keys: Iterable[bytes]) -> None:
         """In a restartable read, raise `PageMiss` unless the keys' hash tree rows are cached."""
         if self.steps.may_restart:
             self.steps.require_cached(Table.TREES, [*map(self._index.storage_key, keys)])
@@ -229,14 +229,14 @@ class ObjectPrefetcher:
         fetch = _Fetch(small, None, until_s, lambda _is_in_time: then())
         self._prefetch(fetch, self._small_rows(keys, written))
 
-    async def read_record_at(self, storage_key: bytes) -> _StateBefore:
+    async def read_key_and_state_at(self, storage_key: bytes) -> _StateBefore:
         """Read a record's key and state off the loop; None if it is missing or unreadable."""
         ended: asyncio.Future[_StateBefore] = asyncio.get_running_loop().create_future()
         self._read(storage_key, partial(_resolve, ended))
         return await ended
 
     def _read(self, storage_key: bytes, on_done: Callable[[_StateBefore], None]) -> None:
-        unseal = partial(unseal_in_steps, storage_key, PARTITION_BYTES)
+        unseal = partial(unseal_large_record, storage_key, PARTITION_BYTES)
         self._engine.read(Table.OBJECTS, storage_key, unseal, on_done)
 
     def _read_large(self, fetch: _Fetch) -> None:

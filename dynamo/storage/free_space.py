@@ -108,7 +108,7 @@ class FreeSpaceTracker:
         self._scattered_bytes = size_bytes
         self._scattered_until_s = asyncio.get_running_loop().time() + _SCATTERED_S
 
-    def missing_bytes(self, margin: float = 0.0) -> int:
+    def bytes_to_free(self, margin: float = 0.0) -> int:
         """How many bytes must be freed to store the waiting writes and reach the free space target.
 
         `margin` raises the target (`target_free_bytes`) by that fraction.
@@ -121,14 +121,14 @@ class FreeSpaceTracker:
         return max(int(wanted_bytes * (1 + margin)) + waiting_bytes - free_bytes, 0)
 
     @property
-    def is_short(self) -> bool:
+    def is_below_target(self) -> bool:
         """Whether space should be freed."""
-        return self.missing_bytes() > 0
+        return self.bytes_to_free() > 0
 
     @property
-    def is_low(self) -> bool:
+    def is_below_half_target(self) -> bool:
         """Whether less than half of the wanted space is free."""
-        return self.missing_bytes(-0.5) > 0
+        return self.bytes_to_free(-0.5) > 0
 
     def is_full(self, size_bytes: int) -> bool:
         """Whether a new key with a state of this size is unlikely to fit."""
@@ -138,7 +138,7 @@ class FreeSpaceTracker:
         held_bytes, room_bytes, _ = self._engine.size
         return room_bytes - min(_KEY_BYTES_MAX, held_bytes // 64)
 
-    def free_content_bytes(self) -> tuple[int, int]:
+    def room_for_write_and_removal(self) -> tuple[int, int]:
         """Two estimates of how many bytes of values still fit: for a write, and for a removal.
 
         A removal may also use a part of the disk reserve. Each estimate is half of the available

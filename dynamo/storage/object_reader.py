@@ -113,7 +113,7 @@ class ObjectReader:
         state = self._committed(self._storage_key(key))
         return state and clock_of(state)
 
-    def get_states_at_once(self, keys: Sequence[bytes]) -> list[bytes] | None:
+    def try_get_states_in_bulk(self, keys: Sequence[bytes]) -> list[bytes] | None:
         """The durable state of each key, with b"" for a missing key, read in one lookup.
 
         Returns None if the caller must use `get`: some objects are large, lost or unreadable.
@@ -225,7 +225,9 @@ class ObjectReader:
         ]
         for storage_key in storage_keys if len(keys) < len(storage_keys) else ():
             with suppress(Corrupted):
-                if len(storage_key) == KEY_BYTES_MAX and (key := self.key_of(storage_key)):
+                if len(storage_key) == KEY_BYTES_MAX and (
+                    key := self.key_at_storage_key(storage_key)
+                ):
                     keys.append(key)
         return keys
 
@@ -240,7 +242,7 @@ class ObjectReader:
         key = storage_key[PARTITION_BYTES:]
         if self._storage_key(key) == storage_key:
             return key
-        found = await self.fetcher.read_record_at(storage_key)
+        found = await self.fetcher.read_key_and_state_at(storage_key)
         if (
             found is None
             and (record := await self.steps.run(self._engine.get, _TABLE, storage_key)) is not None
@@ -248,7 +250,7 @@ class ObjectReader:
             found = self._unseal(storage_key, record)
         return found and found[0]
 
-    def key_of(self, storage_key: bytes) -> bytes | None:
+    def key_at_storage_key(self, storage_key: bytes) -> bytes | None:
         """The key for a storage key; None if the storage key is truncated and has no record.
 
         Raises:

@@ -33,7 +33,7 @@ from dynamo.core.encoding.codec import (
     supersedes,
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor, check_encoded_key
-from dynamo.core.objects.conflicts import is_live
+from dynamo.core.objects.conflicts import has_non_tombstone_value
 from dynamo.core.objects.dead_keys import death_ms
 from dynamo.core.versioning.actors import DotGenerator
 from dynamo.core.versioning.siblings import EMPTY, Siblings
@@ -183,7 +183,7 @@ class ObjectStore(ObjectReader):
         pending[1].is_used = True
         return pending[0]
 
-    def get_and_repair_large_entry(self, key: bytes) -> bytes | None:
+    def get_and_repair_size_and_clock(self, key: bytes) -> bytes | None:
         """Like `get`, and also repairs the key's entry in the table of large objects."""
         state = self.get(key)
         if self._storage_key(key) not in self._pending:
@@ -374,7 +374,9 @@ class ObjectStore(ObjectReader):
             StorageError: the disk cannot be read.
         """
         if highest_counter([clock := clock_of(expected)], self.dot_generator.actor):
-            self._before_removal([clock], has_values=is_live(decode_siblings(expected)))
+            self._before_removal(
+                [clock], has_values=has_non_tombstone_value(decode_siblings(expected))
+            )
         change = self._change_of(key, {})
         is_expected = change.before == expected
         if is_expected:
@@ -382,7 +384,7 @@ class ObjectStore(ObjectReader):
         self._commit((change,), on_done, {})
         return is_expected
 
-    def drop(self, digests: Mapping[bytes, int], on_done: OnCommit) -> int:
+    def drop_unread_objects(self, digests: Mapping[bytes, int], on_done: OnCommit) -> int:
         """Remove objects that other nodes hold, in one commit and without reading them.
 
         Args:
@@ -405,7 +407,7 @@ class ObjectStore(ObjectReader):
         return len(changes)
 
     def drop_lost_records(self, start: bytes, stop: bytes, on_done: OnCommit) -> None:
-        """Like `drop`, for the corrupt or missing records of a range that nobody will repair."""
+        """Drop the corrupt or missing records of a range that nobody will repair."""
         end = bisect_left(self._lost, stop) if stop else None
         within = self._lost[bisect_left(self._lost, start) : end]
         lost = [storage_key for storage_key in within if storage_key not in self._pending]
@@ -487,7 +489,7 @@ class ObjectStore(ObjectReader):
     def _is_collected(self, key: bytes, state: bytes) -> bool:
         if self._collected.is_empty or death_ms(state) is None:
             return False
-        return self._collected.has(key, state, asyncio.get_running_loop().time())
+        return self._collected.was_collected(key, state, asyncio.get_running_loop().time())
 
     # -- commits ---------------------------------------------------------------------------------
 

@@ -28,7 +28,7 @@ def range_with_prefix(prefix: bytes) -> StorageKeyRange:
 
 
 class DroppedPage(NamedTuple):
-    """What `drop_page` did.
+    """What `drop_page_of_objects` did.
 
     Attributes:
         keys: how many keys are removed.
@@ -41,7 +41,7 @@ class DroppedPage(NamedTuple):
     rest: StorageKeyRange | None
 
 
-def drop_page(
+def drop_page_of_objects(
     objects: ObjectStore, trees: MerkleTrees, storage_keys: StorageKeyRange, on_done: OnCommit
 ) -> DroppedPage:
     """Drop the first durable objects of a range within one partition.
@@ -57,11 +57,11 @@ def drop_page(
     limit = DROP_KEYS_MAX if objects.has_free_space else 1
     found = objects.storage_keys_between(storage_keys.start, storage_keys.stop or None, limit)
     keys = objects.keys_at(found)
-    rows = zip(keys, trees.index.digests_in(partition, keys), strict=True)
+    rows = zip(keys, trees.index.digests_in_partition(partition, keys), strict=True)
     digests = {key: digest for key, digest in rows if digest}
     for key in keys if len(digests) < len(keys) else ():
         if key not in digests:
             trees.recheck_entry_if_stale(key, objects.get(key))
-    dropped = objects.drop(digests, on_done)
+    dropped = objects.drop_unread_objects(digests, on_done)
     rest = StorageKeyRange(next_storage_key(found[-1]), storage_keys.stop) if found else None
     return DroppedPage(dropped, len(found) - dropped, rest)

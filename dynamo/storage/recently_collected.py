@@ -43,6 +43,6 @@ class RecentlyCollectedTombstones:
             until_s.popitem(last=False)
         self.is_empty = not until_s
 
-    def has(self, key: bytes, tombstone: bytes, now_s: float) -> bool:
+    def was_collected(self, key: bytes, tombstone: bytes, now_s: float) -> bool:
         """Whether exactly this tombstone was collected within `KEPT_S`."""
         return now_s < self._until_s.get(state_digest(key, tombstone), now_s)

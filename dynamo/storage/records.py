@@ -117,7 +117,7 @@ def unseal(storage_key: bytes, prefix_bytes: int, record: bytes) -> tuple[bytes,
     return body[_LENGTH_BYTES:key_end], body[key_end:]
 
 
-def unseal_in_steps(
+def unseal_large_record(
     storage_key: bytes, prefix_bytes: int, record: bytes | memoryview
 ) -> tuple[bytes, bytes] | None:
     """Like `unseal`, but piece by piece, for a large record in a thread; None if it is damaged.

@@ -128,7 +128,7 @@ class RestartableReadRunner:
         for _ in range(RESTARTS_MAX if self._engine.is_cold else 0):
             began_s = self._cpu_s()
             try:
-                return self.run_once(partial(step, *args, **named))
+                return self.run_without_restart(partial(step, *args, **named))
             except PageMiss as miss:
                 prefetch = miss.prefetch
             wasted_s += self._cpu_s() - began_s
@@ -179,12 +179,12 @@ class RestartableReadRunner:
             step()
             return
         try:
-            self.run_once(step)
+            self.run_without_restart(step)
         except PageMiss as miss:
             self.may_restart = False  # restarting an enclosing read would start this one twice
             miss.prefetch(_Restart(partial(self.start, step, until_s, restarts - 1), until_s).soon)
 
-    def run_once(self, step: Callable[[], _T]) -> _T:
+    def run_without_restart(self, step: Callable[[], _T]) -> _T:
         """Run a function once, letting its reads raise `PageMiss` instead of blocking."""
         may_outer_restart, self.may_restart = self.may_restart, True
         try:

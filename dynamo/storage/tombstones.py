@@ -38,7 +38,7 @@ _TIME_BYTES = 8
 _SIZE_BYTES = 4
 
 
-class Tombstone(NamedTuple):
+class DeadKeyEntry(NamedTuple):
     """A key that is deleted or expires.
 
     Attributes:
@@ -91,8 +91,8 @@ class DeadKeyList:
 
     Attributes:
         stored: how many entries were added since this list was opened.
-        earliest_ms: the earliest expiry time seen in the list. Writes and `due_page` only lower it.
-            The task that looks for expired keys resets it before each scan.
+        earliest_ms: the earliest expiry time seen in the list. Writes and `page_of_due_entries`
+            only lower it. The task that looks for expired keys resets it before each scan.
     """
 
     def __init__(self, engine: Engine, table: Table, storage_key: Callable[[bytes], bytes]) -> None:
@@ -120,7 +120,7 @@ class DeadKeyList:
         """
         return self.entry_count > 0 and self._engine.get(self._table, storage_key) is not None
 
-    def entry_at(self, storage_key: bytes) -> Tombstone | None:
+    def entry_at(self, storage_key: bytes) -> DeadKeyEntry | None:
         """The durable entry at a storage key; None if it is missing or damaged.
 
         Raises:
@@ -129,7 +129,7 @@ class DeadKeyList:
         entry = self._engine.get(self._table, storage_key)
         return None if entry is None else self._decoded(storage_key, entry)
 
-    def partitions(self) -> Iterator[int]:
+    def partitions_with_entries(self) -> Iterator[int]:
         """The partitions that have entries, in order.
 
         They are read lazily, by an iterator that `RestartableReadRunner.read_items` can use.
@@ -154,7 +154,7 @@ class DeadKeyList:
             KeyRange(self._table, b"", None, self.entry_count + 1)
         )
 
-    def page(self, partition: int, after: bytes, limit: int) -> tuple[list[Tombstone], bytes]:
+    def page(self, partition: int, after: bytes, limit: int) -> tuple[list[DeadKeyEntry], bytes]:
         """Entries of a partition, in the order of their storage keys.
 
         Args:
@@ -171,7 +171,9 @@ class DeadKeyList:
         rows, end = self._rows(partition, after, limit)
         return [*filter(None, starmap(self._decoded, rows))], end
 
-    def due_page(self, partition: int, after: bytes, limit: int, now_ms: int) -> DueEntriesPage:
+    def page_of_due_entries(
+        self, partition: int, after: bytes, limit: int, now_ms: int
+    ) -> DueEntriesPage:
         """Like `page`, but returns only the entries whose deletion or expiry is not after `now_ms`.
 
         It also lowers `earliest_ms` to the earliest time of all the entries that it has read.
@@ -206,7 +208,7 @@ class DeadKeyList:
         """
         self._engine.commit([self.delete_operation(key)], on_done)
 
-    def is_list_for_death_time(self, at_ms: int) -> bool:
+    def is_list_for_expiry_time(self, at_ms: int) -> bool:
         """Whether a state that expires at this time (0: a tombstone) belongs in this list."""
         return (at_ms > 0) is (self._table is Table.EXPIRIES)
 
@@ -227,14 +229,14 @@ class DeadKeyList:
             DeleteRow(self._table, storage_key) for storage_key in compress(storage_keys, entries)
         ]
 
-    def _decoded(self, storage_key: bytes, entry: bytes) -> Tombstone | None:
+    def _decoded(self, storage_key: bytes, entry: bytes) -> DeadKeyEntry | None:
         """Decode an entry of the list; None if it is damaged."""
         is_cut = len(storage_key) == KEY_BYTES_MAX
         key = entry[self._key_at :] if is_cut else storage_key[PARTITION_BYTES:]
         if is_cut and storage_key_of(storage_key[:PARTITION_BYTES], key) != storage_key:
             return None
         size_bytes = int.from_bytes(entry[_TIME_BYTES : self._key_at])
-        return Tombstone(key, int.from_bytes(entry[:_TIME_BYTES]), size_bytes)
+        return DeadKeyEntry(key, int.from_bytes(entry[:_TIME_BYTES]), size_bytes)
 
 
 class TombstoneStore(DeadKeyList):

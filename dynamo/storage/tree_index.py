@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from dynamo.core.merkle import digest_of, position_of
+from dynamo.core.merkle import digest_of, key_position_in_tree
 from dynamo.errors import Corrupted
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, Operation, PutRow
 from dynamo.storage.records import (
@@ -81,7 +81,7 @@ class TreeIndex:
 
     def storage_key(self, key: bytes) -> bytes:
         """The storage key of a key's entry; listings are in the order of storage keys."""
-        return entry_storage_key(self._partition_of(key), position_of(key), key)
+        return entry_storage_key(self._partition_of(key), key_position_in_tree(key), key)
 
     def page(
         self, partition: int, after: bytes, limit: int, bytes_max: int = sys.maxsize
@@ -104,7 +104,7 @@ class TreeIndex:
                 return entries[:count], True
         return entries, more
 
-    def entries_in_span(
+    def entries_between_positions(
         self, partition: int, first: int, last: int, after: bytes, limit: int
     ) -> tuple[list[TreeEntry], bool]:
         """Durable entries at tree positions `first` to `last`, after the storage key `after`.
@@ -162,9 +162,11 @@ class TreeIndex:
             )
         return [near.get(key) or self.digest(key) or 0 for key in keys]
 
-    def digests_in(self, partition: int, keys: Sequence[bytes]) -> list[int]:
+    def digests_in_partition(self, partition: int, keys: Sequence[bytes]) -> list[int]:
         """As `digests`, for keys of one partition in any order."""
-        storage_keys = [entry_storage_key(partition, position_of(key), key) for key in keys]
+        storage_keys = [
+            entry_storage_key(partition, key_position_in_tree(key), key) for key in keys
+        ]
         records = self._engine.get_all(_TABLE, storage_keys)
         if self.journal.is_on:
             both = zip(map(self.journal.record_at, storage_keys), records, strict=True)
@@ -238,12 +240,12 @@ def entry_operation(storage_key: bytes, key: bytes, digest: int) -> Operation:
     )
 
 
-def digest_in(record: bytes | None) -> int:
+def unverified_digest_in(record: bytes | None) -> int:
     """The digest in an index record, without verifying its checksum; 0 for None."""
     return int.from_bytes(record[-_DIGEST_BYTES:]) if record else 0
 
 
-def split_storage_key(storage_key: bytes) -> tuple[int, bytes]:
+def tree_position_and_key(storage_key: bytes) -> tuple[int, bytes]:
     """The position in the hash tree and the encoded key, from the storage key of an index entry.
 
     A long key is returned truncated, but still has its bucket.

@@ -85,7 +85,7 @@ class TreeJournal:
         """
         if self.new_bytes > BEHIND_BYTES_MAX:
             raise Overloaded("the disk does not keep up with the writes; try again later")
-        storage_key = row_key(self.next_number)
+        storage_key = journal_row_key(self.next_number)
         record = seal(storage_key, b"", _encode(changes))
         return PutRow(Table.META, storage_key, record), partial(self._queued, changes, len(record))
 
@@ -144,7 +144,7 @@ class TreeJournal:
         return lacking
 
     def _rows_from(self, number: int) -> Iterator[_Row]:
-        start, stop = row_key(number), row_key(2**64 - 1)
+        start, stop = journal_row_key(number), journal_row_key(2**64 - 1)
         while rows := self._engine.scan(Table.META, start, stop, _PAGE_ROWS, _PAGE_BYTES):
             yield from rows
             # A corrupt storage key may be out of order, and must not move the scan backwards.
@@ -191,12 +191,12 @@ class TreeJournal:
             if start <= storage_key and (stop is None or storage_key < stop)
         }
 
-    def storage_keys_in(self, partition: int) -> list[bytes]:
+    def storage_keys_in_partition(self, partition: int) -> list[bytes]:
         """The storage keys of a partition's entries in memory, roughly in order."""
         prefixes = ((partition << 8 | byte).to_bytes(_SECTION_BYTES) for byte in range(256))
         return [key for prefix in prefixes for key in self._sections.get(prefix, ())]
 
-    def storage_keys_of(self, rows: Sequence[_Row]) -> list[bytes]:
+    def storage_keys_changed_by(self, rows: Sequence[_Row]) -> list[bytes]:
         """The sorted storage keys that these journal rows change.
 
         If a row is damaged, returns the storage keys of all entries in memory instead.
@@ -215,7 +215,7 @@ class TreeJournal:
         ]
 
 
-def row_key(number: int) -> bytes:
+def journal_row_key(number: int) -> bytes:
     """The storage key of the journal row with this sequence number."""
     return PREFIX + number.to_bytes(_NUMBER_BYTES)
 

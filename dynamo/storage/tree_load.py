@@ -40,7 +40,7 @@ class PartitionTreeBuilder:
         # Storage keys that changed before they were read, with key, position and new digest.
         self._changed: dict[bytes, tuple[bytes, int, int]] = {}
 
-    def follow_change(
+    def apply_concurrent_write(
         self, storage_key: bytes, key: bytes, position: int, toggled: int, digest: int
     ) -> None:
         """Apply a newly queued write to the trees.

@@ -124,7 +124,7 @@ class TreeSnapshotTracker:
             header is None
             or journal.next_number != self._number_at_start
             or header.n_vals_hash not in (None, self._n_vals_hash())
-            or not self._ns.refresh(header.n_by_bucket)
+            or not self._ns.reload_and_check_unchanged(header.n_by_bucket)
         ):
             journal.invalidate_snapshots()
             return
@@ -170,7 +170,7 @@ def snapshot_key(partition: int) -> bytes:
     return PREFIX + partition_prefix(partition)
 
 
-def put_operation_for(storage_key: bytes, content: TreeSnapshot | SnapshotHeader) -> PutRow:
+def snapshot_put_operation(storage_key: bytes, content: TreeSnapshot | SnapshotHeader) -> PutRow:
     """The operation that stores a snapshot or the header."""
     return PutRow(Table.META, storage_key, seal(storage_key, b"", msgspec.msgpack.encode(content)))
 

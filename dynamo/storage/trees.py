@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
 
 from dynamo.core.ids import Bucket
-from dynamo.core.merkle import HashTree, leaf_count_of, position_of
+from dynamo.core.merkle import HashTree, key_position_in_tree, leaf_count_of
 from dynamo.errors import Corrupted
 from dynamo.storage.bucket_ns import BucketReplicaCounts
 from dynamo.storage.derived_tables import ObjectChange, OnQueued
@@ -24,11 +24,11 @@ from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import (
     TreeEntry,
     TreeIndex,
-    digest_in,
     entry_operation,
     entry_storage_key,
-    split_storage_key,
     state_digest,
+    tree_position_and_key,
+    unverified_digest_in,
 )
 from dynamo.storage.tree_load import PartitionTreeBuilder
 from dynamo.storage.tree_snapshots import PartitionTrees, TreeSnapshotTracker
@@ -103,14 +103,14 @@ class MerkleTrees:
         is_marked = engine.get(Table.META, COMPLETE_MARK) == _COMPLETE_VERSION
         self.complete = is_marked and not self._journal.is_damaged
 
-    def restore(self) -> None:
+    def restore_from_snapshots(self) -> None:
         """Load the trees that have snapshots. To be called once the bucket properties are known."""
         if not self.complete:
             self._journal.invalidate_snapshots()
         for partition, trees, changes in self.stored.take_valid_snapshots():
             for storage_key, record, toggled in changes:
-                position, key = split_storage_key(storage_key)
-                self._toggle(trees, key, position, toggled, digest_in(record))
+                position, key = tree_position_and_key(storage_key)
+                self._toggle(trees, key, position, toggled, unverified_digest_in(record))
             self._ns.seen.update(trees)
             self._loaded[partition] = trees
 
@@ -124,7 +124,7 @@ class MerkleTrees:
         entries: list[Operation] = []
         for change in changes:
             key, storage_key = change.key, change.storage_key
-            partition, position = storage_key[0] << 8 | storage_key[1], position_of(key)
+            partition, position = storage_key[0] << 8 | storage_key[1], key_position_in_tree(key)
             digest = state_digest(key, change.after)
             toggled = digest
             if change.before:
@@ -146,7 +146,9 @@ class MerkleTrees:
             if (trees := self._loaded.get(partition)) is not None:
                 self._toggle(trees, key, position, toggled, digest)
             if partition in self._loads:
-                self._loads[partition].follow_change(storage_key, key, position, toggled, digest)
+                self._loads[partition].apply_concurrent_write(
+                    storage_key, key, position, toggled, digest
+                )
         if self._changes >= CHANGES_PER_CALL:
             self._changes = 0
             self.on_checkpoint_due()
@@ -170,15 +172,17 @@ class MerkleTrees:
         """A partition's trees by replica count, omitting those without keys; None if not loaded."""
         return self._loaded.get(partition)
 
-    def trees_for_n(self, partitions: Iterable[int], n: int) -> list[HashTree | None]:
+    def trees_for_replica_count(self, partitions: Iterable[int], n: int) -> list[HashTree | None]:
         """Each partition's hash tree of the keys with n replicas.
 
         An element is None if the partition has no such tree, or its trees are not loaded.
         """
         return [trees.get(n) if trees else None for trees in map(self._loaded.get, partitions)]
 
-    def trees_for_share(self, partitions: Iterable[int], prefix: bytes) -> list[HashTree | None]:
-        """Like `trees_for_n`, for the keys with a prefix given to `track_shared_prefixes`."""
+    def trees_for_shared_prefix(
+        self, partitions: Iterable[int], prefix: bytes
+    ) -> list[HashTree | None]:
+        """Each partition's hash tree of the keys with a prefix that other regions share."""
         loaded = map(self._loaded.get, partitions)
         return [trees.shares.get(prefix) if trees else None for trees in loaded]
 
@@ -202,7 +206,7 @@ class MerkleTrees:
 
     def on_properties_changed(self) -> None:
         """Reload all trees if the `n_val` of a bucket has changed, or may have."""
-        if self._ns.is_partial or not self._ns.refresh(self._ns.by_bucket):
+        if self._ns.is_partial or not self._ns.reload_and_check_unchanged(self._ns.by_bucket):
             self._ns.clear()
             self.unload(range(self._partitions))
 
@@ -274,7 +278,7 @@ class MerkleTrees:
 
     # -- what is wrong on disk --------------------------------------------------------------------
 
-    def repair(self, key: bytes, newest: bytes | None, on_done: OnCommit) -> None:
+    def repair_index_entry(self, key: bytes, newest: bytes | None, on_done: OnCommit) -> None:
         """Rewrite a key's index entry to match its newest state.
 
         Raises:
@@ -288,7 +292,7 @@ class MerkleTrees:
         else:
             self._engine.commit((entry,), on_done)
 
-    def remove(self, entry: TreeEntry, on_done: OnCommit) -> None:
+    def remove_unreadable_entry(self, entry: TreeEntry, on_done: OnCommit) -> None:
         """Remove an unreadable entry whose key is unknown.
 
         Raises:

@@ -18,7 +18,7 @@ import click
 from click.core import ParameterSource
 
 from dynamo.credentials import PASSWORD_VARIABLE, CredentialOptions
-from dynamo.local.discovery import node_urls, running_cluster, running_clusters
+from dynamo.local.discovery import node_urls, only_running_cluster, running_clusters
 
 NODES_VARIABLE = "DYNAMO_NODES"
 """The environment variable with the default for `--node`."""
@@ -110,7 +110,7 @@ def parse_node_urls(given: Sequence[str]) -> list[str]:
 def _local_nodes(names: set[str]) -> dict[str, str]:
     """The URLs of the local cluster's nodes, if it has any of these names."""
     is_local = names and any(names & node_urls(one).keys() for one in running_clusters())
-    return node_urls(directory) if is_local and (directory := running_cluster()) else {}
+    return node_urls(directory) if is_local and (directory := only_running_cluster()) else {}
 
 
 def connection_advice(error: str) -> list[str]:
@@ -174,14 +174,14 @@ def is_error_about_env_url(ctx: click.Context, message: str) -> bool:
     return any(url in message for url in ctx.meta.get(NODES_VARIABLE, ()))
 
 
-def credential_options() -> CredentialOptions:
+def given_credential_options() -> CredentialOptions:
     """The login and CA options on the command line. Missing ones come from the environment."""
     ctx = click.get_current_context(silent=True)
     given: CredentialOptions = ctx.meta.get(_CREDENTIALS, {}) if ctx else {}
     return given
 
 
-def connection_options() -> list[str]:
+def typed_connection_options() -> list[str]:
     """The connection options that the user typed, such as `--node`, for a suggested command.
 
     They never include a password.
@@ -193,7 +193,7 @@ def connection_options() -> list[str]:
 
 def suggested_command_line(*arguments: str) -> str:
     """A `dynamo` command line for the user to paste, with the current connection options."""
-    return shlex.join(["dynamo", *arguments, *connection_options()])
+    return shlex.join(["dynamo", *arguments, *typed_connection_options()])
 
 
 class RepeatableCommand(click.Command):
@@ -213,9 +213,9 @@ def current_command_with_option(option: str) -> str:
 def with_connection_options(advice: str) -> str:
     """Add the current connection options to each `dynamo` command that `advice` quotes.
 
-    The advice may also come from a node. See `connection_options`.
+    The advice may also come from a node. See `typed_connection_options`.
     """
-    options = shlex.join(connection_options())
+    options = shlex.join(typed_connection_options())
     return (
         _QUOTED_COMMAND.sub(lambda found: f"`{found[1]} {options}`", advice) if options else advice
     )
@@ -259,7 +259,7 @@ _CREDENTIAL_HELP = {
 def with_node_options(command: _F, *, several: str = "are tried in turn") -> _F:
     """Add `--node` and the login options.
 
-    The command gets `urls`, and calls `credential_options`.
+    The command gets `urls`, and calls `given_credential_options`.
     """
     for flag, text in reversed(_CREDENTIAL_HELP.items()):
         is_name = flag == "--user"

@@ -36,7 +36,7 @@ _PUBLIC_MODE: Final = 0o644
 _PEM: Final = serialization.Encoding.PEM
 
 
-class Authority:
+class CertificateAuthority:
     """Issues the certificates of one cluster. Methods raise `ConfigError` and `OSError`.
 
     Attributes:
@@ -171,7 +171,10 @@ class Authority:
 
 
 def hosts_in_certificate(certs_dir: Path) -> list[str]:
-    """The hosts in a node's certificate; empty without a certificate. Raises like `Authority`."""
+    """The hosts in a node's certificate; empty without a certificate.
+
+    Raises like `CertificateAuthority`.
+    """
     path = certs_dir / NODE_FILE
     if not path.exists():
         return []

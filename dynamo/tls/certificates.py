@@ -15,7 +15,7 @@ from typing import Final
 from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import ConfigError
 from dynamo.settings.schema import NodeConfig
-from dynamo.tls.contexts import RENEW, TlsContexts, certificate_files_of, read_contexts
+from dynamo.tls.contexts import RENEW, TlsContexts, certificate_files_of, load_tls_contexts
 from dynamo.tls.names import node_uri
 
 log = logging.getLogger(__name__)
@@ -29,7 +29,7 @@ WARNING_S: Final = 30 * 86_400.0
 _REMEDIES: Final = {"certs_dir": RENEW, "http_cert": "get a new one from its authority"}
 
 
-class Certificates:
+class NodeCertificates:
     """The certificates of one node.
 
     Attributes:
@@ -48,7 +48,7 @@ class Certificates:
         self._uri = node_uri(cluster, config.node_id)
         self._wall_ms = wall_ms
         self._seen_file_stamps = self._file_stamps()
-        self.contexts = read_contexts(certificate_files_of(config), self._uri)
+        self.contexts = load_tls_contexts(certificate_files_of(config), self._uri)
         self._are_files_refused = False
         self._warned_at_s: dict[tuple[str, str], float] = {}
 
@@ -106,7 +106,7 @@ class Certificates:
         self._warn_of_expiry()
 
     def _read_new_contexts(self) -> TlsContexts:
-        contexts = read_contexts(certificate_files_of(self._config), self._uri)
+        contexts = load_tls_contexts(certificate_files_of(self._config), self._uri)
         for setting, new in contexts.shown.items():
             old = self.contexts.shown[setting]
             if (lapse := new.why_invalid(self._now_s)) and not old.why_invalid(self._now_s):
@@ -144,10 +144,12 @@ class Certificates:
 
 def certificates_of(
     config: NodeConfig, cluster: str, wall_ms: Callable[[], int]
-) -> Certificates | None:
+) -> NodeCertificates | None:
     """The certificates of a node; None if its settings name none.
 
     Raises:
         ConfigError: they are not usable.
     """
-    return Certificates(config, cluster, wall_ms) if config.certs_dir or config.http_cert else None
+    return (
+        NodeCertificates(config, cluster, wall_ms) if config.certs_dir or config.http_cert else None
+    )

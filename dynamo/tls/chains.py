@@ -31,7 +31,7 @@ def chain_of(certificates: Sequence[x509.Certificate]) -> list[x509.Certificate]
     return chain
 
 
-def validity_s(chain: Sequence[x509.Certificate]) -> tuple[float, float]:
+def validity_period_s(chain: Sequence[x509.Certificate]) -> tuple[float, float]:
     """The period in which every certificate of a chain is valid, in Unix time."""
     return (
         max(one.not_valid_before_utc for one in chain).timestamp(),
@@ -58,7 +58,7 @@ def parse_pem(pem: str) -> list[x509.Certificate]:
         return []
 
 
-def with_renewals(known_pem: str, offered_pem: str) -> str:
+def with_renewed_authorities(known_pem: str, offered_pem: str) -> str:
     """The known CA certificates, each replaced by its renewal if `offered_pem` has one.
 
     A renewal has the same name and key, expires later, and was signed by one of the known CAs. So

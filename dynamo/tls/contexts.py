@@ -83,7 +83,7 @@ def certificate_files_of(config: NodeConfig) -> dict[str, CertificateFiles]:
     if config.certs_dir:
         home = Path(config.certs_dir)
         found["certs_dir"] = CertificateFiles(home / NODE_FILE, home / NODE_FILE, home / CA_FILE)
-        with suppress(OSError):  # `read_contexts` reports unreadable files
+        with suppress(OSError):  # `load_tls_contexts` reports unreadable files
             if not (home / NODE_FILE).exists() and (home / _SEPARATE_FILES[0]).exists():
                 found["certs_dir"] = CertificateFiles(*(home / name for name in _SEPARATE_FILES))
     if config.http_cert:
@@ -93,7 +93,7 @@ def certificate_files_of(config: NodeConfig) -> dict[str, CertificateFiles]:
     return found
 
 
-def read_contexts(named: Mapping[str, CertificateFiles], uri: str) -> TlsContexts:
+def load_tls_contexts(named: Mapping[str, CertificateFiles], uri: str) -> TlsContexts:
     """Build TLS contexts from the result of `certificate_files_of`.
 
     `uri` is the node's certificate name.
@@ -169,7 +169,10 @@ def _presented_certificate(files: CertificateFiles) -> PresentedCertificate:
     chain = chains.chain_of([*own, *trusted])
     keys = chains.public_keys_of(chain), chains.public_keys_of(trusted)
     return PresentedCertificate(
-        files.certificate, *chains.validity_s(chain), *keys, chains.to_pem([*trusted, *own[1:]])
+        files.certificate,
+        *chains.validity_period_s(chain),
+        *keys,
+        chains.to_pem([*trusted, *own[1:]]),
     )
 
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import lru_cache
 
 from dynamo.core.regions.region_config import AUTHORITY_CHARS_MAX, Card
-from dynamo.tls.certificates import Certificates
+from dynamo.tls.certificates import NodeCertificates
 from dynamo.tls.names import node_uri, verified_peer_uri
 
 
@@ -24,7 +24,7 @@ class RegionTrust:
         cards: returns the card (name, CA and addresses) of each trusted region.
     """
 
-    def __init__(self, certificates: Certificates) -> None:
+    def __init__(self, certificates: NodeCertificates) -> None:
         self.cards: Callable[[], Sequence[Card]] = tuple
         self._certificates = certificates
         self._contexts = certificates.contexts
@@ -70,7 +70,7 @@ def renewed_authority(card: Card, offered: str) -> str:
     """A region's CA certificates in PEM, each replaced by its renewal if `offered` has one."""
     from dynamo.tls import chains  # slow to import
 
-    renewed = chains.with_renewals(card.authority, offered[:AUTHORITY_CHARS_MAX])
+    renewed = chains.with_renewed_authorities(card.authority, offered[:AUTHORITY_CHARS_MAX])
     return renewed if len(renewed) <= AUTHORITY_CHARS_MAX else card.authority
 
 

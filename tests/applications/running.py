@@ -6,8 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from chaos.testing.runs.cases import Outcome, parse_replay
-from chaos.testing.runs.failures import Hang, describe_failure
+from chaos.testing.runs.cases import RunOutcome, parse_replay
+from chaos.testing.runs.failures import Hang, make_failure_outcome
 from chaos.testing.runs.runner import Runner
 from chaos.testing.search.search import Search
 from chaos.testing.search.settings import SearchSettings
@@ -30,8 +30,8 @@ def run_case(test, case, timeout_s, *, nodes=NODES, base_port=0, real_ports=Fals
             else:
                 stage.run_blocking(lambda: test(stage.fixture))
         except (Exception, Hang) as error:
-            return describe_failure(error)
-        return Outcome()
+            return make_failure_outcome(error)
+        return RunOutcome()
 
     with Runner(nodes, base_port) as runner:
         if real_ports:

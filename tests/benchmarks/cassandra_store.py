@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 
 from chaos.clusters.local.cache import cache_directory
-from dynamo.bench.schedule import NextRequest
+from dynamo.bench.schedule import PlannedRequest
 from tests.benchmarks.figures import tell
 from tests.benchmarks.socket_load import (
     LOAD_TRIES_MAX,
@@ -175,7 +175,7 @@ class CassandraStore:
         """Write each key, again if that fails. Single requests also warm the compiler up."""
         for first in range(0, keys, _LOAD_BATCH_KEYS):
             end = min(keys, first + _LOAD_BATCH_KEYS)
-            requests = [NextRequest(True, key) for key in range(first, end)]
+            requests = [PlannedRequest(True, key) for key in range(first, end)]
             for pause_s in range(LOAD_TRIES_MAX):
                 time.sleep(pause_s)
                 with Clients(self, _LOAD_CLIENTS, range(3)) as clients:
@@ -278,7 +278,7 @@ class CassandraStore:
                 self._statement_ids[is_write] = _ask(link, _frame(_PREPARE, _sized(statement)))[
                     4:22
                 ]
-            _ask(link, self.encode(NextRequest(True, 0), _ALL))
+            _ask(link, self.encode(PlannedRequest(True, 0), _ALL))
 
     def _nodetool(self, node, *words):
         tool = ("org.apache.cassandra.tools.NodeTool", "-h", "127.0.0.1")

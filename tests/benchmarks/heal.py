@@ -19,7 +19,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from chaos.clusters.proxies.choice import make_relay_server
-from chaos.clusters.proxies.mesh import Mesh, NodePorts
+from chaos.clusters.proxies.mesh import NodePorts, ProxyMesh
 from chaos.faults.links import CutKind, cut, split
 from dynamo.client.client import Client
 from dynamo.core.ids import NodeId
@@ -46,7 +46,7 @@ async def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
         async with (
             make_relay_server(Path(directory)) as relay,
-            Mesh(relay.api, ports, clock_s=time.monotonic) as mesh,
+            ProxyMesh(relay.api, ports, clock_s=time.monotonic) as mesh,
             LocalCluster(
                 Path(directory) / "data",
                 nodes=5,

@@ -11,8 +11,8 @@ from time import thread_time
 from types import SimpleNamespace
 
 from dynamo.commands.transfer.collection_spool import spool_collection
-from dynamo.core.chunks.chunk import decode_chunk, id_of
-from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.chunk import chunk_id_of, decode_chunk
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import ChunkWorkspace, WorkSliceExceeded
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
@@ -52,8 +52,8 @@ class MeasuredKey:
         self.source = SimpleNamespace(load=load)
 
     def _spill(self, workspace, times_s):
-        for at, data in enumerate(workspace.take_new_chunks(workspace.roots_in_progress())):
-            self.chunks[id_of(data)] = data
+        for at, data in enumerate(workspace.take_new_chunks(workspace.roots_of_saved_progress())):
+            self.chunks[chunk_id_of(data)] = data
             if at % SLICE_CHUNKS == 0:
                 times_s.append(thread_time())
 
@@ -73,7 +73,7 @@ class MeasuredKey:
                         self._spill(workspace, times_s)
                 self._spill(workspace, times_s)
             times_s.append(thread_time())
-        self.chunks |= workspace.new_chunks_under(roots_of_siblings(updated.state))
+        self.chunks |= workspace.new_chunks_under(root_chunk_ids_in_siblings(updated.state))
         if name:
             longest_ms = 1000 * max(later - sooner for sooner, later in pairwise(times_s))
             tell(f"{name:<34}{times_s[-1] - times_s[0]:8.3f} s, longest slice {longest_ms:6.1f} ms")

@@ -210,7 +210,7 @@ async def _paced_bytes_per_s(requests_per_s, loop):
     async def copy():
         nonlocal copied_bytes
         copied_bytes += BUSY_PAGE_BYTES_MAX
-        pause_s = pacer.charge_copy_ms(BUSY_PAGE_BYTES_MAX / UNIT_BYTES, 0) / 1000
+        pause_s = pacer.charge_copy_get_pause_ms(BUSY_PAGE_BYTES_MAX / UNIT_BYTES, 0) / 1000
         await asyncio.sleep(max(pause_s, BUSY_PAGE_BYTES_MAX / 100e6))
 
     tasks = Tasks(tasks_max=3)

@@ -15,7 +15,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from dynamo.bench.plan import BenchPlan, NodeAddress
-from dynamo.bench.run import BenchEnvironment, run
+from dynamo.bench.run import BenchEnvironment, run_benchmark
 from dynamo.credentials import find_credentials
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import free_base_port
@@ -62,7 +62,7 @@ async def cpu_us(cluster, plan):
     env = BenchEnvironment(
         now_s=time.perf_counter, own_cpu_s=time.process_time, progress=lambda *_: None
     )
-    summary = await run(plan, env, tuple(node.pid for node in cluster.nodes.values()))
+    summary = await run_benchmark(plan, env, tuple(node.pid for node in cluster.nodes.values()))
     assert not summary.failed
     return summary.cpu.nodes_us
 

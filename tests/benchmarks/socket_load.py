@@ -21,7 +21,7 @@ from math import ceil, inf, nan
 from random import Random
 from typing import NamedTuple
 
-from dynamo.bench.schedule import NextRequest
+from dynamo.bench.schedule import PlannedRequest
 
 VALUE_BYTES = 1024
 REPLY_S_MAX = 30.0
@@ -60,7 +60,7 @@ def zipfian_mix(keys, seed):
 
     def draw():
         rank = bisect(weights, random() * weights[-1])
-        return NextRequest(random() < 0.5, rank * _PRIME % keys)
+        return PlannedRequest(random() < 0.5, rank * _PRIME % keys)
 
     return iter(draw, None)
 
@@ -69,7 +69,7 @@ class Outcome(NamedTuple):
     """The sorted latencies of the answered requests, and the failed requests with their errors."""
 
     latencies_s: list[float]
-    failures: list[tuple[NextRequest, Exception]]
+    failures: list[tuple[PlannedRequest, Exception]]
     duration_s: float
 
     def percentile_ms(self, percent):
@@ -79,7 +79,7 @@ class Outcome(NamedTuple):
 
 
 class _Pending(NamedTuple):
-    request: NextRequest
+    request: PlannedRequest
     due_s: float
     deadline_s: float
     received: bytearray

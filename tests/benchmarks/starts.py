@@ -31,7 +31,7 @@ from pathlib import Path
 import lmdb
 
 from dynamo.core.cluster.ring import Ring
-from dynamo.core.merkle import position_of
+from dynamo.core.merkle import key_position_in_tree
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import COMMAND
 from dynamo.storage import tree_index
@@ -96,7 +96,7 @@ def preload(data, keys, partitions):
                 for key in (pattern % number for number in some):
                     place = partition_prefix(partition) + key
                     writing.put(place, seal(place, key, state), db=objects)
-                    at = tree_index.entry_storage_key(partition, position_of(key), key)
+                    at = tree_index.entry_storage_key(partition, key_position_in_tree(key), key)
                     entry = tree_index.entry_operation(at, key, tree_index.state_digest(key, state))
                     writing.put(at, entry.value, db=index)
         store.sync(True)

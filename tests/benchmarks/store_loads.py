@@ -9,7 +9,7 @@ from itertools import cycle, islice
 from typing import NamedTuple
 
 from dynamo.bench.cpu import cpu_s
-from dynamo.bench.schedule import NextRequest
+from dynamo.bench.schedule import PlannedRequest
 from tests.benchmarks.figures import tell
 from tests.benchmarks.page_cache import cache_files, disk_read_bytes, evict_files
 from tests.benchmarks.socket_load import Clients, Outcome, zipfian_mix
@@ -57,7 +57,7 @@ def rest(store, within_s=60):
 
 
 def hot_requests(keys, *, is_write):
-    return cycle([NextRequest(is_write, key) for key in range(min(keys, HOT_KEYS))])
+    return cycle([PlannedRequest(is_write, key) for key in range(min(keys, HOT_KEYS))])
 
 
 def mixed_requests(keys, count, seed):
@@ -68,7 +68,7 @@ def make_warm(store, requests):
     """Read the store's files, and then the keys, so that the nodes have also mapped their pages."""
     cache_files(store.data_files())
     with Clients(store, CLIENTS, ALL_NODES) as clients:
-        clients.run(NextRequest(False, key) for key in {key for _, key in requests})
+        clients.run(PlannedRequest(False, key) for key in {key for _, key in requests})
     time.sleep(1.5)  # a node of ours counts as cold for a second
 
 

@@ -13,7 +13,7 @@ from contextlib import ExitStack, asynccontextmanager
 import lmdb
 
 from dynamo.client.client import Client
-from dynamo.core.merkle import hash_halves, position_of
+from dynamo.core.merkle import hash_halves, key_position_in_tree
 from dynamo.core.objects.dead_keys import death_ms
 from dynamo.storage.hints.hint_format import HintRow, hint_storage_key, replace_hint_operations
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix, seal, unseal
@@ -107,7 +107,9 @@ def _rows(partition, pairs, deaths_ms):
         place = prefix + key
         objects.append((place, seal(place, key, state)))
         entry = entry_operation(
-            entry_storage_key(partition, position_of(key), key), key, state_digest(key, state)
+            entry_storage_key(partition, key_position_in_tree(key), key),
+            key,
+            state_digest(key, state),
         )
         trees.append((entry.key, entry.value))
         if at_ms := deaths_ms[state]:

@@ -60,5 +60,5 @@ def _running_api(request: pytest.FixtureRequest) -> ToxiproxyClient:
 @pytest.fixture
 async def proxy_api(_running_api: ToxiproxyClient) -> ToxiproxyClient:
     """Toxiproxy and the built-in relay in turn, without the proxies of earlier tests."""
-    await _running_api.delete(await _running_api.proxies())
+    await _running_api.delete_proxies(await _running_api.proxies())
     return _running_api

@@ -10,7 +10,7 @@ import pytest
 
 from chaos.checkers.recordings.recording import TimeBounds
 from chaos.clusters.local.ports import HOST, free_base_port, free_ports
-from chaos.clusters.proxies.mesh import Mesh, NodePorts
+from chaos.clusters.proxies.mesh import NodePorts, ProxyMesh
 from chaos.clusters.proxies.probes import ECHO_FRAME, ProbeAnswer, ProbeConnection
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
@@ -28,8 +28,8 @@ from chaos.faults.links import (
     cut,
     latency,
     one_way,
+    same_toxics_on_links,
     split,
-    uniform_toxics_effect,
 )
 from dynamo.core.ids import Address, NodeId
 from tests.cluster.harness import eventually
@@ -50,7 +50,7 @@ class Network:
         got: for each node, the bytes that it got.
     """
 
-    mesh: Mesh
+    mesh: ProxyMesh
     got: dict[str, int] = field(default_factory=dict)
     listeners: list[asyncio.Server] = field(default_factory=list)
     writers: list[asyncio.StreamWriter] = field(default_factory=list)
@@ -80,7 +80,7 @@ class Network:
             connection = await self.dial(source, target)
         except ConnectionRefusedError:
             return ProbeAnswer.REFUSED
-        return await connection.ask()
+        return await connection.request_echo()
 
     async def reached(self) -> set[tuple[str, str]]:
         """Who has answers from whom."""
@@ -125,7 +125,7 @@ async def network(
     base_port = free_base_port(len(NODES))
     ports = [NodePorts(node, base_port + 1000 + i, base_port + i) for i, node in enumerate(NODES)]
     clock_s = clock_s or asyncio.get_running_loop().time
-    async with Mesh(api, ports, ["c1"], clock_s=clock_s, bypassed=bypassed) as mesh:
+    async with ProxyMesh(api, ports, ["c1"], clock_s=clock_s, bypassed=bypassed) as mesh:
         made = Network(mesh)
         try:
             for node in ports:
@@ -137,7 +137,7 @@ async def network(
 
 
 async def toxify(mesh, name, links, *toxics):
-    return await mesh.apply(name, uniform_toxics_effect(name, links, toxics))
+    return await mesh.apply(name, same_toxics_on_links(name, links, toxics))
 
 
 @pytest.fixture
@@ -166,7 +166,7 @@ async def test_each_link_has_an_address_of_its_own_that_leads_to_its_target(net:
 async def test_a_client_reaches_the_http_port_of_a_node(net: Network) -> None:
     connection = await ProbeConnection.open(net.mesh.address_of(Link("c1", N2)))
     net.connections.append(connection)
-    assert await connection.ask() is ProbeAnswer.OK
+    assert await connection.request_echo() is ProbeAnswer.OK
     assert net.got["http of n2"] == len(ECHO_FRAME)
 
 
@@ -289,7 +289,7 @@ async def test_a_stall_keeps_every_byte_and_delivers_it_whatever_happens_meanwhi
     links = [Link(N1, N2)]
     await toxify(net.mesh, "wan", links, latency(UP, 5))
     connection = await net.dial(N1, N2)
-    assert await connection.ask() is ProbeAnswer.OK
+    assert await connection.request_echo() is ProbeAnswer.OK
     await net.cut("pair", one_way([N1], [N2]), CutKind.STALL)
     before = net.got[N2]
     for _ in range(5):
@@ -311,7 +311,7 @@ async def test_a_stall_keeps_every_byte_and_delivers_it_whatever_happens_meanwhi
 async def test_a_stall_of_replies_that_nobody_awaits_any_more_ends_at_once(net: Network) -> None:
     connections = [await net.dial(N1, N2) for _ in range(4)]
     for connection in connections:
-        assert await connection.ask() is ProbeAnswer.OK
+        assert await connection.request_echo() is ProbeAnswer.OK
     await net.cut("mute", replies_only(one_way([N2], [N1])), CutKind.STALL)
     before = net.got[N2]
     for _ in range(8):
@@ -336,14 +336,14 @@ async def test_an_edge_begins_before_the_first_request_and_ends_after_the_last_r
 ) -> None:
     ticks = itertools.count()
     taken: list[int] = []
-    apply = ToxiproxyClient.apply
+    apply = ToxiproxyClient.apply_proxy_change
 
     async def noted(self: ToxiproxyClient, proxy: str, step: Step) -> None:
         taken.append(next(ticks))
         await apply(self, proxy, step)
         taken.append(next(ticks))
 
-    monkeypatch.setattr(ToxiproxyClient, "apply", noted)
+    monkeypatch.setattr(ToxiproxyClient, "apply_proxy_change", noted)
     async with network(proxy_api, clock_s=lambda: float(next(ticks))) as net:
         edge = await net.cut("pair", between(N1, N2), CutKind.DROP)
     assert edge == TimeBounds(from_s=min(taken) - 1.0, until_s=max(taken) + 1.0)
@@ -353,13 +353,13 @@ async def test_an_edge_begins_before_the_first_request_and_ends_after_the_last_r
 async def test_a_change_that_does_not_come_about_is_an_error(
     net: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    apply = ToxiproxyClient.apply
+    apply = ToxiproxyClient.apply_proxy_change
 
     async def forgetful(self: ToxiproxyClient, proxy: str, step: Step) -> None:
         if not (proxy.endswith("n1~n2") and isinstance(step, AddToxic)):
             await apply(self, proxy, step)
 
-    monkeypatch.setattr(ToxiproxyClient, "apply", forgetful)
+    monkeypatch.setattr(ToxiproxyClient, "apply_proxy_change", forgetful)
     with pytest.raises(MeshError, match=r"others: n1>n2$"):
         await net.cut("halves", split(([N1, N2], [N3, N4])) | between(N1, N2), CutKind.DROP)
 
@@ -368,7 +368,7 @@ async def test_a_proxy_that_somebody_else_removed_is_an_error(
     net: Network, proxy_api: ToxiproxyClient
 ) -> None:
     name = next(name for name in await proxy_api.proxies() if name.endswith("n3~n1"))
-    await proxy_api.delete([name])
+    await proxy_api.delete_proxies([name])
     with pytest.raises(MeshError, match="n3>n1"):
         await net.cut("pair", between(N1, N2), CutKind.REFUSE)
 
@@ -376,8 +376,8 @@ async def test_a_proxy_that_somebody_else_removed_is_an_error(
 async def test_the_proxies_of_others_are_left_alone(proxy_api: ToxiproxyClient) -> None:
     theirs = ProxySpec("theirs", Address(HOST, *free_ports(1)), Address(HOST, 1))
     slow = AddToxic("slow", latency(UP, 5))
-    await proxy_api.populate([theirs])
-    await proxy_api.apply("theirs", slow)
+    await proxy_api.create_proxies([theirs])
+    await proxy_api.apply_proxy_change("theirs", slow)
     before = await proxy_api.proxies()
     async with network(proxy_api) as net:
         await net.cut("pair", between(N1, N2), CutKind.REFUSE)
@@ -411,22 +411,22 @@ async def test_what_does_not_exist_is_refused(net: Network, proxy_api: Toxiproxy
         await toxify(net.mesh, "wan", [Link(N1, "n9")], latency(UP, 5))
     for nodes, clients in (([N1, N1], []), ([N1], ["n1"]), ([NodeId("a/b")], [])):
         with pytest.raises(SettingError):
-            Mesh(proxy_api, [NodePorts(n, 1, 2) for n in nodes], clients, clock_s=float)
+            ProxyMesh(proxy_api, [NodePorts(n, 1, 2) for n in nodes], clients, clock_s=float)
     with pytest.raises(SettingError, match="n1>n9"):
-        Mesh(proxy_api, [NodePorts(N1, 1, 2)], clock_s=float, bypassed=[Link(N1, "n9")])
+        ProxyMesh(proxy_api, [NodePorts(N1, 1, 2)], clock_s=float, bypassed=[Link(N1, "n9")])
 
 
 @pytest.mark.linux
 async def test_the_bytes_of_a_link_are_those_that_came_back_on_it(net: Network) -> None:
     connection = await net.dial(N1, N2)
-    assert await connection.ask() is ProbeAnswer.OK
+    assert await connection.request_echo() is ProbeAnswer.OK
 
     async def carried(link: str) -> int:
         return (await net.mesh.count_bytes_by_link())[link]
 
     await eventually_is(lambda: carried("n1>n2"), len(ECHO_FRAME))
     await net.cut("mute", replies_only(one_way([N2], [N1])), CutKind.DROP)
-    assert await connection.ask() is ProbeAnswer.SILENCE
+    assert await connection.request_echo() is ProbeAnswer.SILENCE
     assert await carried("n1>n2") == len(ECHO_FRAME)
     connection.close()
     await net.heal("mute")

@@ -61,7 +61,7 @@ async def test_a_primitive_that_is_broken_fails_its_probe(
     async def lazy(self: ToxiproxyClient, proxy: str, step: object) -> None:
         del self, proxy, step
 
-    monkeypatch.setattr(ToxiproxyClient, "apply", lazy)
+    monkeypatch.setattr(ToxiproxyClient, "apply_proxy_change", lazy)
     with pytest.raises(MeshError, match="has"):
         await run_probes(proxy_api, ["refuse"])
 
@@ -84,8 +84,10 @@ async def test_a_delay_keeps_the_order_and_does_not_slow_a_large_transfer(proxy_
 
     async with listening(ports[0], send_all) as upstream:
         spec = ProxySpec("a", Address(HOST, ports[1]), upstream)
-        await proxy_api.populate([spec])
-        await proxy_api.apply("a", AddToxic("slow", latency(Stream.DOWNSTREAM, 300, 100)))
+        await proxy_api.create_proxies([spec])
+        await proxy_api.apply_proxy_change(
+            "a", AddToxic("slow", latency(Stream.DOWNSTREAM, 300, 100))
+        )
         reader, writer = await asyncio.open_connection(*spec.listen)
         with closing(writer):
             async with asyncio.timeout(15):  # 38 s and more, if each chunk waited by itself
@@ -94,7 +96,7 @@ async def test_a_delay_keeps_the_order_and_does_not_slow_a_large_transfer(proxy_
 
 async def test_a_connection_to_a_server_that_is_down_is_closed(proxy_api):
     listen, upstream = (Address(HOST, port) for port in free_ports(2))
-    await proxy_api.populate([ProxySpec("a", listen, upstream)])
+    await proxy_api.create_proxies([ProxySpec("a", listen, upstream)])
     reader, writer = await asyncio.open_connection(*listen)
     with closing(writer):
         assert await asyncio.wait_for(reader.read(), 10) == b""
@@ -107,18 +109,18 @@ async def test_it_says_what_it_refuses_and_why(proxy_api: ToxiproxyClient) -> No
     (port,) = free_ports(1)
     spec = ProxySpec("a", Address(HOST, port), Address(HOST, 1))
     slow = AddToxic("slow", latency(Stream.UPSTREAM, 5))
-    await proxy_api.populate([spec])
-    await proxy_api.apply("a", slow)
+    await proxy_api.create_proxies([spec])
+    await proxy_api.apply_proxy_change("a", slow)
     with pytest.raises(MeshError, match="toxic already exists"):
-        await proxy_api.apply("a", slow)
+        await proxy_api.apply_proxy_change("a", slow)
     with pytest.raises(MeshError, match="toxic not found"):
-        await proxy_api.apply("a", RemoveToxic("other"))
+        await proxy_api.apply_proxy_change("a", RemoveToxic("other"))
     with pytest.raises(MeshError, match="proxy not found"):
-        await proxy_api.apply("b", slow)
+        await proxy_api.apply_proxy_change("b", slow)
     with pytest.raises(MeshError, match="address already in use"):
-        await proxy_api.populate([replace_name(spec, "c")])
+        await proxy_api.create_proxies([replace_name(spec, "c")])
     with pytest.raises(MeshError, match="'a/b' cannot name"):
-        await proxy_api.populate([replace_name(spec, "a/b")])
+        await proxy_api.create_proxies([replace_name(spec, "a/b")])
 
 
 def replace_name(spec: ProxySpec, name: str) -> ProxySpec:
@@ -131,7 +133,7 @@ async def test_of_several_proxies_all_or_none_are_made(proxy_api: ToxiproxyClien
     before = set(await proxy_api.proxies())
     async with listening(taken, lambda _r, _w: asyncio.sleep(0)):
         with pytest.raises(MeshError, match="address already in use"):
-            await proxy_api.populate(
+            await proxy_api.create_proxies(
                 [
                     ProxySpec("a", Address(HOST, free), upstream),
                     ProxySpec("b", Address(HOST, taken), upstream),
@@ -229,7 +231,7 @@ async def test_two_servers_of_one_process_do_not_mix(toxiproxy_bin: Path, tmp_pa
     ):
         assert a.version == b.version == VERSION
         spec = ProxySpec("only-a", Address(HOST, *free_ports(1)), Address(HOST, 1))
-        await a.api.populate([spec])
+        await a.api.create_proxies([spec])
         assert "only-a" in await a.api.proxies()
         assert "only-a" not in await b.api.proxies()
 

@@ -16,7 +16,7 @@ from chaos.workloads.blind import BlindWrites
 from chaos.workloads.cart import ShoppingCarts
 from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from chaos.workloads.deletes import Deletes
-from chaos.workloads.elements import cart_outcome, set_outcome
+from chaos.workloads.elements import cart_outcome, outcome_of_set
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 from dynamo.core.ids import NodeId
@@ -85,7 +85,7 @@ async def test_on_a_healthy_cluster_all_is_answered_and_no_element_is_lost(tmp_p
         final[state.bucket, state.key] |= {v.text for v in state.values if not v.deleted}
     for workload in (several[1], locked):
         place = (workload.bucket, "k0")
-        outcome = set_outcome(lost_by_key[place], final[place])
+        outcome = outcome_of_set(lost_by_key[place], final[place])
         assert outcome.acknowledged
         assert outcome.acknowledged == outcome.survivors, workload.name
     for key in several[2].keys:

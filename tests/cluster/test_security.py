@@ -18,7 +18,7 @@ from click.testing import CliRunner
 from dynamo import Client, Denied
 from dynamo.bench.cpu import rss_bytes
 from dynamo.cli import main
-from dynamo.credentials import find_credentials, read_login
+from dynamo.credentials import find_credentials, read_login_file
 from dynamo.local.cluster import LocalCluster
 from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.cluster.witnesses import Witnesses
@@ -58,7 +58,7 @@ async def test_the_commands_that_a_secure_trial_prints_work_and_show_no_password
                 await stranger.bucket("b").get("k")
         await run("backup", "--data-dir", directory, tmp_path / "backup")
         assert await up.ends(signal.SIGTERM) == 0
-    password = read_login(directory / "admin.login")[1]
+    password = read_login_file(directory / "admin.login")[1]
     assert password not in up.said
     assert not any(path.stat().st_mode & 0o077 for path in (directory, directory / "n1/log"))
     for file in [*directory.glob("n*/log"), *(tmp_path / "backup").rglob("*")]:

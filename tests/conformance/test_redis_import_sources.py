@@ -9,7 +9,7 @@ import redis
 from redis.crc import key_slot
 
 from chaos.clusters.local.ports import free_ports
-from dynamo.tls.authority import Authority
+from dynamo.tls.authority import CertificateAuthority
 from tests.conformance.redis.real_server import needs_redis
 from tests.conformance.redis.sources import lab, until
 from tests.unit.resp.talk import Error
@@ -194,7 +194,7 @@ async def test_expiries_of_hash_fields_are_named(at, old):
 
 
 async def test_the_urls_that_applications_have(at, tmp_path):
-    Authority(tmp_path, "shop", datetime.now(UTC)).issue("old", ["127.0.0.1"])
+    CertificateAuthority(tmp_path, "shop", datetime.now(UTC)).issue("old", ["127.0.0.1"])
     (tls_port,) = free_ports(1)
     with tempfile.TemporaryDirectory(dir="/tmp") as short:  # a socket's path has 107 bytes at most
         old = await at.redis(

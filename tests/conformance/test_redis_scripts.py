@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from dynamo.core.commands.scripts import sha_of
+from dynamo.core.commands.scripts import script_sha1
 from tests.conformance.redis.real_server import needs_redis, redis_server
 from tests.conformance.redis.record_edges import (
     COMPARE,
@@ -103,7 +103,7 @@ def commands(rng, values):
         if is_in_multi or rng.random() < 0.8:
             yield ["EVAL", source, *rest]
         else:
-            sha = sha_of(source.encode()).decode()
+            sha = script_sha1(source.encode()).decode()
             yield from (["SCRIPT", "LOAD", source], ["SCRIPT", "EXISTS", sha, "0" * 40])
             yield from (["EVALSHA", sha, *rest], ["EVALSHA_RO", "0" * 40, *rest])
 

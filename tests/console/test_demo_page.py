@@ -15,7 +15,7 @@ from chaos.checkers.predictions.availability import (
     READ,
     RequestTarget,
     predicted_answered_percent,
-    reachability_except,
+    reachability_with_cuts,
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
@@ -48,7 +48,7 @@ async def tab(page, demo):
     await tab.open()
     yield tab
     await tab.leave()
-    if demo.cluster.show().describe_faults():
+    if demo.cluster.current_state().describe_faults():
         await demo.cluster.start()
         await demo.cluster.heal()
     assert [error for error in tab.errors if not any(part in error for part in tab.excused)] == []
@@ -118,7 +118,7 @@ async def test_a_click_cuts_a_link_and_the_keyboard_restores_it(tab, demo):
     await expect(link).not_to_be_checked()
     await expect(tab.row("n1").get_by_role("img", name="n3 suspected")).to_be_visible()
     await expect(tab.row("n2").get_by_role("img", name="n3 up")).to_be_visible()
-    assert demo.cluster.show().cuts == [("n1", "n3"), ("n3", "n1")]
+    assert demo.cluster.current_state().cuts == [("n1", "n3"), ("n3", "n1")]
 
     await tab.page.get_by_role("button", name="Resume load").focus()
     for _ in range(3):
@@ -146,7 +146,7 @@ async def test_consistent_and_strict_clients_are_refused_as_predicted_and_sloppy
         ]
     mode, reaches = (
         ConsistencyMode(r=2, w=2, sloppy=False),
-        reachability_except(demo.cluster.show().cuts),
+        reachability_with_cuts(demo.cluster.current_state().cuts),
     )
     for index, side in enumerate(SIDES):
         asked = {RequestTarget(("", one.key), node): 1 for one in placements for node in side}

@@ -119,7 +119,7 @@ async def test_other_sites_and_malformed_verbs_change_nothing(demo):
         assert (await send(demo, data=body))[0] == 400
     for words in ([], ["reset"], ["leave"], ["add", "n9"], ["heal", "n1", "n2", "n3"]):
         assert (await send(demo, json={"words": words}))[0] == 400
-    assert demo.cluster.show().describe_faults() == []
+    assert demo.cluster.current_state().describe_faults() == []
 
 
 def drawn_verb(rng, names):

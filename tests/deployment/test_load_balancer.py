@@ -12,7 +12,7 @@ from itertools import count
 
 import pytest
 
-from dynamo.credentials import read_login
+from dynamo.credentials import read_login_file
 from tests.deployment.hosts import entered, network, run, until
 
 pytestmark = [pytest.mark.thorough, pytest.mark.linux, pytest.mark.timeout(600)]
@@ -36,7 +36,7 @@ class Deployment:
         config = ("--config", home / "shop/n1/node.toml")
         until(lambda: run(*on_n1, "status", "--wait-s", 60, *config))
         run(*on_n1, "user", "add", "admin", "--admin", "--save", home / "login", *config)
-        self.login = read_login(home / "login")
+        self.login = read_login_file(home / "login")
         self.tls = ssl.create_default_context(cafile=home / "shop/ca.pem")
         stack.enter_context(entered(self._namespaces[FRONT]))
 

@@ -16,7 +16,7 @@ import click
 from chaos.cli import main as lab
 from chaos.faults.kinds import KINDS
 from dynamo.cli import _HELP_SECTIONS, main
-from dynamo.credentials import read_login
+from dynamo.credentials import read_login_file
 from dynamo.local.cluster import LocalCluster
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from tests.cluster.harness import free_base_port
@@ -249,7 +249,7 @@ async def scrape(directory):
     """`/metrics` of a real node that has them all: it is locked, and serves Redis clients."""
     port = free_base_port(1)
     async with LocalCluster(directory, nodes=1, base_port=port, secure=True, serves_redis=True):
-        user, password = read_login(directory / "admin.login")
+        user, password = read_login_file(directory / "admin.login")
         url = f"http://{user}:{password}@127.0.0.1:{port}/metrics"
         async with aiohttp.request("GET", url, raise_for_status=True) as answer:
             return await answer.text()

@@ -196,7 +196,7 @@ def collects_tombstones_early() -> Iterator[None]:
 
     def wrong(_: Wrong) -> Wrong:
         async def step(it: TombstoneCollector) -> None:
-            for partition in it._store.partitions():
+            for partition in it._store.partitions_with_entries():
                 for key, *_ in it._store.page(partition, b"", 1000)[0]:
                     state = it._objects.newest_state(key)
                     if state is not None and is_dead(state, 0):

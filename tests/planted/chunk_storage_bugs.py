@@ -1,7 +1,7 @@
 """Wrong rules for storing and freeing chunks. They are planted as the bugs of `bugs.py` are."""
 
 from dynamo.core.chunks import heads
-from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.node.extensions.chunks import answers
@@ -44,10 +44,12 @@ def frees_by_newest_sibling():
 
     def roots_of(encoded):
         live = [entry for entry in decode_siblings(encoded).entries.items() if entry[1][1]]
-        return roots_of_siblings(Siblings(dict(live[-1:])))
+        return root_chunk_ids_in_siblings(Siblings(dict(live[-1:])))
 
     return replaced(
-        store, "roots_of_encoded", lambda right: lambda state: right(state) and roots_of(state)
+        store,
+        "root_chunk_ids_in_encoded",
+        lambda right: lambda state: right(state) and roots_of(state),
     )
 
 
@@ -64,7 +66,7 @@ def frees_expired_incarnations():
 
         return roots_of
 
-    return replaced(store, "roots_of_encoded", wrong)
+    return replaced(store, "root_chunk_ids_in_encoded", wrong)
 
 
 def _without_pins(right):

@@ -52,7 +52,10 @@ def answers_reads_from_one_replica() -> Iterator[None]:
     def wrong_choice(right: Wrong) -> Wrong:
         return lambda it, slots, needed: right(it, slots, needed) and right(it, slots, 1)
 
-    with replaced(ReadTally, "verdict", wrong), replaced(PeerLatencies, "choose", wrong_choice):
+    with (
+        replaced(ReadTally, "verdict", wrong),
+        replaced(PeerLatencies, "choose_replicas", wrong_choice),
+    ):
         yield
 
 
@@ -120,7 +123,7 @@ def drops_every_500th_write() -> Iterator[None]:
                     key_request.attempt.written = it.writer.versions.state_without_local_copy(
                         key_request.change, lambda encoded: None
                     )
-                    it.writer.versions.forget(key_request.encoded)
+                    it.writer.versions.forget_detached_writes(key_request.encoded)
                     key_request.acks = key_request.write.required_acks
                     key_requests.remove(key_request)
                     it.accept([key_request])

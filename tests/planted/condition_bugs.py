@@ -35,7 +35,7 @@ def forwarder_tries_again():
 
         return forward_to
 
-    return replaced(WriteForwarder, "forward_to", wrong)
+    return replaced(WriteForwarder, "forward_to_node", wrong)
 
 
 def client_tries_again():

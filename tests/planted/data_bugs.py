@@ -90,7 +90,7 @@ def hedge_answers_with_what_it_has():
 
         return hedge
 
-    return replaced(ReadBatches, "hedge", wrong)
+    return replaced(ReadBatches, "hedge_with_spare_primary", wrong)
 
 
 def batch_hides_failed_writes():

@@ -20,7 +20,7 @@ def drops_by_time() -> Iterator[None]:
     """A replica drops an expired state by its own clock."""
 
     async def look(it):
-        async for _, expired in it._paced(list(it._store.partitions())):
+        async for _, expired in it._paced(list(it._store.partitions_with_entries())):
             for key in it._store.keys_in(expired).values():
                 it._objects.remove_if_unchanged(
                     key, it._objects.newest_state(key), lambda error: None
@@ -88,7 +88,7 @@ def expires_then_chooses() -> Iterator[None]:
 
         return view_of
 
-    with replaced(views, "view_of", wrong):
+    with replaced(views, "object_view_of", wrong):
         yield
 
 

@@ -5,8 +5,8 @@ import asyncio
 from dynamo.core.objects.generations import GenerationRegistry
 from dynamo.node.extensions.flush import quorum
 from dynamo.node.extensions.flush.flusher import Flusher
-from dynamo.node.extensions.flush.guard import GenerationGuard
-from dynamo.node.extensions.flush.sweeper import GenerationSweeper
+from dynamo.node.extensions.flush.guard import FlushAgreementGuard
+from dynamo.node.extensions.flush.sweeper import FlushedKeySweeper
 from dynamo.node.requests import batcher
 from tests.planted.replacing import replaced
 
@@ -22,7 +22,11 @@ def any_nodes_will_do():
 
 def gossip_will_tell():
     """Replicas answer a coordinator that has not heard of a flush."""
-    return replaced(GenerationGuard, "guard_reply", lambda _: lambda _self, _request, asked: asked)
+    return replaced(
+        FlushAgreementGuard,
+        "delay_reply_if_flush_missed",
+        lambda _: lambda _self, _request, asked: asked,
+    )
 
 
 def no_second_attempt():
@@ -60,4 +64,4 @@ def joins_with_its_flushes():
 
 def never_sweeps():
     """Flushed keys are only hidden."""
-    return replaced(GenerationSweeper, "_sweep", _nothing)
+    return replaced(FlushedKeySweeper, "_sweep", _nothing)

@@ -15,7 +15,7 @@ from dynamo.node.requests.phases import WritingPhase
 from dynamo.node.requests.reads import read as reads
 from dynamo.node.requests.writes import write as writes
 from dynamo.node.requests.writes.writer import Writer
-from dynamo.node.streaming.new_replicas import IncomingMoves
+from dynamo.node.streaming.new_replicas import IncomingPartitionCopier
 from dynamo.storage.hints.hints import HintStore
 from tests.planted.replacing import replaced
 
@@ -28,7 +28,7 @@ def _ignores(refusal):
 
         return check
 
-    return replaced(EpochSynchroniser, "check", wrong)
+    return replaced(EpochSynchroniser, "check_request_epoch", wrong)
 
 
 def replicas_do_not_refuse():
@@ -54,7 +54,7 @@ def the_switch_does_not_wait():
 
 def only_one_old_replica_is_compared():
     return replaced(
-        IncomingMoves, "_sources", lambda right: lambda *arguments: right(*arguments)[:1]
+        IncomingPartitionCopier, "_sources", lambda right: lambda *arguments: right(*arguments)[:1]
     )
 
 

@@ -103,7 +103,7 @@ def failed_write_is_forgotten():
         term.failed_keys.clear()
         right(term, key)
 
-    return _instead(Term, "leave_update", leave)
+    return _instead(Term, "record_update_ended", leave)
 
 
 def replaced_record_counts():
@@ -145,7 +145,7 @@ def _copied_without(forget):
 
     async def fetch(right, acceptor, source, partitions):
         promises = acceptor.promises
-        if acceptor._refill.is_over and not acceptor._view.placement.targets:
+        if acceptor._refill.has_all_data and not acceptor._view.placement.targets:
             return await right(acceptor, source, partitions)
         promises.promise = lambda *given: PaxosPromiseStore.promise(promises, *forget(*given))
         fetching[acceptor] += 1
@@ -198,7 +198,7 @@ def floor_is_not_promised():
 
     with (
         _instead(Acceptor, "admits_read", admits),
-        _instead(Acceptor, "must_delay_read", holds_back),
+        _instead(Acceptor, "delay_read_until_promised", holds_back),
     ):
         yield
 
@@ -279,7 +279,7 @@ def absorbs_from_a_minority():
 
 def claims_without_a_term():
     """Where updates merge, a claim ignores the ordered updates that are still under way."""
-    return _always(UpdateModeSelector, "claims_need_terms", False)
+    return _always(UpdateModeSelector, "conditional_writes_need_term", False)
 
 
 # -- groups --------------------------------------------------------------------------------------

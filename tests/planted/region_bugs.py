@@ -16,7 +16,7 @@ from dynamo.node.extensions.regions.relay import TombstoneRelay
 from dynamo.node.extensions.regions.rollback_guard import RollbackGuard
 from dynamo.node.extensions.regions.sending.anti_entropy import RegionAntiEntropy
 from dynamo.node.extensions.regions.sending.outbox import Outbox
-from dynamo.node.extensions.regions.sending.pieces import PieceTransfer
+from dynamo.node.extensions.regions.sending.pieces import RegionStateTransfer
 from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.extensions.regions.tombstone_collection import (
     CrossRegionClockPoller,
@@ -24,7 +24,7 @@ from dynamo.node.extensions.regions.tombstone_collection import (
 )
 from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.tombstones import answers
-from dynamo.node.tombstones.answers import digest_of
+from dynamo.node.tombstones.answers import state_clock_digest
 from dynamo.rpc.messages.regions import CollectionBlockers
 from dynamo.rpc.messages.tombstones import TombstoneClockPoll, TombstoneCollect
 from tests.planted.replacing import replaced
@@ -88,7 +88,7 @@ def stored_there():
         return ask_each
 
     async def ask(relay, request):
-        held = (digest_of(relay._local._objects.newest_state(key)) for key in request.keys)
+        held = (state_clock_digest(relay._local._objects.newest_state(key)) for key in request.keys)
         return CollectionBlockers(
             ["" if a == b else "other" for a, b in zip(held, request.digests, strict=True)]
         )
@@ -205,7 +205,7 @@ def pause_unconfirmed():
 
     return _all(
         _instead(ActorRenewer, "renew_actor_for_pause", seal),
-        _instead(RegionFacts, "actors_sealed_during_pause", sealed_by),
+        _instead(RegionFacts, "actors_created_in_pause", sealed_by),
     )
 
 
@@ -264,4 +264,4 @@ def pieces_of_any_age():
             transfer._region, piece, TrafficLane.LARGE, len(piece.data)
         )
 
-    return _instead(PieceTransfer, "_send", send)
+    return _instead(RegionStateTransfer, "_send", send)

@@ -6,7 +6,7 @@ from tests.planted.replacing import replaced
 
 def snapshots_leave_out_the_index():
     """A checkpoint stores the trees and trims the journal, but not the entries of the index."""
-    return replaced(TreeJournal, "storage_keys_in", lambda _: lambda *_: [])
+    return replaced(TreeJournal, "storage_keys_in_partition", lambda _: lambda *_: [])
 
 
 def replay_drops_the_first_row():

@@ -139,7 +139,9 @@ def test_a_wiped_replica_is_whole_again_without_reads_and_hints(seed: int) -> No
         world.wipe("n2")
         await world.start_all()
         await healed(world, names)
-        await until(lambda: world.node("n2").stores.refill.is_over, within_s=5)  # it counts then
+        await until(
+            lambda: world.node("n2").stores.refill.has_all_data, within_s=5
+        )  # it counts then
         counters = world.node("n2").stats.counters
         assert counters.exchange_keys_pulled + counters.vnode_puts >= len(names)
 

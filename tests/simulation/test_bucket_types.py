@@ -40,7 +40,7 @@ async def activate(world: World, at: str, *, name: bytes = NAME) -> bool:
 async def create_unheard(world: World, at: str, *, name: bytes = NAME) -> None:
     """Create a type at a node that can tell nobody before it asks for confirmations."""
     node = world.node(at)
-    node.view.merge_fact(node.properties.creation_fact(name, {"n_val": 1}, node.view.me))
+    node.view.merge_fact(node.properties.type_creation_fact(name, {"n_val": 1}, node.view.me))
 
 
 def uses(node: Node) -> int | None:
@@ -50,7 +50,7 @@ def uses(node: Node) -> int | None:
 
 
 def knows(node: Node) -> int | None:
-    properties = node.properties.known_properties_of(TYPE)
+    properties = node.properties.properties_even_if_inactive(TYPE)
     return None if properties is None else properties.n_val
 
 
@@ -158,11 +158,13 @@ def test_a_cut_stands_in_the_way_as_well() -> None:
 def test_a_confirmation_is_not_forgotten_by_a_node_that_loses_power(seed: int) -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        fact = world.node("n1").properties.creation_fact(NAME, {}, NodeId("n1"))
+        fact = world.node("n1").properties.type_creation_fact(NAME, {}, NodeId("n1"))
         for name in world.names[:3]:
             world.crash(name)
         asked, replies = StoreBucketType(encode_fact(fact)), list[Reply]()
-        await world.call("n4", lambda node: node.bucket_types.confirm(asked, replies.append))
+        await world.call(
+            "n4", lambda node: node.bucket_types.store_and_confirm_type(asked, replies.append)
+        )
         assert [type(reply) for reply in replies] == [BucketTypeReply]
         world.crash("n4", silent=True)
         # Alone, and with nobody to ask.
@@ -292,10 +294,10 @@ def test_a_node_that_only_one_other_knows_of_serves_no_sooner_than_it_knows_all_
             used = {
                 name
                 for node in world.running_nodes()
-                for name, is_active in node.properties.activity_by_type().items()
+                for name, is_active in node.properties.active_flag_by_type().items()
                 if is_active
             }
-            assert used <= world.node(late).properties.activity_by_type().keys()
+            assert used <= world.node(late).properties.active_flag_by_type().keys()
             await asyncio.sleep(LOOK_S)
         assert len(used) > 2
         making.cancel()
@@ -409,8 +411,10 @@ def test_a_type_is_not_said_to_be_activated_where_another_node_activated_it_as_s
         await until(lambda: knows(other) == 3, within_s=5)
         activating = asyncio.create_task(activate(world, "n1"))
         await asyncio.sleep(0.004)
-        other.view.merge_fact(other.properties.creation_fact(NAME, {"n_val": 1}, other.view.me))
-        node.view.merge_fact(other.properties.activation_fact(NAME, other.view.me))
+        other.view.merge_fact(
+            other.properties.type_creation_fact(NAME, {"n_val": 1}, other.view.me)
+        )
+        node.view.merge_fact(other.properties.type_activation_fact(NAME, other.view.me))
         with pytest.raises(BadRequest, match="active already, with other properties"):
             await activating
         assert not await activate(world, "n1")

@@ -10,10 +10,10 @@ from msgspec.structs import replace as replace_fields
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.datatypes import updates
 from dynamo.core.dumps.contents import DumpCursor, DumpPageRequest, KeySelection
-from dynamo.core.dumps.tries import ChunkOrderCheck
+from dynamo.core.dumps.tries import ChunkOrderChecker
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest, CodecError, NotReady
@@ -170,7 +170,7 @@ def test_a_copy_stays_while_the_writes_that_it_missed_are_copied_for_longer_than
         async def fetch(_node):
             before = copier.copied
             await copier.fetch_all_chunks(
-                key, roots_of_encoded(world.node(source).stores.objects.get(key))
+                key, root_chunk_ids_in_encoded(world.node(source).stores.objects.get(key))
             )
             return copier.copied - before
 
@@ -329,7 +329,7 @@ def test_damaged_chunks_are_replaced(found_by):
     @story(excused=DAMAGE)
     async def _(world):
         rows, node = rows_at(world, "n2"), world.node("n2")
-        roots = roots_of_encoded(node.stores.objects.get(encode_key(KEY)))
+        roots = root_chunk_ids_in_encoded(node.stores.objects.get(encode_key(KEY)))
         rot(world, "n2", {*rows[::10], *(row for row in rows if row[-16:] in roots)})
         world.machines["n2"].disk.apply(DeleteRow(Table.CHUNKS, rows[1]))
         if found_by == "a read":
@@ -362,7 +362,7 @@ def test_a_copy_whose_damaged_chunk_nobody_else_has_is_replaced_by_theirs():
 
 
 def check(pages):
-    tries = ChunkOrderCheck()
+    tries = ChunkOrderChecker()
     for page in pages:
         tries.add(page)
 

@@ -99,7 +99,7 @@ def test_a_write_wins_over_a_value_from_a_fast_clock_that_its_coordinator_has_mi
         await write(world, second, key, b"fast", sloppy_quorum=False)
         seen = await read(world, second, key)
         world.network.heal_all()
-        await until(lambda: not world.disagreements(), within_s=30, every_s=0.001)
+        await until(lambda: not world.describe_disagreements(), within_s=30, every_s=0.001)
         assert await write(world, first, key, b"slow", if_match(seen))
         assert bodies(await read(world, second, key, r=3)) == [b"slow"]
 
@@ -220,7 +220,7 @@ def test_a_write_gets_the_new_object_and_advances_its_session():
     @story()
     async def _(world, first, *others):
         async def create(api):
-            session, value = api.objects.session("new"), Value(body=b"x")
+            session, value = api.objects.decode_session_token("new"), Value(body=b"x")
             stored = await api.objects.put(
                 KEY,
                 value,
@@ -232,7 +232,7 @@ def test_a_write_gets_the_new_object_and_advances_its_session():
                 return_object=True,
                 condition=ONLY_CREATES,
             )
-            return stored.view, session.covering_context(encode_key(KEY), {})
+            return stored.view, session.context_with_session_dots(encode_key(KEY), {})
 
         view, known = await world.ask(others[-1], create)
         assert bodies(view) == [b"x"]

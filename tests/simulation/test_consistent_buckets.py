@@ -297,7 +297,7 @@ def test_a_write_that_a_flush_overtakes_is_not_judged_a_second_time():
                 was_stored |= b"new" in (copies.newest_state(encoded) or b"")
                 await asyncio.sleep(0.001)
             assert writing.exception() or writing.result() == was_stored
-            overtaken += was_stored and not generations.is_current(encoded)
+            overtaken += was_stored and not generations.is_in_current_generation(encoded)
             await flushing
         assert overtaken
 

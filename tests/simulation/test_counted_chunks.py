@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.world import until
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add
 from dynamo.core.ids import Key
@@ -93,7 +93,7 @@ def test_after_the_hints_a_restarted_node_has_the_collections_of_all_types():
         world.crash("n1")
         world.crash("n2")
         await hints_wait(world)
-        assert all(roots_of_encoded(held(world, key)["n3"][0]) for key in keys)
+        assert all(root_chunk_ids_in_encoded(held(world, key)["n3"][0]) for key in keys)
         assert not unsettled(world, keys)
 
 

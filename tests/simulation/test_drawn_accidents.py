@@ -38,7 +38,7 @@ def test_an_accident_does_harm_only_without_the_gate(kind, monkeypatch):
         plan = replace(plan, accidents=[kind])
         with monkeypatch.context() as planted:
             planted.setattr(MembershipGate, "why_refused", lambda *_, **__: "")
-            planted.setattr(MembershipGate, "is_refused", lambda *_: False)
+            planted.setattr(MembershipGate, "must_disconnect", lambda *_: False)
             if not goes_wrong(seed, plan):
                 continue
         result = follow(seed, plan)

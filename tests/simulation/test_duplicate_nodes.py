@@ -55,7 +55,7 @@ def test_a_second_machine_with_the_id_of_a_running_node_is_refused_and_stops(
         assert not machine.is_serving
         world.crash(twin)
         assert incarnation(world, "n2", of) == before
-        assert not world.disagreements()
+        assert not world.describe_disagreements()
         await until(lambda: not seen_twice(world, "n2"), within_s=15)
 
     in_world(1, WorldOptions(nodes=3), scenario)

@@ -15,7 +15,7 @@ from dynamo.core.dumps.contents import KeySelection
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_bucket
 from dynamo.core.queries.query import term_query
-from dynamo.core.queries.rows import key_name_in
+from dynamo.core.queries.rows import key_name_in_row
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
@@ -199,7 +199,7 @@ def test_a_damaged_record_goes_with_its_generation(name):
         await asyncio.sleep(1)
         stores = world.node("n1").stores
         [place] = stores.engine.keys(Table.OBJECTS, b"", None, 2)
-        key = stores.objects.key_of(place)
+        key = stores.objects.key_at_storage_key(place)
         await flush(world)
         world.corrupt("n1", Table.OBJECTS, place, world.rng("test"))
         assert stores.objects.get(key) is None
@@ -290,7 +290,7 @@ def test_indexes_and_sessions_follow_and_other_buckets_stay():
                     it.key_lister.find_rows(query, R2, Conflicts.LATEST, timeout_s=5)
                 ),
             )
-            return [key_name_in(query.field, row) for row in rows]
+            return [key_name_in_row(query.field, row) for row in rows]
 
         session, other, long = SessionState(), Bucket(b"default", b"fruits"), b"x" * KEY_BYTES_MAX
         await put(world, b"apple", session=session)

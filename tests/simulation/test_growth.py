@@ -251,7 +251,7 @@ def test_keys_are_listed_while_they_move():
         await filled(world)
         await asyncio.gather(*(world.start(world.add_machine()) for _ in range(4)))
         await until(lambda: world.node("n5").is_serving, within_s=10)
-        while world.disagreements():
+        while world.describe_disagreements():
             assert await world.call("n5", listed) == sorted(key.key for key in KEYS)
 
     in_world(1, WorldOptions(nodes=3), scenario)
@@ -338,10 +338,10 @@ def test_a_refill_is_not_slowed_down_by_the_epochs_of_a_move():
         world.crash("n2")
         world.wipe("n2")
         await world.start("n2")
-        await until(lambda: world.node("n2").stores.refill.nodes_left == 1, within_s=300)
+        await until(lambda: world.node("n2").stores.refill.source_count_left == 1, within_s=300)
         await stuck_join(world)
         await world.start("n3")
-        await until(lambda: world.node("n2").stores.refill.is_over, within_s=30)
+        await until(lambda: world.node("n2").stores.refill.has_all_data, within_s=30)
 
     seldom = replace(ASKS, join="auto", anti_entropy_interval_s=100.0)
     in_world(1, WorldOptions(nodes=6, settings=seldom), scenario)
@@ -456,7 +456,7 @@ def test_another_node_steers_if_the_first_has_a_full_disk():
 def test_the_tokens_of_a_stray_node_do_not_replace_a_decided_placement():
     async def hear(node):
         for token, name in enumerate(["stray", "its-peer"]):
-            node.view.publish_own_record(
+            node.view.publish_member_record(
                 replace(node.view.my_record, node_id=name, tokens=(token,))
             )
 
@@ -481,7 +481,7 @@ def test_a_node_of_another_cluster_with_a_wrong_seed_changes_no_placement():
         world.machines["n5"].seeds = {"n1": "n1"}
         await world.start("n5")
         await asyncio.sleep(5)
-        assert world.node("n5").gate.foreign_nodes == ["n1"]
+        assert world.node("n5").gate.nodes_of_other_clusters == ["n1"]
         assert world.node("n1").view.peers() == {"n2", "n3"}
         assert {node.ring.nodes for node in world.running_nodes()} == {
             ("n1", "n2", "n3"),

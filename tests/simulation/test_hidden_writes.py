@@ -126,7 +126,7 @@ def test_a_split_hides_one_write_of_each_key_however_often_it_is_read_and_repair
         world.wipe(first)
         before = counted(world)
         await world.start(first)
-        await until(lambda: world.node(first).stores.refill.is_over, within_s=120)
+        await until(lambda: world.node(first).stores.refill.has_all_data, within_s=120)
         await heal_and_read(world, keys)
         assert counted(world) == before
 

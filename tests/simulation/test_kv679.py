@@ -64,7 +64,7 @@ def test_dataloss_a_coordinator_whose_data_is_wiped_between_blind_writes_loses_n
         world.wipe(coordinator)
         await world.start_all()
         await put(world, coordinator, KEY, "d", ALL)
-        await until(lambda: world.node(coordinator).stores.refill.is_over, within_s=60)
+        await until(lambda: world.node(coordinator).stores.refill.has_all_data, within_s=60)
         for name in (coordinator, *others):
             assert await values(world, name) == {"a", "b", "c", "d"}
 

@@ -29,7 +29,7 @@ async def settled(world):
         lambda: (
             len(world.view_hashes()) == 1
             and all(node.is_serving for node in world.running_nodes())
-            and not world.disagreements()
+            and not world.describe_disagreements()
         ),
         within_s=60,
         every_s=0.5,

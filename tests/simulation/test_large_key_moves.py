@@ -5,7 +5,7 @@ import itertools
 
 import pytest
 
-from chaos.simulation.links import Bottleneck, Cut
+from chaos.simulation.links import BandwidthLimit, Cut
 from chaos.simulation.world import WorldOptions, until, with_slow_heartbeats
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.rebalancing.changes import MembershipChanges
@@ -78,7 +78,7 @@ def test_a_queue_is_served_while_two_of_its_replicas_leave(link):
         if link == "far":
             slow_down(world, new)
         for node in new if link == "thin" else ():
-            world.network.link(first, node).bottleneck = Bottleneck(world.loop, 10_000)
+            world.network.link(first, node).bottleneck = BandwidthLimit(world.loop, 10_000)
         await changed(world, MembershipChanges(leave=others))
         assert not await pop_until_moved(world, first)
 

@@ -50,7 +50,7 @@ def test_what_is_held_after_a_lost_disk_is_no_vote(before):
             with pytest.raises(QuorumError):
                 await get(world, name, KEY, R2)
         await world.start(keeper)
-        await until(lambda: world.node(wiped).stores.refill.is_over, within_s=60.0)
+        await until(lambda: world.node(wiped).stores.refill.has_all_data, within_s=60.0)
         for name in world.names:
             assert seen_in(await get(world, name, KEY, R2)).values == {"v"}
 
@@ -80,7 +80,7 @@ def test_a_key_that_was_never_written_is_not_found_again_once_all_was_compared()
         world.wipe(wiped)
         await world.start_all()
         all_three = ReadQuorum(n=3, r=3, sloppy=False)
-        await until(lambda: world.node(wiped).stores.refill.is_over, within_s=60.0)
+        await until(lambda: world.node(wiped).stores.refill.has_all_data, within_s=60.0)
         assert seen_in(await get(world, others[0], KEY, all_three)).values == frozenset()
 
     in_world(1, WorldOptions(nodes=3), scenario)
@@ -96,13 +96,13 @@ def test_what_is_not_compared_yet_is_remembered_over_a_restart():
         world.crash(keeper)
         await world.start(wiped)
         await asyncio.sleep(15)
-        assert not world.node(wiped).stores.refill.is_over
+        assert not world.node(wiped).stores.refill.has_all_data
         await world.stop(wiped)
         await world.start(wiped)
         await asyncio.sleep(15)
-        assert not world.node(wiped).stores.refill.is_over
+        assert not world.node(wiped).stores.refill.has_all_data
         await world.start(keeper)
-        await until(lambda: world.node(wiped).stores.refill.is_over, within_s=60.0)
+        await until(lambda: world.node(wiped).stores.refill.has_all_data, within_s=60.0)
 
     in_world(1, WorldOptions(nodes=3, seeds=3), scenario)
 
@@ -110,10 +110,10 @@ def test_what_is_not_compared_yet_is_remembered_over_a_restart():
 def test_a_new_cluster_and_a_node_that_was_merely_restarted_know_what_they_hold():
     async def scenario(world):
         await world.start_all()
-        assert all(node.stores.refill.is_over for node in world.running_nodes())
+        assert all(node.stores.refill.has_all_data for node in world.running_nodes())
         world.crash("n2")
         await world.start_all()
-        assert all(node.stores.refill.is_over for node in world.running_nodes())
+        assert all(node.stores.refill.has_all_data for node in world.running_nodes())
 
     in_world(1, WorldOptions(nodes=3), scenario)
 

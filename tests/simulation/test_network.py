@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from chaos.simulation.connection import DEFAULT_HIGH_BYTES, KERNEL_BYTES_MAX
-from chaos.simulation.links import Bottleneck, Cut, LatencyProfile
+from chaos.simulation.links import BandwidthLimit, Cut, LatencyProfile
 from chaos.simulation.loop import VirtualLoop, simulate
 from chaos.simulation.network import DIAL_S_MAX, Network
 from chaos.simulation.process import Process
@@ -139,7 +139,7 @@ def test_each_direction_takes_its_latency() -> None:
 def test_connections_take_turns_on_a_thin_line() -> None:
     async def scenario(pair: Pair) -> None:
         loop, large, small = pair.network.loop, await pair.dial(), await pair.dial()
-        pair.network.link("a", "b").bottleneck = Bottleneck(loop, bytes_per_s=1_000_000)
+        pair.network.link("a", "b").bottleneck = BandwidthLimit(loop, bytes_per_s=1_000_000)
         large.transport.write(sent := random.Random(0).randbytes(2_000_000))
         small.transport.write(b"x")
         await asyncio.sleep(1)

@@ -104,7 +104,7 @@ def test_an_old_disk_whose_successor_was_never_listed_is_refilled():
         with pytest.raises(QuorumError):  # its answer does not count
             await get(world, "n3", KEYS[0], R2)
         await world.heal_all()
-        await until(lambda: world.node("n3").stores.refill.is_over, within_s=30)
+        await until(lambda: world.node("n3").stores.refill.has_all_data, within_s=30)
 
     in_world(1, THREE, scenario)
 
@@ -176,7 +176,7 @@ def test_a_removed_node_does_not_refill_an_empty_disk():
         assert await values(world, "n4", R1) == {"secret"}  # and these reads repair nothing
         await asyncio.sleep(3)
         world.network.heal_all()
-        await until(lambda: world.node("n3").stores.refill.is_over, within_s=30)
+        await until(lambda: world.node("n3").stores.refill.has_all_data, within_s=30)
         await until(lambda: world.peer_status("n1", "n3") == "up", within_s=5)
         assert not world.machines["n4"].is_serving
         assert not await values(world, "n1", replace(R2, r=3))

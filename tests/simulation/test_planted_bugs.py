@@ -355,7 +355,7 @@ def stays_removed(seed: int) -> bool:
             world.network.cut(deaf, name, Cut.DROP)
         record = world.node(teller).view.membership.get(removed)
         assert record is not None
-        world.node(teller).view.publish_own_record(record.as_removed())
+        world.node(teller).view.publish_member_record(record.as_removed())
         await asyncio.sleep(10)
         world.crash(removed)
         world.network.heal_all()

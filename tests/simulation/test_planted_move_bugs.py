@@ -16,7 +16,7 @@ from dynamo.core.cluster.placement import first_placement
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.changes import MembershipChanges
-from dynamo.core.rebalancing.next_placement import due_placement
+from dynamo.core.rebalancing.next_placement import next_automatic_placement
 from dynamo.errors import DynamoError
 from dynamo.node.assembly import rebalancing
 from dynamo.node.membership.gossip import Gossip
@@ -83,7 +83,7 @@ async def move(world, *, also_to=()):
     now = world.node("n4").ring.placement
     await tell(world, transitions.begin_moves(now, now.members, [NEW] * 2), [*NEW, *also_to])
     survey = await world.call("n4", lambda node: node.rebalancing.progress_poller.poll_cluster())
-    if after := due_placement(
+    if after := next_automatic_placement(
         survey, world.node("n4").view.n_vals, may_admit=False, may_switch_some=False
     ):
         await tell(world, after, NEW)

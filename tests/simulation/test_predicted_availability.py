@@ -10,7 +10,7 @@ from chaos.checkers.predictions.availability import (
     READ,
     WRITE,
     can_be_answered,
-    reachability_except,
+    reachability_with_cuts,
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
@@ -59,7 +59,7 @@ def test_every_request_fares_as_the_ring_says(seed: int, kind: Cut) -> None:
         for source, target in ways:
             world.network.cut(source, target, kind)
         await asyncio.sleep(NOTICED_S)
-        reaches = reachability_except({*ways, *((target, source) for source, target in ways)})
+        reaches = reachability_with_cuts({*ways, *((target, source) for source, target in ways)})
         for number in range(6):
             key = key_of(f"k{number}")
             home = _placement(world, key)

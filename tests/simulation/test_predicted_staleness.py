@@ -45,7 +45,7 @@ def delay_links(world, rng):
     for step, pair in enumerate(rng.sample([*combinations(world.names, 2)], 10)):
         span_s = 0.01 * step + 0.002, 0.01 * step + 0.007
         for way in (pair, pair[::-1]):
-            world.network.link(*way).latency_s = partial(rng.uniform, *span_s)
+            world.network.link(*way).draw_latency_s = partial(rng.uniform, *span_s)
             samples_s[way] = np.linspace(*span_s)
     return samples_s
 

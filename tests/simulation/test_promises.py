@@ -110,7 +110,7 @@ def test_a_replica_that_has_missed_an_extension_removes_nothing(operation, count
             await update(first, number)
         await update(third, 4)
         world.network.heal_all()
-        await until(lambda: not world.disagreements(), within_s=2.5)
+        await until(lambda: not world.describe_disagreements(), within_s=2.5)
         everywhere = RequestOptions(r=3)
         found = await world.ask(first, lambda api: api.datatypes.read(SLIDING, everywhere, 5))
         assert count(found.content.value) == 5
@@ -343,7 +343,7 @@ def test_clocks_are_compared_before_the_switch_that_brings_expiry():
             await world.stop(name)
             world.machines[name].level_max = 3
             await world.start_all()
-        await world.call("n2", lambda node: node.upgrade.run())
+        await world.call("n2", lambda node: node.upgrade.raise_cluster_level())
         assert await say(world, "n1", "SET k v EX 1800") == "OK"
         assert await say(world, "n2", "TTL k") == 1800
 

@@ -10,12 +10,12 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.queries.query import term_query
-from dynamo.core.queries.rows import key_name_in
+from dynamo.core.queries.rows import key_name_in_row
 from dynamo.core.values import Value
 from dynamo.errors import LevelTooLow, QuorumError
 from dynamo.node.extensions.coverage import queries
 from dynamo.node.extensions.coverage.index_builder import IndexBuilder
-from dynamo.node.extensions.coverage.query_answers import IndexQueryHandler
+from dynamo.node.extensions.coverage.query_answers import LocalRangeQueryHandler
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
@@ -46,7 +46,7 @@ async def found(world, user, at="n1"):
     async def query(api):
         asked = term_query(BUCKET, b"user_bin", user.encode(), user.encode())
         pages = api.queries.find_rows(BUCKET, asked, 10)
-        return [key_name_in(asked.field, row).decode() async for page in pages for row in page]
+        return [key_name_in_row(asked.field, row).decode() async for page in pages for row in page]
 
     return await world.ask(at, query)
 
@@ -108,7 +108,7 @@ def test_a_page_costs_one_message_for_each_node_and_no_read():
 
     asked = []
     with replaced(
-        IndexQueryHandler, "_page", lambda right: lambda *a: asked.append(1) or right(*a)
+        LocalRangeQueryHandler, "_page", lambda right: lambda *a: asked.append(1) or right(*a)
     ):
         in_world(1, replace(THREE, read_s=(0.001, 0.002)), scenario)
 

@@ -47,7 +47,7 @@ async def refill_begun(world):
 
 async def refill_s(world):
     began_s = world.loop.time()
-    await until(lambda: world.node("n3").stores.refill.is_over, within_s=200, every_s=0.1)
+    await until(lambda: world.node("n3").stores.refill.has_all_data, within_s=200, every_s=0.1)
     return world.loop.time() - began_s
 
 
@@ -184,7 +184,7 @@ def test_a_refill_that_waits_for_a_node_holds_up_no_repair():
         await filled(world, KEYS[1:50])
         await refill_begun(world)
         world.crash("n2")
-        await until(lambda: world.node("n3").stores.refill.nodes_left == 1, within_s=60)
+        await until(lambda: world.node("n3").stores.refill.source_count_left == 1, within_s=60)
         await hold(world, ["n1"], KEYS[:1])
         await until(lambda: len(held_by(world, "n3")) == 50, within_s=30)
 
@@ -225,7 +225,7 @@ def test_a_slow_source_gives_little_of_a_move():
         await world.start_all()
         await hold(world, world.names, KEYS, LARGE)
         await asyncio.sleep(5)
-        world.node("n1").maintenance.pacer.charge_copy_ms = charge_copy_ms
+        world.node("n1").maintenance.pacer.charge_copy_get_pause_ms = charge_copy_ms
         await grown(world)
         assert 0 < sum(slow_units) * UNIT_BYTES < len(held_by(world, "n4")) * len(LARGE) / 6
 

@@ -137,7 +137,7 @@ def test_an_upgrade_is_due_only_when_every_member_is_known_to_allow_it():
         world.machines["n3"].level_max = LEVEL_MAX
         await world.start_all()
         assert await health(world) == (1, True, True)
-        await world.call("n1", lambda node: node.upgrade.run())
+        await world.call("n1", lambda node: node.upgrade.raise_cluster_level())
         assert await health(world) == (LEVEL_MAX, False, True)
 
     in_world(1, WorldOptions(nodes=3, seeds=3), scenario)
@@ -222,7 +222,7 @@ def test_rates_of_all_nodes_add_up_although_their_clocks_differ():
 
 def test_copies_that_each_lack_a_write_are_merged_and_not_repaired():
     async def copies(node):
-        return await node.reports.copies(
+        return await node.reports.key_copies_report(
             encode_key(KEY), node.properties.properties_of(Bucket(*KEY[:2]))
         )
 

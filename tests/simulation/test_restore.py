@@ -45,7 +45,7 @@ def test_backups_made_around_a_move_restore_every_key_and_no_read_misses_one(joi
         await until(lambda: all(world.machines[name].is_serving for name in new), within_s=10)
         copies = backed_up(world, new)
         await asyncio.sleep(WINDOW_S - 0.1)
-        assert not world.disagreements(), "the move is over"
+        assert not world.describe_disagreements(), "the move is over"
         put_back(world, copies | backed_up(world, old))
         await world.start_all()
         quorum = ReadQuorum(n=n, r=n // 2 + 1, sloppy=False)

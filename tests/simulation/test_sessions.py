@@ -39,7 +39,10 @@ ONE = RequestOptions(r=1, w=1, dw=1)
 
 async def put(world, at, body, token="new", asked=ONE):
     async def request(api):
-        session, value = api.objects.session(token), Value(body=body, modified_at_ms=api.wall_ms())
+        session, value = (
+            api.objects.decode_session_token(token),
+            Value(body=body, modified_at_ms=api.wall_ms()),
+        )
         await api.objects.put(KEY, value, None, asked, 5.0, None, session)
         return session.to_token()
 
@@ -48,7 +51,8 @@ async def put(world, at, body, token="new", asked=ONE):
 
 async def shown(world, at, token):
     view = await world.ask(
-        at, lambda api: api.objects.get(KEY, ONE, 60.0, None, api.objects.session(token))
+        at,
+        lambda api: api.objects.get(KEY, ONE, 60.0, None, api.objects.decode_session_token(token)),
     )
     return [value.body for _, value in view.values if not value.deleted]
 
@@ -95,7 +99,7 @@ def test_a_later_write_of_a_session_wins_over_its_earlier_one_from_a_faster_cloc
 def test_a_removal_with_a_token_finds_the_member_that_its_session_added_elsewhere():
     async def change(world, at, operation, token):
         async def request(api):
-            session = api.objects.session(token)
+            session = api.objects.decode_session_token(token)
             await api.datatypes.apply_operations(SET, Update((operation,)), ONE, 5.0, None, session)
             return session.to_token()
 

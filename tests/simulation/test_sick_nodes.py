@@ -161,7 +161,7 @@ def test_lag_sends_clients_away_only_while_half_of_the_nodes_keep_up(lag, avoide
         await world.start_all()
         view = world.node("n1").view
         view.lagging |= {f"n{digit}" for digit in lag}
-        assert view.avoided_nodes() == {f"n{digit}" for digit in avoided}
+        assert view.lagging_nodes_to_avoid() == {f"n{digit}" for digit in avoided}
         assert bool(world.machines["n1"].api.readiness.why_not_ready()) == bool(avoided)
 
     in_world(1, OPTIONS, scenario)

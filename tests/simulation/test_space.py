@@ -435,8 +435,8 @@ def test_a_replica_goes_on_evicting_while_another_is_always_first(monkeypatch):
         monkeypatch.setattr(Evictor, "replace_with_tombstones", as_if_by_another)
         monkeypatch.setattr(space, "give_up_freeing_space", lambda: gave_up.append(True))
         world.machines["n1"].disk.bytes_max = DISK_BYTES // 4
-        await until(lambda: space.is_short, within_s=5)
-        await until(lambda: not space.is_short, within_s=20)
+        await until(lambda: space.is_below_target, within_s=5)
+        await until(lambda: not space.is_below_target, within_s=20)
         assert not gave_up
 
 
@@ -475,8 +475,8 @@ def test_small_keys_are_evicted_only_as_far_as_their_collection_will_free_enough
         for machine in world.machines.values():
             machine.disk.bytes_max = machine.disk.held_bytes * 5 // 4
         space = world.node("n1").stores.objects.space
-        await until(lambda: space.is_short, within_s=5)
-        await until(lambda: not space.is_short, within_s=60, every_s=0.5)
+        await until(lambda: space.is_below_target, within_s=5)
+        await until(lambda: not space.is_below_target, within_s=60, every_s=0.5)
         assert 0 < world.sum_counters()["evicted_keys"] < 100
 
 

@@ -83,7 +83,7 @@ def test_a_primary_that_is_being_refilled_is_not_one_that_has_answered() -> None
         world.wipe(wiped)
         await world.start(wiped)
         await asyncio.sleep(3 * NOTICED_S)
-        assert not world.node(wiped).stores.refill.is_over
+        assert not world.node(wiped).stores.refill.has_all_data
         for name in sorted({*world.names} - {*keepers}):
             assert await read(world, name) == (False, 0)
 

@@ -74,7 +74,7 @@ def test_nodes_store_their_trees_once_older_releases_are_locked_out_and_start_wi
         await write_all(world, "may go back")
         assert rows_of_trees(world) == [0, 0, 0]
 
-        await world.call("n1", lambda node: node.upgrade.run())
+        await world.call("n1", lambda node: node.upgrade.raise_cluster_level())
         await write_all(world, "new")
         await asyncio.sleep(1)
         world.crash("n2", silent=True)

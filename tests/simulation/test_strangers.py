@@ -41,7 +41,7 @@ def test_a_node_of_another_cluster_at_a_members_address_changes_nothing(same_ins
         await asyncio.sleep(5)
         assert world.node("n1").view.facts.hash == facts
         assert seen_in(await get(world, "n1", KEY, R2)).values == {"live"}
-        assert world.node("n1").gate.foreign_nodes == ["n3"]
+        assert world.node("n1").gate.nodes_of_other_clusters == ["n3"]
         world.crash("n2")
         world.crash("n1")
         await world.start("n1")  # it reaches only the stranger, and goes on

@@ -231,7 +231,9 @@ def test_a_write_that_reaches_an_old_copy_while_it_is_dropped_by_range_is_kept(
         result = await right(it, partition, *others)
         if not written:
             written.append(
-                key := it._objects.key_of(it._objects.storage_keys(partition, b"", 999)[-1])
+                key := it._objects.key_at_storage_key(
+                    it._objects.storage_keys(partition, b"", 999)[-1]
+                )
             )
             await await_commit(
                 lambda on_commit: it._objects.merge(key, state(B, b"late"), on_commit)

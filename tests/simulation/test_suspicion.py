@@ -129,7 +129,7 @@ def test_a_link_cut_one_way_is_noticed_by_its_two_ends_and_by_nobody_else(mode: 
             within_s=NOTICED_S,
         )
         await asyncio.sleep(20)
-        assert len(world.disagreements()) == 2
+        assert len(world.describe_disagreements()) == 2
         world.network.heal("n1", "n2")
         for of in ("n1", "n2"):
             await until(everybody_thinks(world, of, "up"), within_s=NOTICED_S)

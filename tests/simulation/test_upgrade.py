@@ -49,7 +49,7 @@ async def at_level_1(world, *, old=()):
 
 
 def upgrade(world, name="n1"):
-    return world.call(name, lambda node: node.upgrade.run())
+    return world.call(name, lambda node: node.upgrade.raise_cluster_level())
 
 
 def test_a_new_cluster_has_the_highest_level_before_it_serves():
@@ -198,7 +198,7 @@ def test_an_older_program_that_only_another_member_knows_stops_the_switch():
     async def scenario(world):
         await at_level_1(world)
         record = world.node("n2").view.my_record
-        world.node("n2").view.publish_own_record(replace(record, node_id="n9"))
+        world.node("n2").view.publish_member_record(replace(record, node_id="n9"))
         with pytest.raises(OutcomeUnknown, match="n9"):
             await upgrade(world)
         assert levels(world) == {1}

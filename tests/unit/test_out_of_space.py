@@ -6,7 +6,7 @@ import pickle
 import pytest
 
 from dynamo import OutOfSpace, QuorumError
-from dynamo.client.answers import HttpAnswer, server_error
+from dynamo.client.answers import HttpAnswer, error_of_5xx_answer
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.requests import ClientRequest
@@ -29,7 +29,7 @@ def refusal(definite):
 def test_it_reaches_the_client_with_all_its_facts(definite):
     reply = http.reply_for_error(to_error(to_failed(refusal(definite))), "PUT")
     headers = dict(line.lower().split(": ") for line in reply.head.splitlines())
-    error = server_error(
+    error = error_of_5xx_answer(
         HttpAnswer(status=reply.status, headers=headers, body=reply.body), read=False
     )
     assert (reply.status, "retry-after" in headers) == (507, False)
@@ -60,7 +60,7 @@ def test_the_client_asks_no_other_endpoint(definite):
         failover = Failover(EndpointSelector(["http://a", "http://b"], rest_s=1.0), ping)
         request = ClientRequest(method="PUT", path="/", is_idempotent=True)
         with pytest.raises(OutOfSpace):
-            await failover.first_answer(request, asyncio.get_running_loop().time() + 5, ask)
+            await failover.send_with_failover(request, asyncio.get_running_loop().time() + 5, ask)
         await failover.close()
 
     asyncio.run(main())

@@ -54,23 +54,23 @@ _BLIND: Final = (
 _NOT_READ: Final = "no read that counts followed an acknowledged write to its key"
 
 
-class HistoryOutcomes(NamedTuple):
+class HistoryRuleOutcomes(NamedTuple):
     """The outcome of each rule (INVALID if undecided), and a remark on reads that were left out."""
 
     rules: tuple[RuleOutcome, ...]
     remark: str = ""
 
 
-def judge_history(history: History) -> HistoryOutcomes:
+def judge_history(history: History) -> HistoryRuleOutcomes:
     """Check a history against every `HistoryRule`."""
     count = sum(map(is_answered_read, history.operations))
     if not count:
-        return HistoryOutcomes(_undecided(HistoryRule, "no read was answered"))
+        return HistoryRuleOutcomes(_undecided(HistoryRule, "no read was answered"))
     invented = [*find_phantom_values(history)]
     written = HistoryRule.WRITTEN.to_safety_rule("read").judge(None, count, breaches=invented)
     if history.keeps_siblings and not history.contexts:
         blind = (HistoryRule.KEPT, HistoryRule.OWN, HistoryRule.ONWARD, HistoryRule.FRESH)
-        return HistoryOutcomes(
+        return HistoryRuleOutcomes(
             (
                 written,
                 *_undecided(blind, _BLIND),
@@ -80,13 +80,13 @@ def judge_history(history: History) -> HistoryOutcomes:
     reads, pasts = StaleAndLostResults(history), SessionResults(history)
     suspects = [*invented, *reads.stale, *pasts.broken[Guarantee.MONOTONIC_READS]]
     order = _order(check_keys_linearizable(history, suspects))
-    return HistoryOutcomes(
+    return HistoryRuleOutcomes(
         (written, _losses(reads), *_sessions(pasts), _staleness(reads), order),
         remark=_left_out(reads),
     )
 
 
-def verdict_for_level(judged: HistoryOutcomes, level: str) -> Verdict:
+def verdict_for_level(judged: HistoryRuleOutcomes, level: str) -> Verdict:
     """The verdict on a store that promises one of `LEVELS`."""
     return worst_verdict(one.verdict for one in judged.rules if one.rule in LEVELS[level])
 

@@ -11,7 +11,7 @@ from chaos.checkers.linearizability.register import RegisterCall, RegisterSearch
 from chaos.checkers.recordings.values import parse_value_name
 
 
-class ShrinkPredicate:
+class NonLinearizablePredicate:
     """Tells whether calls are not linearizable. Once its search budget is spent, it says False."""
 
     def __init__(self, initial: State, steps: int) -> None:
@@ -25,7 +25,9 @@ class ShrinkPredicate:
         return found is not None and not found.complete
 
 
-def shrink_calls(calls: list[RegisterCall], is_refuted: ShrinkPredicate) -> list[RegisterCall]:
+def shrink_counterexample(
+    calls: list[RegisterCall], is_refuted: NonLinearizablePredicate
+) -> list[RegisterCall]:
     """Shrink calls that are not linearizable to a few that are still not linearizable.
 
     Only a single read, or a value with all its calls, is removed. That cannot make a linearizable
@@ -37,7 +39,7 @@ def shrink_calls(calls: list[RegisterCall], is_refuted: ShrinkPredicate) -> list
         before = len(few)
         few = _without_single(_without_values(few, is_refuted), is_refuted)
     # If only reads of a value are left, add its writes back: the proof may be that they came later.
-    kept = set(register.call_indexes(few))
+    kept = set(register.operation_indexes(few))
     orphans = {call.state for call in few} - {call.state for call in few if call.is_write}
     return [
         call
@@ -47,7 +49,7 @@ def shrink_calls(calls: list[RegisterCall], is_refuted: ShrinkPredicate) -> list
 
 
 def _shortest_prefix(
-    calls: Sequence[RegisterCall], is_refuted: ShrinkPredicate
+    calls: Sequence[RegisterCall], is_refuted: NonLinearizablePredicate
 ) -> list[RegisterCall]:
     """The shortest prefix of the history that is already not linearizable."""
     returns_s = sorted({call.until_s for call in calls if not call.is_indeterminate})
@@ -62,7 +64,7 @@ def _shortest_prefix(
 
 def _known_at(calls: Iterable[RegisterCall], at_s: float) -> list[RegisterCall]:
     """The calls as known at `at_s`: writes still under way may take effect later, or never."""
-    return register.drop_unread_writes(
+    return register.drop_unread_unknown_writes(
         [
             call if call.until_s <= at_s else call._replace(until_s=math.inf)
             for call in calls
@@ -71,7 +73,9 @@ def _known_at(calls: Iterable[RegisterCall], at_s: float) -> list[RegisterCall]:
     )
 
 
-def _without_values(calls: list[RegisterCall], is_refuted: ShrinkPredicate) -> list[RegisterCall]:
+def _without_values(
+    calls: list[RegisterCall], is_refuted: NonLinearizablePredicate
+) -> list[RegisterCall]:
     """Remove as many values as possible, in ever smaller groups (Zeller's ddmin)."""
     heap = max(len({call.state for call in calls}) // 2, 1)
     while True:
@@ -86,7 +90,9 @@ def _without_values(calls: list[RegisterCall], is_refuted: ShrinkPredicate) -> l
         heap //= 2
 
 
-def _without_single(calls: list[RegisterCall], is_refuted: ShrinkPredicate) -> list[RegisterCall]:
+def _without_single(
+    calls: list[RegisterCall], is_refuted: NonLinearizablePredicate
+) -> list[RegisterCall]:
     """Remove, one by one, the reads and then the unread writes that the proof does not need."""
     for call in sorted(calls, key=lambda call: call.is_write):
         rest = [other for other in calls if other is not call]
@@ -99,7 +105,7 @@ def _without_single(calls: list[RegisterCall], is_refuted: ShrinkPredicate) -> l
 # ---- why, in words
 
 
-def explain_calls(calls: Sequence[RegisterCall], initial: State) -> str:
+def explain_counterexample(calls: Sequence[RegisterCall], initial: State) -> str:
     """Explain in words why these calls, which are already shrunk, are not linearizable."""
     return (
         _impossible_read(calls, initial)

@@ -17,12 +17,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from chaos.checkers.linearizability import counterexample
-from chaos.checkers.linearizability.counterexample import ShrinkPredicate
+from chaos.checkers.linearizability.counterexample import NonLinearizablePredicate
 from chaos.checkers.linearizability.register import (
     NOTHING,
     RegisterSearch,
-    call_indexes,
     make_register_calls,
+    operation_indexes,
 )
 from chaos.checkers.recordings.recording import Operation
 from chaos.checkers.support.objects import group_by_key
@@ -77,17 +77,19 @@ def check_linearizable(
     if found is None:
         return SearchGivenUp(steps=steps_max)
     if found.complete:
-        return Linearizable(order=call_indexes(found.order))
-    few = counterexample.shrink_calls(calls, ShrinkPredicate(at_first, steps_max * SHRINKING_SHARE))
+        return Linearizable(order=operation_indexes(found.order))
+    few = counterexample.shrink_counterexample(
+        calls, NonLinearizablePredicate(at_first, steps_max * SHRINKING_SHARE)
+    )
     found = RegisterSearch(few, at_first, looks_ahead=False).run(steps_max)
     return NotLinearizable(
-        operations=call_indexes(few),
-        longest_order=() if found is None else call_indexes(found.order),
-        description=counterexample.explain_calls(few, at_first),
+        operations=operation_indexes(few),
+        longest_order=() if found is None else operation_indexes(found.order),
+        description=counterexample.explain_counterexample(few, at_first),
     )
 
 
-def check_each_key(
+def check_each_key_linearizable(
     operations: Iterable[Operation], *, steps_max: int = STEPS_MAX
 ) -> dict[tuple[str, str], Result]:
     """Check each key separately, as an initially empty register. Results are by bucket and key.

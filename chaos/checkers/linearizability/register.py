@@ -47,10 +47,10 @@ class RegisterCall(NamedTuple):
 def make_register_calls(operations: Iterable[Operation]) -> list[RegisterCall]:
     """The operations that constrain an order, as calls sorted by invocation time."""
     calls = [call for operation in operations if (call := _call(operation)) is not None]
-    return sorted(drop_unread_writes(calls), key=lambda call: (call.from_s, call.operation))
+    return sorted(drop_unread_unknown_writes(calls), key=lambda call: (call.from_s, call.operation))
 
 
-def drop_unread_writes(calls: Sequence[RegisterCall]) -> list[RegisterCall]:
+def drop_unread_unknown_writes(calls: Sequence[RegisterCall]) -> list[RegisterCall]:
     """Drop writes with an unknown outcome that nobody read: an order never needs them."""
     read = {call.state for call in calls if not call.is_write}
     return [call for call in calls if not call.is_indeterminate or call.state in read]
@@ -70,7 +70,7 @@ def _call(one: Operation) -> RegisterCall | None:
     return RegisterCall(one.index, one.client, one.is_write, state, one.invoked_s, until_s)
 
 
-def call_indexes(calls: Iterable[RegisterCall]) -> tuple[int, ...]:
+def operation_indexes(calls: Iterable[RegisterCall]) -> tuple[int, ...]:
     """The index in the history of each call's operation."""
     return tuple(call.operation for call in calls)
 

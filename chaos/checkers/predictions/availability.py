@@ -53,8 +53,8 @@ def predicted_answered_percent(
 ) -> float | None:
     """The percentage of requests that can be answered; None if there are none.
 
-    `asked` counts each request (`count_targets`); those without a placement are left out.
-    `action` is `READ` or `WRITE`.
+    `asked` counts each request (`count_requests_by_target`); those without a placement are left
+    out. `action` is `READ` or `WRITE`.
     """
     primaries = {(placement.bucket, placement.key): placement for placement in placements}
     known = {one: count for one, count in asked.items() if one.place in primaries}
@@ -102,7 +102,7 @@ def _slots(
 # ---- who reaches whom
 
 
-def reachability_except(cut: Collection[tuple[str, str]]) -> Reaches:
+def reachability_with_cuts(cut: Collection[tuple[str, str]]) -> Reaches:
     """A `Reaches` in which all nodes reach each other, except these (coordinator, node) pairs."""
     broken = frozenset(cut)
     return lambda coordinator, node: (coordinator, node) not in broken
@@ -122,14 +122,16 @@ def reachability_in_trial(trial: Trial) -> Reaches:
         elif fault.kind == "cut":
             kind = CutKind(trial.head.cut or CutKind.DROP)
             cut |= unanswered_pairs(map(Direction.parse, fault.targets), kind)
-    connected, alive = reachability_except(cut), reachability_without_nodes(down)
+    connected, alive = reachability_with_cuts(cut), reachability_without_nodes(down)
     return lambda coordinator, node: connected(coordinator, node) and alive(coordinator, node)
 
 
 # ---- what was asked
 
 
-def count_targets(operations: Iterable[Operation], action: str) -> Counter[RequestTarget]:
+def count_requests_by_target(
+    operations: Iterable[Operation], action: str
+) -> Counter[RequestTarget]:
     """Count the reads or writes (`action`) by key and asked node, to weight the prediction."""
     return Counter(
         RequestTarget(operation.bucket_and_key, operation.node)

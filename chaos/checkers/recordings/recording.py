@@ -69,7 +69,7 @@ def region_of(node: str) -> str:
     return node.rpartition(".")[0]
 
 
-def name_in_region(region: str, node_id: str) -> str:
+def qualified_node_name(region: str, node_id: str) -> str:
     """The lab's name for a node that its own cluster calls `node_id`."""
     return f"{region}.{node_id}" if region else node_id
 
@@ -165,7 +165,7 @@ class KeyList(msgspec.Struct, frozen=True, kw_only=True):
     is_query: bool = False
 
 
-class CopyCount(msgspec.Struct, frozen=True, kw_only=True):
+class KeyHolders(msgspec.Struct, frozen=True, kw_only=True):
     """The nodes that stored a key, each asked directly between `from_s` and `until_s`.
 
     Attributes:
@@ -260,7 +260,7 @@ class Placement(msgspec.Struct, frozen=True, kw_only=True):
     stand_ins: tuple[str, ...]
 
 
-class HeldValue(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+class StoredSibling(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One sibling that a node holds.
 
     Attributes:
@@ -288,7 +288,7 @@ class ReplicaState(msgspec.Struct, frozen=True, kw_only=True):
     key: str
     primary: bool
     digest: str | None
-    values: tuple[HeldValue, ...] = ()
+    values: tuple[StoredSibling, ...] = ()
     hinted_for: tuple[str, ...] = ()
 
 
@@ -363,7 +363,7 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
     final: tuple[ReplicaState, ...] = ()
     last_reads: tuple[Operation, ...] = ()
     lists: tuple[KeyList, ...] = ()
-    copies: tuple[CopyCount, ...] = ()
+    copies: tuple[KeyHolders, ...] = ()
 
     @property
     def name(self) -> str:
@@ -453,7 +453,7 @@ def _trial(own: Path) -> Trial:
         final=tuple(_decoded_lines(own / "final.jsonl", ReplicaState)),
         last_reads=if_recorded("reads.jsonl", Operation),
         lists=if_recorded("lists.jsonl", KeyList),
-        copies=if_recorded("copies.jsonl", CopyCount),
+        copies=if_recorded("copies.jsonl", KeyHolders),
     )
 
 

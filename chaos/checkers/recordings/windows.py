@@ -37,21 +37,21 @@ def fault_window(trial: Trial) -> Window | None:
     return Window(min(fault.began.until_s for fault in faults), until_s)
 
 
-def detected_window(trial: Trial) -> Window | None:
+def detected_fault_window(trial: Trial) -> Window | None:
     """The part of the fault window after all nodes had noticed the fault."""
     whole, settled_s = fault_window(trial), trial.head.event_time_s("settled")
     return None if whole is None or settled_s is None else Window(settled_s, whole.until_s)
 
 
-def steady_window(trial: Trial, tail_s: float = TAIL_S) -> Window | None:
+def steady_fault_window(trial: Trial, tail_s: float = TAIL_S) -> Window | None:
     """The time from when all nodes had noticed the fault until `tail_s` before its end."""
-    window = detected_window(trial)
+    window = detected_fault_window(trial)
     return window and Window(window.from_s, window.until_s - tail_s)
 
 
-def undetected_window(trial: Trial) -> Window | None:
+def undetected_fault_window(trial: Trial) -> Window | None:
     """The part of the fault window before all nodes had noticed the fault."""
-    whole, known = fault_window(trial), detected_window(trial)
+    whole, known = fault_window(trial), detected_fault_window(trial)
     return None if whole is None or known is None else Window(whole.from_s, known.from_s)
 
 

@@ -60,7 +60,7 @@ def check(trial: Trial, modes: Sequence[str] = ()) -> RuleOutcome:
     keys = commands_by_key(
         trial, modes or [mode.name for mode in trial.head.modes if mode.linearizable]
     )
-    results = {place: search_order(own) for place, own in keys.items()}
+    results = {place: find_unexplained_reply(own) for place, own in keys.items()}
     sent = [one for own in keys.values() for one in own]
     numbers = {
         "answers": sum(one.is_answered for one in sent),
@@ -87,7 +87,7 @@ def commands_by_key(trial: Trial, modes: Sequence[str]) -> dict[Place, list[Oper
     return keys
 
 
-def search_order(history: Sequence[Operation]) -> UnexplainedReply | SearchGivenUp | None:
+def find_unexplained_reply(history: Sequence[Operation]) -> UnexplainedReply | SearchGivenUp | None:
     """Search for a linearizable order of the commands on one initially missing key.
 
     Returns None if there is such an order, and otherwise why none was found.

@@ -1,4 +1,4 @@
-"""Rules on the number of nodes that store a key. They use the `CopyCount`s of write-once keys.
+"""Rules on the number of nodes that store a key. They use the `KeyHolders`s of write-once keys.
 
 A node that does not answer, or has lost a disk, counts as having the key, to avoid false alarms.
 """
@@ -6,7 +6,7 @@ A node that does not answer, or has lost a disk, counts as having the key, to av
 from typing import Final
 
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.recording import CopyCount, Trial
+from chaos.checkers.recordings.recording import KeyHolders, Trial
 from chaos.checkers.support.messages import join_words, key_path
 from chaos.checkers.support.missed_writes import acknowledged_writes
 
@@ -47,7 +47,7 @@ def check_copies_in_move(trial: Trial) -> RuleOutcome:
     return KEPT_IN_MOVE.judge(trial, keys, {"counts": len(later)}, breaches=breaches.values())
 
 
-def _most(copies: CopyCount, trial: Trial) -> int:
+def _most(copies: KeyHolders, trial: Trial) -> int:
     wiped = (
         node
         for fault in trial.head.faults
@@ -57,7 +57,7 @@ def _most(copies: CopyCount, trial: Trial) -> int:
     return len({*copies.holders, *copies.hinted, *copies.silent, *wiped})
 
 
-def _found(copies: CopyCount) -> str:
+def _found(copies: KeyHolders) -> str:
     nodes = sorted({*copies.holders, *copies.hinted})
     who = f"only {join_words(nodes)}" if nodes else "no node"
     silent = f" ({join_words(copies.silent)} did not answer)" if copies.silent else ""

@@ -11,7 +11,7 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.support.messages import key_path
-from chaos.checkers.support.objects import describe_unread_keys, effective_writes
+from chaos.checkers.support.objects import describe_unread_keys, possibly_applied_writes
 
 RULE: Final = Rule(
     "counters and sets have every acknowledged update once", "last read", is_safety=True
@@ -21,7 +21,7 @@ RULE: Final = Rule(
 def check(trial: Trial) -> RuleOutcome:
     """Check each node's final read of each counter and set against the updates that were sent."""
     kinds = {mode.name: mode.conflicts for mode in trial.head.modes}
-    updates = effective_writes(trial)
+    updates = possibly_applied_writes(trial)
     reads = [read for read in trial.last_reads if read.outcome is Outcome.OK]
     breaches = [
         breach

@@ -47,7 +47,7 @@ def check_ttls(trial: Trial) -> RuleOutcome:
     return ON_TIME.judge(trial, len(early) + len(late), numbers, breaches=breaches)
 
 
-def check_longest_ttl(trial: Trial) -> RuleOutcome:
+def check_longest_ttl_wins(trial: Trial) -> RuleOutcome:
     """Check that a short TTL does not expire a counter that concurrently got a long one."""
     done = [
         op for op in requests_before_disk_loss(trial, trial.operations) if op.outcome is Outcome.OK

@@ -225,7 +225,7 @@ def _rose(scene: _Scene, span: Window, names: Sequence[str], sign: str) -> Numbe
     """Return `{sign: rise}` if the counters `names` rose faster in `span` than without faults."""
     rise, seconds, calm_rise, calm_seconds = 0.0, 0.0, 0.0, 0.0
     for life in scene.lives:
-        for from_s, until_s, growth in processes.counter_growth(life, names):
+        for from_s, until_s, growth in processes.counter_growth_per_interval(life, names):
             if until_s >= span.from_s and from_s <= span.until_s + LAG_S:
                 rise += growth
                 seconds += until_s - from_s

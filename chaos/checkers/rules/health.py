@@ -21,13 +21,13 @@ def check(trial: Trial) -> RuleOutcome:
         for life in samples_by_process(trial.samples)
         for figures in life.figures
     )
-    excuse = describe_overload(trial)
+    excuse = describe_start_under_overload(trial)
     breaches = [] if excuse else [*_crashes(trial), *_not_serving(trial)]
     numbers = {"nodes": len(trial.head.nodes)}
     return RULE.judge(trial, looks, numbers, breaches=breaches, unknown=excuse)
 
 
-def describe_overload(trial: Trial) -> str:
+def describe_start_under_overload(trial: Trial) -> str:
     """Describe a node that never finished starting, if an overloaded machine explains that.
 
     Returns "" unless there is such a node, nothing crashed, and the lab itself was behind schedule.

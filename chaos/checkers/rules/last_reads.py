@@ -27,7 +27,7 @@ def check(trial: Trial) -> RuleOutcome:
         place: final_state_of(place, states.get(place, ()), placement, len(placement.primaries))
         for place, placement in placements_by_key(trial).items()
     }
-    settled = [one for one in trial.last_reads if endings[one.bucket_and_key].is_settled]
+    settled = [one for one in trial.last_reads if endings[one.bucket_and_key].has_converged]
     judged = [one for one in settled if one.outcome is Outcome.OK]
     answered = {(one.bucket_and_key, one.node) for one in judged}
     silent = [one for one in settled if (one.bucket_and_key, one.node) not in answered]
@@ -53,7 +53,7 @@ def _is_right(read: Operation, end: FinalState, conflicts: Conflicts) -> bool:
     shown = set(read.shown or ())
     if conflicts is Conflicts.SIBLINGS:
         return shown == set(end.texts)
-    latest = end.latest_value
+    latest = end.latest_values
     if not shown:
         return not latest or any(value.deleted for value in latest)
     return len(shown) == 1 and shown <= {value.text for value in latest if not value.deleted}

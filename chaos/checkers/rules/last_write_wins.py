@@ -78,7 +78,7 @@ def check(trial: Trial) -> RuleOutcome:
 
 
 def _lost(one: KeyRecord) -> Iterator[int]:
-    latest = one.final.latest_value
+    latest = one.final.latest_values
     left = {i for value in latest if not value.deleted for i in one.writers_of(value.text)}
     if not latest or any(value.deleted for value in latest):
         # No value is left, so any delete may have won.
@@ -92,7 +92,7 @@ def _breaches(one: KeyRecord, stamps: Mapping[int, int]) -> Iterator[Breach]:
         if operation.outcome is Outcome.OK and len(operation.shown or ()) > 1:
             text = f"{operation.label} showed {len(operation.shown or ())} values"
             yield Breach(text, (operation.index,))
-    latest = one.final.latest_value
+    latest = one.final.latest_values
     puts = [write for write in one.acknowledged_writes if write.action is Action.PUT]
     if not latest and puts and not one.deletes and not one.final.why_incomplete:
         yield Breach(

@@ -14,7 +14,7 @@ from chaos.faults.links import CutKind, Direction, unanswered_pairs
 RULE: Final = Rule("only primaries count towards PR and PW", "request")
 
 
-def is_applicable(trial: Trial) -> bool:
+def is_pr_pw_rule_applicable(trial: Trial) -> bool:
     """Whether some mode sets PR or PW, and no key's primaries changed during the trial."""
     has_moved = any(mark.name in ("ordered", "moved") for mark in trial.head.marks)
     return any(mode.pr or mode.pw for mode in trial.head.modes) and not has_moved

@@ -29,7 +29,7 @@ def select_redis_keys(trial: Trial) -> Trial:
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare each read with the writes to its key that may have had an effect."""
-    writes = objects.effective_writes(trial)
+    writes = objects.possibly_applied_writes(trial)
     judged = (*requests_before_disk_loss(trial, trial.operations), *trial.last_reads)
     reads = [one for one in judged if one.outcome is Outcome.OK and one.shown is not None]
     breaches = [

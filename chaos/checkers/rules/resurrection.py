@@ -22,7 +22,7 @@ def check(trial: Trial) -> RuleOutcome:
     Keys whose replicas had not converged are left out.
     """
     objects = key_histories(trial, Conflicts.SIBLINGS)
-    judged = [one for one in objects if one.final.is_settled]
+    judged = [one for one in objects if one.final.has_converged]
     # After a wipe, a read does not prove that an older value is gone: the newer value that it
     # showed may have been only on the wiped disk.
     is_shown_kept = not any(fault.kind == "wipe" for fault in trial.head.faults)
@@ -37,7 +37,7 @@ def check(trial: Trial) -> RuleOutcome:
 
 def _gone(one: KeyRecord, *, is_shown_kept: bool) -> frozenset[int]:
     gone = one.causality.certainly_before(write.index for write in one.acknowledged_writes)
-    return gone | one.causality.certainly_replaced() if is_shown_kept else gone
+    return gone | one.causality.writes_seen_replaced() if is_shown_kept else gone
 
 
 def _back(one: KeyRecord, gone: frozenset[int]) -> Iterator[Breach]:
@@ -61,6 +61,6 @@ def _seen_gone(one: KeyRecord, write: Operation) -> Operation | None:
         if operation.is_write and write.index in order.certain_ancestors(operation.index):
             return operation
         is_shown = write.written in (operation.shown or ())
-        if not is_shown and write.index in order.certainly_covered(operation.index):
+        if not is_shown and write.index in order.writes_certainly_in_context(operation.index):
             return operation
     return None

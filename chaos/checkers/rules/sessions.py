@@ -80,7 +80,7 @@ def find_violations(
     reads: Counter[str] = Counter()
     violations: list[Violation] = []
     for own in group_by_key(operations).values():
-        rule = missed_writes.choose_finder(own, modes)
+        rule = missed_writes.choose_missed_write_finder(own, modes)
         writers = _writers(own)
         reads.update(operation.mode for operation in filter(missed_writes.is_answered_read, own))
         for session in _by_client(own):

@@ -24,7 +24,7 @@ RULE: Final = Rule("siblings are exactly the writes that nobody replaced", "key"
 def check(trial: Trial) -> RuleOutcome:
     """Check each key's final siblings against its history, if its replicas had converged."""
     objects = key_histories(trial, Conflicts.SIBLINGS)
-    judged = [one for one in objects if one.final.is_settled]
+    judged = [one for one in objects if one.final.has_converged]
     most = max((len(one.final.texts) for one in judged), default=0)
     numbers = {"most_siblings": most, "keys_left_out": len(objects) - len(judged)}
     breaches = [breach for one in judged for breach in _wrong(one)]

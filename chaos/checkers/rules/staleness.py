@@ -16,7 +16,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation
 from chaos.checkers.support import missed_writes
 from chaos.checkers.support.memo import cache_by_identity
-from chaos.checkers.support.missed_writes import LastWriteWinsFinder, MissedWriteFinder
+from chaos.checkers.support.missed_writes import LwwMissedWriteFinder, MissedWriteFinder
 from chaos.checkers.support.objects import group_by_key
 
 
@@ -62,7 +62,11 @@ def check_reads_for_staleness(
     """
     found: list[ReadStaleness] = []
     for own in group_by_key(operations).values():
-        rule = LastWriteWinsFinder(own) if alike else missed_writes.choose_finder(own, modes)
+        rule = (
+            LwwMissedWriteFinder(own)
+            if alike
+            else missed_writes.choose_missed_write_finder(own, modes)
+        )
         found += _read_checks_of_one(own, rule)
     return tuple(sorted(found, key=lambda read_check: read_check.operation))
 
@@ -118,7 +122,7 @@ def median_and_max(numbers: Iterable[float]) -> MedianAndMax:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Staleness:
+class StalenessSummary:
     """Counts of reads and stale reads, and how many writes these missed, and for how long."""
 
     reads: int
@@ -132,11 +136,11 @@ class Staleness:
         return 100 * self.stale / self.reads if self.reads else 0.0
 
 
-def sum_staleness(seen: Iterable[ReadStaleness]) -> Staleness:
+def summarize_staleness(seen: Iterable[ReadStaleness]) -> StalenessSummary:
     """Count the reads and the stale ones, and summarise how far behind the stale ones were."""
     looked = tuple(seen)
     stale = [read_check for read_check in looked if read_check.is_stale]
-    return Staleness(
+    return StalenessSummary(
         reads=len(looked),
         stale=len(stale),
         writes_missed=median_and_max(len(read_check.missed) for read_check in stale),
@@ -144,17 +148,17 @@ def sum_staleness(seen: Iterable[ReadStaleness]) -> Staleness:
     )
 
 
-def staleness_by_side(seen: Iterable[ReadStaleness]) -> dict[tuple[str, str], Staleness]:
+def staleness_by_side(seen: Iterable[ReadStaleness]) -> dict[tuple[str, str], StalenessSummary]:
     """Summarise the reads of each mode and side, sorted by name."""
     groups: dict[tuple[str, str], list[ReadStaleness]] = defaultdict(list)
     for read_check in seen:
         groups[read_check.mode, read_check.side].append(read_check)
-    return {group: sum_staleness(groups[group]) for group in sorted(groups)}
+    return {group: summarize_staleness(groups[group]) for group in sorted(groups)}
 
 
-def staleness_by_mode(seen: Iterable[ReadStaleness]) -> dict[str, Staleness]:
+def staleness_by_mode(seen: Iterable[ReadStaleness]) -> dict[str, StalenessSummary]:
     """Summarise the reads of each mode, sorted by name."""
     groups: dict[str, list[ReadStaleness]] = defaultdict(list)
     for read_check in seen:
         groups[read_check.mode].append(read_check)
-    return {mode: sum_staleness(groups[mode]) for mode in sorted(groups)}
+    return {mode: summarize_staleness(groups[mode]) for mode in sorted(groups)}

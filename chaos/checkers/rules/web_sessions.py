@@ -9,7 +9,7 @@ from chaos.checkers.support.objects import describe_unread_keys
 RULE: Final = Rule("no session is lost, and a logout holds", "login", is_safety=True)
 
 
-def acknowledged_requests(trial: Trial, action: Action) -> list[Operation]:
+def acknowledged_session_changes(trial: Trial, action: Action) -> list[Operation]:
     """The logins (PUT) or logouts (DELETE) that succeeded."""
     return [
         one
@@ -24,14 +24,16 @@ def find_lost_logins(trial: Trial) -> list[Operation]:
     ended = {one.bucket_and_key for one in logouts if one.outcome is not Outcome.FAIL}
     missing = {read.bucket_and_key for read in trial.last_reads if read.shown == ()} - ended
     return [
-        one for one in acknowledged_requests(trial, Action.PUT) if one.bucket_and_key in missing
+        one
+        for one in acknowledged_session_changes(trial, Action.PUT)
+        if one.bucket_and_key in missing
     ]
 
 
 def check(trial: Trial) -> RuleOutcome:
     """Check in the final reads that no login is lost, and that no logged-out session is back."""
     logins, logouts = (
-        acknowledged_requests(trial, action) for action in (Action.PUT, Action.DELETE)
+        acknowledged_session_changes(trial, action) for action in (Action.PUT, Action.DELETE)
     )
     shown = {read.bucket_and_key for read in trial.last_reads if read.shown}
     breaches = [Breach(f"{one.label} is lost", (one.index,)) for one in find_lost_logins(trial)]
@@ -49,5 +51,5 @@ def check(trial: Trial) -> RuleOutcome:
 def describe_unread_logins(trial: Trial) -> list[str]:
     """Describe the sessions that cannot be judged, because no final read of them was answered."""
     return describe_unread_keys(
-        trial, (one.bucket_and_key for one in acknowledged_requests(trial, Action.PUT))
+        trial, (one.bucket_and_key for one in acknowledged_session_changes(trial, Action.PUT))
     )

@@ -88,15 +88,15 @@ class Causality:
         pasts = [self._past(self._operations[write]).certain for write in writes]
         return self._set(reduce(and_, pasts)) if pasts else frozenset()
 
-    def certainly_covered(self, operation: int) -> frozenset[int]:
+    def writes_certainly_in_context(self, operation: int) -> frozenset[int]:
         """The writes that this operation's context certainly covers."""
         return self._set(self._shown[operation].certain)
 
-    def possibly_covered(self, operation: int) -> frozenset[int]:
+    def writes_possibly_in_context(self, operation: int) -> frozenset[int]:
         """The writes that this operation's context may cover."""
         return self._set(self._shown[operation].possible)
 
-    def certainly_replaced(self) -> frozenset[int]:
+    def writes_seen_replaced(self) -> frozenset[int]:
         """The writes that certainly precede a value or delete that some client was shown."""
         gone = 0
         for operation in self._operations.values():

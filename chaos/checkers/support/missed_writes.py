@@ -33,7 +33,7 @@ class MissedWriteFinder(Protocol):
         ...
 
 
-def choose_finder(
+def choose_missed_write_finder(
     operations: Sequence[Operation], modes: Iterable[ConsistencyMode]
 ) -> MissedWriteFinder:
     """The `MissedWriteFinder` for one key's operations, by how their mode resolves conflicts.
@@ -43,8 +43,8 @@ def choose_finder(
     conflicts = {mode.name: mode.conflicts for mode in modes}
     keep_one = Conflicts.LWW, Conflicts.REDIS, Conflicts.CONSISTENT
     if any(conflicts.get(op.mode) in keep_one for op in operations):
-        return LastWriteWinsFinder(operations)
-    return SiblingsFinder(operations)
+        return LwwMissedWriteFinder(operations)
+    return SiblingsMissedWriteFinder(operations)
 
 
 def is_answered_read(operation: Operation) -> bool:
@@ -62,7 +62,7 @@ def acknowledged_writes(operations: Iterable[Operation]) -> list[Operation]:
     return sorted(writes, key=lambda write: write.returned_s)
 
 
-class SiblingsFinder:
+class SiblingsMissedWriteFinder:
     """Finds the writes that a read missed, for a key that keeps siblings."""
 
     keeps_one: ClassVar[bool] = False
@@ -83,7 +83,7 @@ class SiblingsFinder:
         self._past: dict[int, frozenset[int]] = {}
 
     def find_missed_writes(self, read: Operation, expected: Iterable[Operation]) -> list[Operation]:
-        covered = self._causality.possibly_covered(read.index)
+        covered = self._causality.writes_possibly_in_context(read.index)
         deleted = self._deleted[bisect_right(self._deletes_s, read.returned_s)]
         shown = [self._causality.writers_of(text) for text in read.shown or ()]
         return [
@@ -102,7 +102,7 @@ class SiblingsFinder:
         return any(writers and self._past[write.index].issuperset(writers) for writers in shown)
 
 
-class LastWriteWinsFinder:
+class LwwMissedWriteFinder:
     """Finds the writes that a read missed, for a key with last write wins."""
 
     keeps_one: ClassVar[bool] = True

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
-    HeldValue,
     Operation,
     Outcome,
     Placement,
     ReplicaState,
+    StoredSibling,
     Trial,
 )
 from chaos.checkers.support.causality import Causality
@@ -38,14 +38,14 @@ class FinalState:
         is_hinted: some node still held a hint of the key.
     """
 
-    values: tuple[HeldValue, ...]
+    values: tuple[StoredSibling, ...]
     tombstones: int
     why_incomplete: str
     is_equal: bool
     is_hinted: bool
 
     @property
-    def is_settled(self) -> bool:
+    def has_converged(self) -> bool:
         """Whether all primaries could be read and were equal, and no hint was left."""
         return self.is_equal and not self.is_hinted and not self.why_incomplete
 
@@ -55,7 +55,7 @@ class FinalState:
         return tuple(dict.fromkeys(value.text for value in self.values if not value.deleted))
 
     @property
-    def latest_value(self) -> tuple[HeldValue, ...]:
+    def latest_values(self) -> tuple[StoredSibling, ...]:
         """The values with the latest timestamp. With last write wins, a read shows one of them."""
         latest_ms = max((value.modified_at_ms for value in self.values), default=0)
         return tuple(value for value in self.values if value.modified_at_ms == latest_ms)
@@ -153,7 +153,7 @@ def group_by_key(operations: Iterable[Operation]) -> dict[Place, list[Operation]
     return {place: objects[place] for place in sorted(objects)}
 
 
-def effective_writes(trial: Trial) -> dict[Place, list[Operation]]:
+def possibly_applied_writes(trial: Trial) -> dict[Place, list[Operation]]:
     """The writes of each key that may have had an effect."""
     return group_by_key(
         op for op in trial.operations if op.is_write and op.outcome is not Outcome.FAIL

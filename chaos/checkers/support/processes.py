@@ -35,7 +35,9 @@ def is_other_process(earlier: Mapping[str, float], later: Mapping[str, float]) -
     return earlier.get("os_pid") != later.get("os_pid")
 
 
-def counter_growth(life: ProcessSamples, names: Sequence[str]) -> list[tuple[float, float, float]]:
+def counter_growth_per_interval(
+    life: ProcessSamples, names: Sequence[str]
+) -> list[tuple[float, float, float]]:
     """How much the counters grew between consecutive samples: from, until, growth."""
     sums = [sum(figures.get(name, 0.0) for name in names) for figures in life.figures]
     return [(life.at_s[i], life.at_s[i + 1], sums[i + 1] - sums[i]) for i in range(len(sums) - 1)]

@@ -18,7 +18,7 @@ from chaos.checkers.recordings.recording import TimeBounds
 from chaos.clusters.local.ports import HOST, free_ports
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, first_error_task_group
 from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
-from chaos.clusters.proxies.toxiproxy.traffic import ByteCounter, open_connections
+from chaos.clusters.proxies.toxiproxy.traffic import ByteCounter, read_connection_traffic
 from chaos.errors import MeshError, SettingError
 from chaos.faults.links import (
     Link,
@@ -27,8 +27,8 @@ from chaos.faults.links import (
     Step,
     all_links,
     link_state_after,
+    link_state_under_effects,
     plan_proxy_changes,
-    state,
 )
 from dynamo.core.ids import Address, NodeId, is_node_id
 
@@ -54,7 +54,7 @@ class LinkRoute(NamedTuple):
     listen: Address | None = None
 
 
-class Mesh:
+class ProxyMesh:
     """Proxies between nodes, and between clients and nodes, on fixed ports.
 
     Proxy names are unique, so several meshes can share a proxy server.
@@ -112,7 +112,7 @@ class Mesh:
                 for link, port in zip(sorted(self.links), ports, strict=True)
             }
             try:
-                await self._api.populate(specs.values())
+                await self._api.create_proxies(specs.values())
             except MeshError as error:  # somebody may have taken a port in between
                 if "address already in use" not in str(error) or attempt == _PORT_TRIES - 1:
                     raise
@@ -124,7 +124,7 @@ class Mesh:
     async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
         names, self._specs = [spec.name for spec in self._specs.values()], {}
         try:
-            await self._api.delete(names)
+            await self._api.delete_proxies(names)
         except MeshError:
             if exc_type is None:  # an earlier error is the more useful one
                 raise
@@ -164,7 +164,9 @@ class Mesh:
     async def _change(self, edit: Callable[[], object]) -> TimeBounds:
         async with self._one_at_a_time:
             edit()
-            wanted = {link: state(link, self._effects.values()) for link in self._specs}
+            wanted = {
+                link: link_state_under_effects(link, self._effects.values()) for link in self._specs
+            }
             edge, actual = await self._round(await self._read(), wanted)
             for _ in range(_ROUNDS_MAX):
                 if not _plan(actual, wanted):
@@ -198,7 +200,7 @@ class Mesh:
 
     async def _apply_steps(self, link: Link, its_steps: Iterable[Step]) -> None:
         for step in its_steps:
-            await self._api.apply(self._specs[link].name, step)
+            await self._api.apply_proxy_change(self._specs[link].name, step)
 
     async def _read(self) -> dict[Link, LinkState]:
         """The state of each link, read from the server."""
@@ -231,7 +233,7 @@ class Mesh:
         ended = await self._api.sent_bytes()
         ports = {link: spec.listen.port for link, spec in self._specs.items()}
         of_port = {ports[link]: ended.get(spec.name, 0) for link, spec in self._specs.items()}
-        carried = self._carried.update(open_connections(of_port), of_port)
+        carried = self._carried.update(read_connection_traffic(of_port), of_port)
         return {str(link): carried[ports[link]] for link in sorted(ports)}
 
 

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple, Self
 
 from chaos.checkers.recordings.recording import SelfTestResult
 from chaos.clusters.local.ports import HOST
-from chaos.clusters.proxies.mesh import Mesh, NodePorts
+from chaos.clusters.proxies.mesh import NodePorts, ProxyMesh
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, first_error_task_group
 from chaos.errors import MeshError
 from chaos.faults import links
@@ -180,7 +180,7 @@ def _cut(kind: CutKind, *directions: Direction) -> LinkEffect:
 
 
 def _toxics(*toxics: Toxic) -> LinkEffect:
-    return links.uniform_toxics_effect("probe", [_LINK], toxics)
+    return links.same_toxics_on_links("probe", [_LINK], toxics)
 
 
 PRIMITIVES: Final = (
@@ -255,7 +255,7 @@ class ProbeConnection:
     async def open(cls, address: Address) -> Self:
         return cls(*await asyncio.open_connection(*address))
 
-    async def ask(self, timeout_s: float = ANSWER_S_MAX) -> ProbeAnswer:
+    async def request_echo(self, timeout_s: float = ANSWER_S_MAX) -> ProbeAnswer:
         """Send a frame, and wait for its echo and those of all earlier unanswered frames."""
         self._unanswered += 1
         try:
@@ -307,7 +307,9 @@ class EchoServer:
         async with await asyncio.start_server(self._serve, HOST, 0) as server, self._cleanup:
             port = server.sockets[0].getsockname()[1]
             node = NodePorts(NodeId(_LINK.target), port, port)
-            self._mesh = Mesh(api, [node], [_LINK.source], clock_s=asyncio.get_running_loop().time)
+            self._mesh = ProxyMesh(
+                api, [node], [_LINK.source], clock_s=asyncio.get_running_loop().time
+            )
             async with self._mesh:
                 yield self
 
@@ -336,19 +338,19 @@ async def observe_fault(echo: EchoServer, effect: LinkEffect, timeout_s: float) 
     """Apply a fault and observe it, waiting `timeout_s` for each answer."""
     busy, idle = await echo.connect(), await echo.connect()
     for connection in (busy, idle):
-        if (answer := await connection.ask(_OPEN_S_MAX)) is not _OK:
+        if (answer := await connection.request_echo(_OPEN_S_MAX)) is not _OK:
             raise MeshError(f"a request through an open proxy had the answer: {answer}")
     before = echo.done
     await echo.set_link_fault(effect)
     # The idle connection listens a little longer, since a fault may take effect late.
     of_busy, of_idle, (connecting, fresh) = await asyncio.gather(
-        busy.ask(timeout_s),
+        busy.request_echo(timeout_s),
         idle.receive(1, timeout_s + _LISTEN_S),
         _try_new_connection(echo, timeout_s),
     )
     during = echo.done
     await echo.set_link_fault(LinkEffect())
-    healed = await busy.ask(_OPEN_S_MAX)
+    healed = await busy.request_echo(_OPEN_S_MAX)
     # The request that was sent just now, after the fault, does not count.
     later = echo.done - during - (healed is _OK)
     return ProbeResult(
@@ -369,7 +371,7 @@ async def _try_new_connection(
         connection = await echo.connect()
     except ConnectionRefusedError:
         return _REFUSED, _REFUSED
-    return _OK, await connection.ask(timeout_s)
+    return _OK, await connection.request_echo(timeout_s)
 
 
 async def run_probes(

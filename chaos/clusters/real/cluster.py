@@ -9,7 +9,7 @@ from typing import cast
 from chaos.checkers.recordings.recording import TimeBounds
 from chaos.clusters.cluster import FILES_ROLLED_BACK, Cluster, NodeFaults
 from chaos.clusters.observer import Observer
-from chaos.clusters.proxies.mesh import Mesh
+from chaos.clusters.proxies.mesh import ProxyMesh
 from chaos.clusters.real import disks, logs
 from chaos.clusters.real.power_cut import roll_back_unsynced_writes
 from chaos.errors import ClusterError, NodeLost
@@ -29,7 +29,7 @@ class RealCluster(Cluster):
     def __init__(
         self,
         processes: Callable[[], Mapping[str, ServerProcess]],
-        mesh: Mesh,
+        mesh: ProxyMesh,
         observer: Observer,
         clock_s: Callable[[], float],
         *,
@@ -112,7 +112,9 @@ class RealCluster(Cluster):
             self._with_disk_faults.add(node)
         if node in self._with_disk_faults:
             delay_ms = faults["slow-disk"].delay_ms if "slow-disk" in faults else 0
-            disks.set_faults(self._node(node), is_full="fill-disk" in faults, delay_ms=delay_ms)
+            disks.set_disk_faults(
+                self._node(node), is_full="fill-disk" in faults, delay_ms=delay_ms
+            )
 
     async def _wipe(self, node: str) -> None:
         try:

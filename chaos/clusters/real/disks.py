@@ -13,7 +13,7 @@ from chaos.clusters.real import faulty_disk
 from dynamo.local.node_process import NodeProcess, ProcessState
 
 NODE_COMMAND: Final = module_command(faulty_disk.__name__)
-"""The command that runs a node whose disk `set_faults` can break."""
+"""The command that runs a node whose disk `set_disk_faults` can break."""
 
 _LOG_ROOM_BYTES: Final = 2**16
 """Room for a few more log lines, since the limit on file sizes also applies to the node's log."""
@@ -26,7 +26,7 @@ def data_dir(process: NodeProcess) -> Path:
     return process.settings_path.parent / process.config.data_dir
 
 
-def set_faults(process: NodeProcess, *, is_full: bool, delay_ms: int = 0) -> None:
+def set_disk_faults(process: NodeProcess, *, is_full: bool, delay_ms: int = 0) -> None:
     """Break the disk of a running node, or mend it.
 
     Nodes that the lab starts by default run under `faulty_disk.py`, which applies the faults. For

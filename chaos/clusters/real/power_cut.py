@@ -57,7 +57,7 @@ def command_with_sync_tracking(
     Raises:
         PowerError: this machine cannot do it.
     """
-    preloaded = build_library(cache_directory())
+    preloaded = build_preload_library(cache_directory())
     copies.mkdir(parents=True, exist_ok=True)
     return (
         "env",
@@ -68,7 +68,7 @@ def command_with_sync_tracking(
     )
 
 
-def build_library(directory: Path) -> Path:
+def build_preload_library(directory: Path) -> Path:
     """Compile `power_cut.c` into `directory` unless that is done, and return the library's path.
 
     Raises:

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from chaos.clusters.local.ports import HOST
 from chaos.clusters.observer import Observer
 from chaos.clusters.proxies.choice import run_proxy_server
-from chaos.clusters.proxies.mesh import LinkRoute, Mesh, NodePorts
+from chaos.clusters.proxies.mesh import LinkRoute, NodePorts, ProxyMesh
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.clusters.real.cluster import RealCluster
 from chaos.clusters.real.disks import NODE_COMMAND
@@ -57,7 +57,7 @@ class ProxiedCluster(NamedTuple):
     """Running nodes, their proxies, and an observer that also knows the nodes that may be added."""
 
     local: LocalCluster
-    mesh: Mesh
+    mesh: ProxyMesh
     observer: Observer
 
     def make_cluster(self) -> RealCluster:
@@ -111,7 +111,7 @@ async def start_proxied_cluster(
         )
         api = await stack.enter_async_context(run_proxy_server(directory.path, say))
         mesh = await stack.enter_async_context(
-            Mesh(api, ports, clients, clock_s=time.monotonic, routes=routes, avoid=redis_ports)
+            ProxyMesh(api, ports, clients, clock_s=time.monotonic, routes=routes, avoid=redis_ports)
         )
         say(f"starting nodes in {data_dir}")
         async with LocalCluster(

@@ -66,7 +66,7 @@ class LoadClients:
         """Forget the writes made with earlier quorums, so that missing them is not a stale read."""
         self._histories.clear()
 
-    def next_request(self, side: int) -> tuple[str, str]:
+    def next_key_and_action(self, side: int) -> tuple[str, str]:
         """The key and the action of a client's next request."""
         key, action = next(self._requests[side])
         return key, READ if (side, key) in self._must_read else action

@@ -80,7 +80,7 @@ class LoadGenerator:
 
     async def change_settings(self, asked: LoadChange) -> None:
         """Change N, R or W, or pause the load. Raises `SettingError` if that is impossible now."""
-        cluster_state, n = self._cluster.show(), asked.n or self._n
+        cluster_state, n = self._cluster.current_state(), asked.n or self._n
         if max(asked.r or 1, asked.w or 1) > n:
             raise SettingError(f"R and W can be at most N, which is {n}")
         if n != self._n:
@@ -108,7 +108,7 @@ class LoadGenerator:
                 kind: {"total": score.total(side), "seconds": score.counts_by_second(side, now_s)}
                 for kind, score in self._scores.items()
             }
-            for side in self._cluster.show().split_sides
+            for side in self._cluster.current_state().split_sides
         ]
         settings = {"n": self._n, "r": self._r, "w": self._w, "paused": self._is_paused}
         return {**settings, "sides": sides, "why_no_consistent": self.why_no_consistent}
@@ -161,19 +161,29 @@ class LoadGenerator:
         self._set_n_r_w(place.n_val, self._r, self._w)
 
     def _restart_if_changed(self) -> None:
-        conditions = self._cluster.show(), self._placements_version, self._n, self._r, self._w
+        conditions = (
+            self._cluster.current_state(),
+            self._placements_version,
+            self._n,
+            self._r,
+            self._w,
+        )
         if conditions != self._scored_conditions:
             for score in self._scores.values():
                 score.reset_totals(time.monotonic())
             self._scored_conditions = conditions if self._poller.are_faults_detected() else None
 
     async def _request(self, kind: str, number: int) -> None:
-        cluster_state, clients, sent_s = self._cluster.show(), self._clients[kind], time.monotonic()
+        cluster_state, clients, sent_s = (
+            self._cluster.current_state(),
+            self._clients[kind],
+            time.monotonic(),
+        )
         if not (sides := cluster_state.split_sides):
             return
         side_number, side = divmod(number, len(sides))
         node = sides[side][side_number % len(sides[side])]
-        key, action = clients.next_request(side)
+        key, action = clients.next_key_and_action(side)
         if key not in self._placements:
             return
         bucket, r, w = self._open_bucket(node, kind), self._r, self._w

@@ -82,7 +82,7 @@ class _Page:
         self._load.keep_running()
         await poller.refresh()
         self._note_last_command()
-        cluster_state, reports = self._cluster.show(), poller.reports
+        cluster_state, reports = self._cluster.current_state(), poller.reports
         if self._load.why_no_consistent and reports:  # the user may have upgraded the cluster
             node = self._cluster.nodes[min(reports)]
             self._load.why_no_consistent = await activate_consistent_type(node)

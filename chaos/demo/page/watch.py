@@ -16,7 +16,7 @@ from chaos.demo.page.key import DISPLAYED_SIBLINGS_MAX, KeyName, shorten_value
 from chaos.errors import SettingError
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
-from dynamo.core.cluster.routing_table import RoutingTable, decode_table
+from dynamo.core.cluster.routing_table import RoutingTable, decode_routing_table
 from dynamo.core.reports.dots import NamedDot
 from dynamo.core.reports.gossip import GossipReport
 from dynamo.core.reports.local_copies import HeldHint, LocalCopyReport
@@ -83,7 +83,10 @@ class NodePoller:
     @property
     def reports(self) -> dict[str, NodeReport]:
         """The latest report of each serving node that has answered within `_ANSWER_S_MAX`."""
-        serving, fresh_from_s = self._cluster.show().serving_nodes, time.monotonic() - _ANSWER_S_MAX
+        serving, fresh_from_s = (
+            self._cluster.current_state().serving_nodes,
+            time.monotonic() - _ANSWER_S_MAX,
+        )
         return {
             node: report
             for node, (at_s, report) in self._reports.items()
@@ -92,7 +95,7 @@ class NodePoller:
 
     def are_faults_detected(self) -> bool:
         """Whether the failure detector of every serving node agrees with the active faults."""
-        cluster_state, reports = self._cluster.show(), self.reports
+        cluster_state, reports = self._cluster.current_state(), self.reports
         return len(reports) == len(cluster_state.serving_nodes) and all(
             cluster_state.expects_up(node, peer.node) in (None, peer.opinion == "up")
             for node, report in reports.items()
@@ -114,7 +117,7 @@ class NodePoller:
         }
         asked = {
             node: asyncio.create_task(self._ask(node))
-            for node in self._cluster.show().serving_nodes
+            for node in self._cluster.current_state().serving_nodes
             if node not in self._polls_in_flight
         }
         self._polls_in_flight |= asked
@@ -130,7 +133,7 @@ class NodePoller:
         with suppress(DynamoError):
             gossip = parse_report(await client.gossip(), GossipReport)
             if before is None or before.gossip.digest != gossip.digest:
-                table = decode_table(await client.placement())
+                table = decode_routing_table(await client.placement())
                 place = parse_report(await bucket.locate(self.key.key), KeyLocation)
                 if self.table is None or table.epoch >= self.table.epoch:
                     self.table, self.place = table, place

@@ -9,7 +9,7 @@ from chaos.experiments.experiment import Experiment, conclude_from_all_trials
 from chaos.experiments.measurements.availability import latency_quantile_ms
 from chaos.experiments.trial.plan import TrialPlan, load_per_mode
 from chaos.report.times import percent_answered
-from chaos.workloads.bulk import BulkWrites
+from chaos.workloads.bulk import PreloadedSiblings
 from chaos.workloads.claims import NameClaims
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
@@ -74,7 +74,7 @@ class Baseline(Experiment):
             *load_per_mode([SLOPPY], NameClaims, 20),
         )
         # Detecting a store that loses one write in several hundred takes thousands of writes.
-        bulk = load_per_mode([SLOPPY], BulkWrites, 5)
+        bulk = load_per_mode([SLOPPY], PreloadedSiblings, 5)
         return tuple(
             TrialPlan(
                 name=name,

@@ -12,7 +12,11 @@ from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import group_by_key
 from chaos.experiments.catalogue.halves import plan_half_split
 from chaos.experiments.experiment import Experiment, conclude_each_trial
-from chaos.experiments.measurements.additions import describe_mode, final_values, measure_loss
+from chaos.experiments.measurements.additions import (
+    describe_mode,
+    final_values,
+    make_loss_measurement,
+)
 from chaos.experiments.measurements.availability import measure_availability
 from chaos.experiments.measurements.cart_returns import ReturnedItem, explain_returned_items
 from chaos.experiments.trial.plan import TrialPlan, load_per_mode
@@ -77,7 +81,7 @@ def check_cart_items(trial: Trial) -> Iterator[Finding]:
     yield EXPLAINED.judge(trial, removed, {"came_back": len(back)}, breaches=breaches)
     for mode, of in found.items():
         name, lost_percent = describe_mode(mode), percent(len(of.lost), of.added)
-        yield measure_loss("items_lost_percent", name, mode, lost_percent)
+        yield make_loss_measurement("items_lost_percent", name, mode, lost_percent)
         yield from make_measurements(
             name, removed_items_that_came_back_percent=percent(of.back, of.removed)
         )

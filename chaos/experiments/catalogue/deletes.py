@@ -37,8 +37,8 @@ be in flight (`dynamo/node/tombstones/collector.py`)."""
 def check_deleted_keys(trial: Trial) -> Iterator[Finding]:
     """Check that no deleted value was read again, and measure when tombstones were collected."""
     after_s, expected = (
-        tombstones.collected_after_s(trial),
-        len(tombstones.keys_without_value(trial)),
+        tombstones.tombstones_collected_after_s(trial),
+        len(tombstones.keys_left_deleted(trial)),
     )
     yield from tombstones.check_deletes(trial)
     yield Measurement("from_the_healing_until_the_last_tombstone_was_gone_s", after_s)

@@ -14,7 +14,7 @@ from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import all_nodes_up_since_s
-from chaos.experiments.measurements.moves import measure_phases
+from chaos.experiments.measurements.moves import measure_requests_by_phase
 from chaos.experiments.measurements.partitions import OPINIONS
 from chaos.experiments.trial.plan import TrialPlan, load_per_mode
 from chaos.faults.links import PAST, CutKind
@@ -121,7 +121,7 @@ class FlappingNetwork(Experiment):
         " acknowledged write is lost, siblings are exact, and replicas converge."
     )
     predicted = "Afterwards every request is answered."
-    expect = (check_no_storm, measure_phases)
+    expect = (check_no_storm, measure_requests_by_phase)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(

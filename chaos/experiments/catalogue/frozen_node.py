@@ -14,7 +14,7 @@ from chaos.checkers.support.objects import placements_by_key
 from chaos.checkers.support.spans import certain_fault_span
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements import availability
-from chaos.experiments.measurements.moves import measure_phases
+from chaos.experiments.measurements.moves import measure_requests_by_phase
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import schedule_after_detection
@@ -102,11 +102,13 @@ def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) ->
         if op.node != frozen and op.action in availability.ACTIONS[action]
     ]
     possible = sum(
-        can_write_without(
+        can_write_without_node(
             frozen, placements_by_key(trial)[op.bucket_and_key], modes[op.mode], op.node
         )
         if op.is_write
-        else can_read_without(frozen, placements_by_key(trial)[op.bucket_and_key], modes[op.mode])
+        else can_read_without_node(
+            frozen, placements_by_key(trial)[op.bucket_and_key], modes[op.mode]
+        )
         for op in asked
     )
     name = f"{action}s_answered_in_the_first_second_percent"
@@ -116,12 +118,12 @@ def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) ->
     )
 
 
-def can_read_without(frozen: str, where: Placement, mode: ConsistencyMode) -> bool:
+def can_read_without_node(frozen: str, where: Placement, mode: ConsistencyMode) -> bool:
     """Whether a read meets R while one node is frozen and not yet suspected."""
     return sum(primary != frozen for primary in where.primaries) >= mode.r
 
 
-def can_write_without(frozen: str, where: Placement, mode: ConsistencyMode, node: str) -> bool:
+def can_write_without_node(frozen: str, where: Placement, mode: ConsistencyMode, node: str) -> bool:
     """Whether a write through `node` meets W while one node is frozen and not yet suspected.
 
     With a sloppy quorum, the coordinator replaces the frozen primary by a stand-in.
@@ -157,7 +159,7 @@ class FrozenNode(Experiment):
         measure_before_suspicion,
         measure_late_writes,
         check_seen_up_again,
-        measure_phases,
+        measure_requests_by_phase,
     )
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:

@@ -23,7 +23,7 @@ from chaos.experiments.measurements.availability import (
     measure_availability,
     unanswered_breaches,
 )
-from chaos.experiments.measurements.moves import measure_phases
+from chaos.experiments.measurements.moves import measure_requests_by_phase
 from chaos.experiments.measurements.node_counters import is_gauge_zero
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import TrialPlan
@@ -130,7 +130,7 @@ class HealStorm(Experiment):
         f"On an idle machine, the 99th percentile is at most {TIMES_PROMISED:g} times what it was"
         " before the split."
     )
-    expect = (check_clients_are_served, check_hints_drain, measure_phases)
+    expect = (check_clients_are_served, check_hints_drain, measure_requests_by_phase)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         plan = TrialPlan(

@@ -15,7 +15,10 @@ from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import Place, placements_by_key
 from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.experiment import Experiment, conclude_each_trial
-from chaos.experiments.measurements.availability import check_all_sides_asked, measure_availability
+from chaos.experiments.measurements.availability import (
+    check_all_sides_had_requests,
+    measure_availability,
+)
 from chaos.experiments.measurements.node_counters import is_gauge_zero, read_gauge
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan
@@ -47,7 +50,7 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
     expected, hints = len(_to_be_hinted(trial, hang)), trial.head.hints
     left, after_s = trial.head.figures.get(LEFT), trial.head.converged_after_s
     rows = measure_availability([trial], reachability_without_nodes([dead]))
-    yield from (*rows, check_all_sides_asked(trial, rows))
+    yield from (*rows, check_all_sides_had_requests(trial, rows))
     helped = {
         "by_anti_entropy": counters.counter_increase(trial, counters.KEYS_REPAIRED),
         "by_read_repair": counters.counter_increase(trial, counters.READ_REPAIRS),

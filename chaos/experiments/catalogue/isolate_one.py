@@ -6,7 +6,7 @@ from chaos.checkers.rules.coverage import HINT, UNMET
 from chaos.experiments.catalogue.halves import MODES
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import check_predicted_availability
-from chaos.experiments.measurements.partitions import measure_detection, measure_stale_reads
+from chaos.experiments.measurements.partitions import measure_detection_time, measure_stale_reads
 from chaos.experiments.trial.plan import NODES, TrialPlan, clients_for_sides, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind
@@ -45,7 +45,7 @@ class IsolateOne(Experiment):
         " strict ones for its own keys."
     )
 
-    expect = (check_predicted_availability, measure_detection, measure_stale_reads)
+    expect = (check_predicted_availability, measure_detection_time, measure_stale_reads)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(

@@ -15,8 +15,11 @@ from chaos.checkers.recordings.recording import Operation, RecordedFault, Trial
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.spans import certain_fault_span, possible_fault_span
 from chaos.experiments.experiment import Experiment, conclude_each_trial
-from chaos.experiments.measurements.availability import check_all_sides_asked, measure_availability
-from chaos.experiments.measurements.moves import measure_phases
+from chaos.experiments.measurements.availability import (
+    check_all_sides_had_requests,
+    measure_availability,
+)
+from chaos.experiments.measurements.moves import measure_requests_by_phase
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
@@ -79,7 +82,7 @@ def measure_with_two_dead(trial: Trial) -> Iterator[Finding]:
         operations=tuple(op for op in trial.operations if op.node not in dead),
     )
     rows = measure_availability([theirs], reachability_without_nodes(dead))
-    yield from (*rows, check_all_sides_asked(trial, rows))
+    yield from (*rows, check_all_sides_had_requests(trial, rows))
 
 
 def _back_after_s(kill: RecordedFault) -> float:
@@ -118,7 +121,7 @@ class KillStorm(Experiment):
         "A dead node answers nothing. While two are dead, the others answer every sloppy request,"
         " and a strict one if two of the key's primaries are alive."
     )
-    expect = (measure_with_two_dead, check_restarts, measure_phases)
+    expect = (measure_with_two_dead, check_restarts, measure_requests_by_phase)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         order = Random(seed).sample(NODES, len(NODES))

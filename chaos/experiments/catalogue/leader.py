@@ -35,7 +35,7 @@ from chaos.faults.fault import Fault
 from chaos.faults.links import preferred_cut
 from chaos.workloads.logins import Logins
 from chaos.workloads.queue import JobQueue
-from chaos.workloads.redis_clients import LOOSE, REDIS, RedisClients
+from chaos.workloads.redis_clients import LOOSE, REDIS, RedisUseCases
 
 CALM_S: Final = 3.0
 FAULT_S: Final = 6.0
@@ -158,10 +158,10 @@ class LeaderComparison(Experiment):
                 load=(
                     *load_per_mode([one.mode], Logins, 24, keys=400),
                     *load_per_mode(
-                        [one.mode], RedisClients, 60, name="sessions", keys=6, by_sentinel=True
+                        [one.mode], RedisUseCases, 60, name="sessions", keys=6, by_sentinel=True
                     ),
                     *load_per_mode(
-                        [one.mode], RedisClients, 24, name="locks", keys=80, by_sentinel=True
+                        [one.mode], RedisUseCases, 24, name="locks", keys=80, by_sentinel=True
                     ),
                     *load_per_mode([one.mode] if one.has_lists else [], JobQueue, 24),
                 ),
@@ -195,7 +195,9 @@ class LeaderComparison(Experiment):
         )
 
     def conclude(self, recording: Recording) -> Findings:
-        return collect_findings([make_observation("{costs}"), *map(measure_cost, recording.trials)])
+        return collect_findings(
+            [make_observation("{costs}"), *map(measure_fault_cost, recording.trials)]
+        )
 
 
 def _clients(nodes: tuple[str, ...]) -> list[ClientPlan]:
@@ -237,7 +239,7 @@ def _fault(plan: TrialPlan, primary: str) -> Fault:
 # ---- concluding
 
 
-def measure_cost(trial: Trial) -> FaultCost:
+def measure_fault_cost(trial: Trial) -> FaultCost:
     """Measure the outages, lost writes, stale reads and shared locks of one trial."""
     fault, _, contender = trial.name.partition("-")
     sent = [one for one in trial.operations if one.workload != jobs.QUEUE]
@@ -254,7 +256,7 @@ def measure_cost(trial: Trial) -> FaultCost:
         near_outage_s=longest_outage_s([one for one in sets if one.side == NEAR], loaded),
         far_outage_s=longest_outage_s([one for one in sets if one.side == FAR], loaded),
         lost=len(web_sessions.find_lost_logins(trial)),
-        writes=len(web_sessions.acknowledged_requests(trial, Action.PUT)),
+        writes=len(web_sessions.acknowledged_session_changes(trial, Action.PUT)),
         stale=sum(read.is_stale for read in check_reads_for_staleness(sent, trial.head.modes)),
         reads=len(reads),
         locks_shared=sum(count > 1 for count in holders.values()),
@@ -268,7 +270,7 @@ def measure_cost(trial: Trial) -> FaultCost:
 def _promised(trial: Trial) -> RuleOutcome:
     if not (trial.head.faults and trial.operations):
         return PROMISED.judge(trial, unknown="nothing was broken under load")
-    cost, never = measure_cost(trial), SETUPS[trial.name.partition("-")[2]].zero_costs
+    cost, never = measure_fault_cost(trial), SETUPS[trial.name.partition("-")[2]].zero_costs
     names = ("writes", "lost", "reads", "stale", "locks", "locks_shared")
     numbers = {name: getattr(cost, name) for name in names}
     unknown = [f"no {of} succeeded" for of in ("writes", "reads", "locks") if not numbers[of]]

@@ -19,7 +19,7 @@ from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind
 from chaos.faults.schedule import ScheduledFault
 from chaos.report.times import percent_answered
-from chaos.workloads.commands import NumberCommands
+from chaos.workloads.commands import RedisIntegerCommands
 from chaos.workloads.redis_clients import LINEARIZABLE, LOOSE
 
 FAULT_S: Final = 3.0
@@ -27,8 +27,8 @@ REST_S: Final = 1.0
 DELAY_MS: Final = 15
 
 LOAD: Final = (
-    *load_per_mode([LINEARIZABLE], NumberCommands, 60, at_random=True, keys=4, database=0),
-    *load_per_mode([LOOSE], NumberCommands, 30, at_random=True, keys=4, database=1),
+    *load_per_mode([LINEARIZABLE], RedisIntegerCommands, 60, at_random=True, keys=4, database=0),
+    *load_per_mode([LOOSE], RedisIntegerCommands, 30, at_random=True, keys=4, database=1),
 )
 
 SERVED: Final = Rule(
@@ -52,7 +52,8 @@ def compare_databases(trial: Trial) -> Iterator[Finding]:
         trial, len(strict), {"answered_percent": percent_answered(strict)}, unknown=unknown
     )
     results = [
-        commands.search_order(own) for own in commands.commands_by_key(trial, [LOOSE.name]).values()
+        commands.find_unexplained_reply(own)
+        for own in commands.commands_by_key(trial, [LOOSE.name]).values()
     ]
     wrong = [one.description for one in results if isinstance(one, commands.UnexplainedReply)]
     numbers, unknown = {"without_an_order": len(wrong)}, "" if wrong else "none was found"

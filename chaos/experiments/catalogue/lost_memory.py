@@ -5,7 +5,7 @@ from random import Random
 
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.moves import measure_phases
+from chaos.experiments.measurements.moves import measure_requests_by_phase
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
@@ -34,7 +34,7 @@ class LostMemory(Experiment):
         "No write that W=2 nodes acknowledged is lost, before the wipe or after it. Siblings are"
         " exact, and replicas converge."
     )
-    expect = (measure_phases,)
+    expect = (measure_requests_by_phase,)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         node = Random(seed).choice(NODES)

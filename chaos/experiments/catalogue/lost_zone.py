@@ -6,7 +6,7 @@ from random import Random
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.rules.coverage import HINT
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.moves import check_all_answered, measure_phases
+from chaos.experiments.measurements.moves import check_all_answered, measure_requests_by_phase
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import schedule_after_detection
@@ -27,7 +27,7 @@ class LostZone(Experiment):
     must_hold = "Every request through the other zones is answered, and nothing is lost."
     meets = (HINT,)
     predicted = "Only a write that was forwarded to a node as it died can end without an answer."
-    expect = (measure_phases, check_all_answered)
+    expect = (measure_requests_by_phase, check_all_answered)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         dead = Random(seed).choice([*ZONES])

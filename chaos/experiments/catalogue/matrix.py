@@ -17,7 +17,7 @@ from chaos.checkers.findings import CapMapPoint, Findings, Interval, make_observ
 from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.modes import CONSISTENT, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, Trial
-from chaos.checkers.recordings.windows import TAIL_S, detected_window, fault_free_window
+from chaos.checkers.recordings.windows import TAIL_S, detected_fault_window, fault_free_window
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
 from chaos.checkers.rules.staleness import check_reads_for_staleness
 from chaos.checkers.support.uncertainty import Proportion, estimate_proportion
@@ -124,7 +124,7 @@ def _load(size: _Size, seed: str) -> tuple[LoadSpec, ...]:
     )
 
 
-def measure_costs(trials: Sequence[Trial], fault: str) -> Iterator[CapMapPoint]:
+def measure_cap_map_points(trials: Sequence[Trial], fault: str) -> Iterator[CapMapPoint]:
     """Yield each mode's percentages of unanswered requests, stale reads and lost writes.
 
     Requests count from the detection of the fault on, and lost writes over the whole trial. To keep
@@ -132,7 +132,7 @@ def measure_costs(trials: Sequence[Trial], fault: str) -> Iterator[CapMapPoint]:
     """
     unanswered, stale, lost = (defaultdict[str, list[_Case]](list) for _ in range(3))
     for number, trial in enumerate(trials):
-        known = detected_window(trial) or fault_free_window(trial)
+        known = detected_fault_window(trial) or fault_free_window(trial)
         window = known._replace(until_s=known.until_s - TAIL_S)
         checks = check_reads_for_staleness(trial.operations, trial.head.modes, alike=True)
         is_stale = {read.operation: read.is_stale for read in checks}
@@ -173,7 +173,9 @@ def _interval(share: Proportion, *, is_promised: bool) -> Interval | None:
 def _additions(trial: Trial, mode: ConsistencyMode) -> Iterator[_Case]:
     """Yield (set or counter, whether lost) for each acknowledged set addition or increment."""
     if not mode.linearizable:
-        for number, one in enumerate(additions.set_outcomes(select_workloads(trial, SETS), mode)):
+        for number, one in enumerate(
+            additions.outcomes_of_sets(select_workloads(trial, SETS), mode)
+        ):
             yield from ((number, element in one.lost) for element in sorted(one.acknowledged))
         return
     # An increment is lost if another one returned the same total, or if its total is above the
@@ -202,7 +204,7 @@ def select_workloads(trial: Trial, *workloads: str) -> Trial:
 
 def check_set_additions(trial: Trial) -> RuleOutcome:
     """Check that sets with siblings lose no acknowledged addition."""
-    return additions.check_additions(select_workloads(trial, SETS))
+    return additions.check_no_addition_lost(select_workloads(trial, SETS))
 
 
 class Matrix(Experiment):
@@ -267,7 +269,9 @@ class Matrix(Experiment):
     def conclude(self, recording: Recording) -> Findings:
         trials = recording.trials
         by_fault = groupby(trials, lambda trial: SCENARIOS[trial.name.partition("-")[0]].title)
-        dots = tuple(dot for title, own in by_fault for dot in measure_costs([*own], title))
+        dots = tuple(
+            dot for title, own in by_fault for dot in measure_cap_map_points([*own], title)
+        )
         answered = check_predicted_availability(
             [select_workloads(trial, REGISTERS) for trial in trials]
         )

@@ -54,7 +54,7 @@ def check_steady_detection(trial: Trial) -> Iterator[Finding]:
     unknown = "the nodes were not seen to detect the split" if changes is None else ""
     yield STEADY.judge(trial, numbers=numbers, holds=holds, unknown=unknown)
     yield Measurement("changes_between_up_and_down_per_node_and_minute", changes, predicted=0.0)
-    yield partitions.tabulate_by_node(trial, WRITE)
+    yield partitions.tabulate_availability_by_node(trial, WRITE)
 
 
 class NoGlobalMajority(Experiment):
@@ -81,7 +81,11 @@ class NoGlobalMajority(Experiment):
         " reaches and that itself reaches W primaries."
     )
 
-    expect = (check_predicted_availability, partitions.measure_detection, check_steady_detection)
+    expect = (
+        check_predicted_availability,
+        partitions.measure_detection_time,
+        check_steady_detection,
+    )
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(

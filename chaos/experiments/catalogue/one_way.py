@@ -11,7 +11,7 @@ from chaos.checkers.recordings.recording import Operation, Outcome, Trial
 from chaos.checkers.recordings.windows import fault_window, requests_in
 from chaos.experiments.experiment import Experiment, conclude_from_all_trials
 from chaos.experiments.measurements.availability import check_predicted_availability
-from chaos.experiments.measurements.partitions import measure_detection
+from chaos.experiments.measurements.partitions import measure_detection_time
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import schedule_after_detection
@@ -50,7 +50,7 @@ class WriteOutcomes(NamedTuple):
     done: int
 
 
-def count_outcomes(trial: Trial, writes: Iterable[Operation]) -> WriteOutcomes:
+def count_write_outcomes(trial: Trial, writes: Iterable[Operation]) -> WriteOutcomes:
     """What became of these writes of a trial."""
     own = list(writes)
     seen = {value.text for state in trial.final for value in state.values}
@@ -77,7 +77,7 @@ def measure_unknown_writes(trials: Sequence[Trial]) -> Iterator[Finding]:
 
     If only replies are lost, all of them are predicted to be.
     """
-    fates = {trial.name: count_outcomes(trial, _writes(trial)) for trial in trials}
+    fates = {trial.name: count_write_outcomes(trial, _writes(trial)) for trial in trials}
     for name, of in fates.items():
         predicted, tolerance = (100.0, 2.0) if name == REPLIES else (None, None)
         unknown, done = percent(of.unknown, of.writes), percent(of.done, of.unknown)
@@ -95,7 +95,7 @@ def measure_unknown_writes(trials: Sequence[Trial]) -> Iterator[Finding]:
         " retries may write twice.",
         [
             {"trial": trial.name, "asked": side}
-            | count_outcomes(trial, _writes(trial, asked=on))._asdict()
+            | count_write_outcomes(trial, _writes(trial, asked=on))._asdict()
             for trial in trials
             for side, on in SIDES.items()
         ],
@@ -141,7 +141,7 @@ class OneWay(Experiment):
         " cannot coordinate."
     )
     safety = (check_applied_once,)
-    expect = (check_predicted_availability, measure_detection, measure_unknown_writes)
+    expect = (check_predicted_availability, measure_detection_time, measure_unknown_writes)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         return tuple(

@@ -8,7 +8,12 @@ from chaos.checkers.findings import Finding, Measurement, make_measurements, mak
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_ONE, STRICT
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import Window, detected_window, requests_in, steady_window
+from chaos.checkers.recordings.windows import (
+    Window,
+    detected_fault_window,
+    requests_in,
+    steady_fault_window,
+)
 from chaos.checkers.support.counters import HINTS_DELIVERED, KEYS_REPAIRED, counter_increase
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import placements_by_key
@@ -47,14 +52,14 @@ EQUAL: Final = "equal while the cut lasted, after, s: "
 @conclude_each_trial
 def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
     """Check that replicas converge through other nodes while the link is cut, and measure how."""
-    window = detected_window(trial) or Window(0, 0)
+    window = detected_fault_window(trial) or Window(0, 0)
     hinted, mended = (
         counter_increase(trial, names, *window) for names in (HINTS_DELIVERED, KEYS_REPAIRED)
     )
     equal = {mode.name: trial.head.figures.get(f"{EQUAL}{mode.name}") for mode in MODES}
     took = [s for s in equal.values() if s is not None]
     shared = {key for key, one in placements_by_key(trial).items() if PAIR.issubset(one.primaries)}
-    writes = acknowledged_writes(requests_in(trial, steady_window(trial)))
+    writes = acknowledged_writes(requests_in(trial, steady_fault_window(trial)))
     count = sum(write.node in PAIR and write.bucket_and_key in shared for write in writes)
     numbers = {f"{mode}, equal_after_s": after_s for mode, after_s in equal.items()}
     yield RELAYED.judge(trial, count, numbers, holds=len(took) == len(MODES))

@@ -184,7 +184,7 @@ def _tried(trial: Trial, mode: ConsistencyMode) -> RacedKeys:
     return RacedKeys(
         mode=mode,
         operations=operations,
-        results=history_check.check_each_key(operations),
+        results=history_check.check_each_key_linearizable(operations),
         stale=tuple(
             s.operation
             for s in check_reads_for_staleness(operations, trial.head.modes)

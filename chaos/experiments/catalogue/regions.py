@@ -26,7 +26,7 @@ from chaos.workloads.cart import ShoppingCarts
 from chaos.workloads.counters import DataTypeUpdates
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.logins import Logins
-from chaos.workloads.redis_clients import REDIS, RedisClients
+from chaos.workloads.redis_clients import REDIS, RedisUseCases
 from dynamo.errors import DynamoError
 
 SIDES: Final = {region: tuple(f"{region}.n{n}" for n in (1, 2, 3)) for region in ("eu", "us")}
@@ -70,7 +70,7 @@ class TwoRegions(Experiment):
             *load_per_mode([SLOPPY], ShoppingCarts, 12),
             *load_per_mode([SLOPPY], Deletes, 12),
             *load_per_mode([_COUNTERS], DataTypeUpdates, 12, keys=3),
-            *load_per_mode([REDIS], RedisClients, 18, name="counters", keys=3),
+            *load_per_mode([REDIS], RedisUseCases, 18, name="counters", keys=3),
             *load_per_mode([REDIS], Logins, 18, keys=250, logout_fraction=0.4),
         )
         return tuple(

@@ -12,7 +12,7 @@ from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Trial
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.moves import measure_phases
+from chaos.experiments.measurements.moves import measure_requests_by_phase
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
@@ -56,7 +56,7 @@ class RemovedNode(Experiment):
         " exact, and all keys are on three of the four nodes that are left."
     )
     safety = (check_stays_removed,)
-    expect = (measure_phases,)
+    expect = (measure_requests_by_phase,)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         plan = TrialPlan(

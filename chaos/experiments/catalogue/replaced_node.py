@@ -6,7 +6,7 @@ from random import Random
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.rules.coverage import HINT
 from chaos.experiments.experiment import Experiment
-from chaos.experiments.measurements.moves import check_all_answered, check_move
+from chaos.experiments.measurements.moves import check_all_answered, check_rebalancing_ended
 from chaos.experiments.trial.plan import NODES, MembershipChange, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
@@ -34,7 +34,7 @@ class ReplacedNode(Experiment):
     )
     meets = (HINT,)
     predicted = "Two replicas of each key are left, so no request fails during the replacement."
-    expect = (check_move, check_all_answered)
+    expect = (check_rebalancing_ended, check_all_answered)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         dead = Random(seed).choice(NODES)

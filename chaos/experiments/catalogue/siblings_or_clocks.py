@@ -14,7 +14,7 @@ from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements import additions
 from chaos.experiments.trial.plan import ClientPlan, LoadSpec, TrialPlan
 from chaos.faults.links import preferred_cut
-from chaos.workloads.elements import SetOutcome, find_changes, set_outcome
+from chaos.workloads.elements import SetOutcome, find_element_changes, outcome_of_set
 from chaos.workloads.set_add import SetAdd
 
 CALM_S: Final = 3.0
@@ -58,7 +58,7 @@ class SetVariant(NamedTuple):
 
     def outcome(self, trial: Trial) -> SetOutcome:
         """Which additions to this variant's set were acknowledged, and which were lost."""
-        return set_outcome(
+        return outcome_of_set(
             self.operations(trial),
             additions.final_values(trial, self.bucket_and_key, self.mode.conflicts),
         )
@@ -87,10 +87,12 @@ Found = Mapping[SetVariant, SetOutcome]
 def measure_lost_additions(trial: Trial) -> Iterator[Finding]:
     """The additions that each variant lost, and why."""
     found = {each: each.outcome(trial) for each in VARIANTS}
-    kept = additions.check_additions(trial, [*_untried(trial, _with(found, Conflicts.SIBLINGS))])
+    kept = additions.check_no_addition_lost(
+        trial, [*_untried(trial, _with(found, Conflicts.SIBLINGS))]
+    )
     yield from (kept, _lost(trial, found), *_lanes(trial, found), _table(trial, found))
     for each, of in found.items():
-        yield additions.measure_loss(
+        yield additions.make_loss_measurement(
             "additions_lost_percent", each.name, each.mode, of.lost_percent
         )
     yield make_observation(
@@ -213,7 +215,7 @@ def _lanes(trial: Trial, found: Found) -> Iterator[RequestDiagram]:
 def _forks(own: Sequence[Operation], of: SetOutcome) -> Iterator[tuple[Operation, Operation]]:
     """Pairs of a lost addition and a surviving one whose clients had read the same set."""
     read: dict[int | None, object] = {op.index: op.shown for op in own}
-    writes = {one.write.index: one for one in find_changes(own)}
+    writes = {one.write.index: one for one in find_element_changes(own)}
     kept = {read.get(w.write.based_on): w.write for w in writes.values() if w.added & of.survivors}
     for loss in of.losses:
         lost = writes[loss.write].write

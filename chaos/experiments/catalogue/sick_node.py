@@ -16,7 +16,7 @@ from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.report.times import percent_answered
-from chaos.workloads.redis_clients import REDIS, RedisClients
+from chaos.workloads.redis_clients import REDIS, RedisUseCases
 from chaos.workloads.registers import Registers
 
 LATENCY_MS: Final = 400
@@ -30,8 +30,8 @@ P99_FACTOR_MAX: Final = 2
 
 LOAD: Final = (
     *load_per_mode([SLOPPY], Registers, 50, keys=60),
-    *load_per_mode([REDIS], RedisClients, 20, name="sessions", keys=20),
-    *load_per_mode([REDIS], RedisClients, 30, name="counters", keys=20),
+    *load_per_mode([REDIS], RedisUseCases, 20, name="sessions", keys=20),
+    *load_per_mode([REDIS], RedisUseCases, 30, name="counters", keys=20),
 )
 
 ANSWERED: Final = "requests are answered beside a sick node"

@@ -17,7 +17,7 @@ from chaos.checkers.support.spans import certain_fault_span
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import (
     ACTIONS,
-    find_suspicions,
+    find_suspected_nodes,
     latency_quantile_ms,
 )
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
@@ -177,7 +177,7 @@ def _goes_on(found: _Sorted) -> RuleOutcome:
 
 
 def _alive(trial: Trial, window: Window) -> RuleOutcome:
-    samples, breaches = find_suspicions(trial, window)
+    samples, breaches = find_suspected_nodes(trial, window)
     stored, writes = (
         counter_increase(trial, HINTS_STORED, *window),
         sum(op.is_write for op in window.select(trial)),

@@ -117,7 +117,7 @@ class SmallDisks(Experiment):
         stage.expected_errors.add("no room on the disk")
         writers = [_Writer(stage, side[:2]) for side in stage.plan.sides.values() or [NODES]]
         if evicts or stage.plan.sides:
-            await stage.set_database(str(DATABASE), {"eviction": "volatile-ttl"})
+            await stage.set_database_properties(str(DATABASE), {"eviction": "volatile-ttl"})
         async with stage.run_load(*make_planned_traffic(stage.plan)):
             await stage.run_for(stage.plan.calm_s, "all is well")
             async with stage.inject(stage.plan.faults[0].fault):

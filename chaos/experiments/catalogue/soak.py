@@ -14,7 +14,7 @@ from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.rules.staleness import (
     check_reads_for_staleness,
     staleness_by_mode,
-    sum_staleness,
+    summarize_staleness,
 )
 from chaos.checkers.support.counters import KEYS_REPAIRED, READ_REPAIRS, counter_increase
 from chaos.checkers.support.objects import group_by_key
@@ -101,7 +101,7 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
         rounds=len(trials),
         answered_percent=percent_answered(asked),
         requests=len(asked),
-        stale_percent=sum_staleness(seen).percent,
+        stale_percent=summarize_staleness(seen).percent,
     )
     if None in (took_s := [trial.head.converged_after_s for trial in trials]):
         yield make_observation("In one round replicas were not seen equal again.")
@@ -185,7 +185,8 @@ class Soak(Experiment):
                 title=f"round {number}",
                 modes=tuple(
                     dict.fromkeys(
-                        [flow.mode for flow in drawn.load] + [SLOPPY_ONE] * (drawn.wrong_clocks > 0)
+                        [flow.mode for flow in drawn.load]
+                        + [SLOPPY_ONE] * (drawn.clock_fault_count > 0)
                     )
                 ),
                 nodes=(*NODES, SPARE) if drawn.change else NODES,

@@ -31,7 +31,7 @@ from chaos.workloads.counters import DataTypeUpdates
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.expiring import ConcurrentTtls, ExpiringValues
 from chaos.workloads.multi_key import LISTED, BulkReadsAndWrites, KeyLists
-from chaos.workloads.redis_clients import LOOSE, REDIS, RedisClients
+from chaos.workloads.redis_clients import LOOSE, REDIS, RedisUseCases
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 from chaos.workloads.workload import Workload
@@ -82,12 +82,12 @@ FEATURES: Final[Mapping[str, tuple[LoadSpec, ...]]] = {
         4,
         keys=3,
     ),
-    "sessions": load_per_mode([REDIS], RedisClients, 8, name="sessions", keys=4, by_sentinel=True),
-    "counters": load_per_mode([REDIS], RedisClients, 10, name="counters", keys=3),
-    "locks": load_per_mode([REDIS], RedisClients, 10, name="locks", keys=240),
-    "leases": load_per_mode([REDIS], RedisClients, 24, name="leases", keys=2),
+    "sessions": load_per_mode([REDIS], RedisUseCases, 8, name="sessions", keys=4, by_sentinel=True),
+    "counters": load_per_mode([REDIS], RedisUseCases, 10, name="counters", keys=3),
+    "locks": load_per_mode([REDIS], RedisUseCases, 10, name="locks", keys=240),
+    "leases": load_per_mode([REDIS], RedisUseCases, 24, name="leases", keys=2),
     "expiry": load_per_mode([LISTED], ExpiringValues, 3, keys=180),
-    "loose locks": load_per_mode([LOOSE], RedisClients, 10, name="locks", keys=240),
+    "loose locks": load_per_mode([LOOSE], RedisUseCases, 10, name="locks", keys=240),
     "rival TTLs": load_per_mode(
         [ConsistencyMode(r=1, w=1, sloppy=True, conflicts=Conflicts.COUNTER)],
         ConcurrentTtls,
@@ -127,7 +127,7 @@ _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Round:
+class SoakRound:
     """The load, settings and faults of one cluster.
 
     Attributes:
@@ -147,7 +147,7 @@ class Round:
     change: MembershipChange | None = None
 
     @property
-    def wrong_clocks(self) -> int:
+    def clock_fault_count(self) -> int:
         """The number of the round's faults that set a clock wrong."""
         return sum(each.fault.kind == "clock" for each in self.faults)
 
@@ -157,7 +157,7 @@ def draw_rounds(
     duration_s: float,
     clients: Sequence[str],
     ways_to_cut: Sequence[CutKind] = tuple(CutKind),
-) -> tuple[Round, ...]:
+) -> tuple[SoakRound, ...]:
     """The rounds of a soak that lasts `duration_s`. The links of `clients` may be disturbed too."""
     count = max(1, round(duration_s / ROUND_S))
     return tuple(
@@ -168,7 +168,7 @@ def draw_rounds(
 
 def _round(
     rng: Random, lasts_s: float, clients: Sequence[str], ways_to_cut: Sequence[CutKind]
-) -> Round:
+) -> SoakRound:
     downs = _some(rng, _DOWNS, fewest=0)
     if "wipe" in downs:
         # No clock faults with wipes: the writes that prove a clock wrong use W=1, and may be lost.
@@ -187,7 +187,7 @@ def _round(
     features = [name for name in FEATURES if rng.random() < 0.6]
     if "clock" in downs:
         features = [name for name in features if name not in _NEED_RIGHT_CLOCKS]
-    return Round(
+    return SoakRound(
         lasts_s=lasts_s,
         # With a wipe, use W >= 2: a write with W=1 may rightly be lost with its only disk.
         load=_load(rng, lasts_s, features, w_min=2 if "wipe" in downs else 1),

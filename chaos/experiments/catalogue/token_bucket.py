@@ -7,7 +7,7 @@ from chaos.checkers.findings import Finding, Measurement, make_observation
 from chaos.checkers.outcomes import Rule, RuleOutcome
 from chaos.checkers.recordings.commands import RedisCommand
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import fault_window, steady_window
+from chaos.checkers.recordings.windows import fault_window, steady_fault_window
 from chaos.checkers.rules import commands
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import longest_outage_s
@@ -17,7 +17,7 @@ from chaos.experiments.trial.run_plan import make_planned_traffic
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind
 from chaos.report.times import percent_answered
-from chaos.workloads.commands import NumberCommands
+from chaos.workloads.commands import RedisIntegerCommands
 from chaos.workloads.redis_clients import REDIS
 
 KILLED: Final = "killed"
@@ -34,7 +34,7 @@ SERVED_AGAIN: Final = Rule("the key is served again within a second of the kill"
 @conclude_each_trial
 def check_calls_answered(trial: Trial) -> Iterator[Finding]:
     """Check that each living node answers the script calls, and that a kill stops them briefly."""
-    whole, known = fault_window(trial), steady_window(trial)
+    whole, known = fault_window(trial), steady_fault_window(trial)
     if whole is None or known is None:
         yield ANSWERED.judge(trial, unknown="no fault")
         return
@@ -57,7 +57,7 @@ def check_calls_answered(trial: Trial) -> Iterator[Finding]:
     yield make_observation(template, title=trial.head.title, answered_percent=shares)
 
 
-def check_tokens_unique(trial: Trial) -> RuleOutcome:
+def check_scripts_linearizable(trial: Trial) -> RuleOutcome:
     """Check that the script calls are linearizable, as the database promises for its updates."""
     return commands.check(trial, [REDIS.name])
 
@@ -76,7 +76,7 @@ class TokenBucketCalls(Experiment):
         "Each node that runs answers 99 % of the calls once the fault is detected. A kill stops"
         " them for less than a second. No token is handed out twice."
     )
-    safety = (check_tokens_unique,)
+    safety = (check_scripts_linearizable,)
     expect = (check_calls_answered,)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
@@ -89,7 +89,7 @@ class TokenBucketCalls(Experiment):
                 nodes=NODES[:3],
                 clients=[ClientPlan(name=f"at-{n}", side="all", nodes=(n,)) for n in NODES[:3]],
                 cut="" if name == KILLED else name,
-                load=load_per_mode([REDIS], NumberCommands, 90, at_random=True, **options),
+                load=load_per_mode([REDIS], RedisIntegerCommands, 90, at_random=True, **options),
                 expected_s=CUT_S + AROUND_S,
             )
             for name, title in (titles | {KILLED: "the coordinator is killed"}).items()

@@ -15,8 +15,8 @@ from chaos.checkers.support.spans import certain_fault_span
 from chaos.clusters.local.waiting import wait_until
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_each_trial
-from chaos.experiments.measurements.additions import check_additions, final_values
-from chaos.experiments.measurements.availability import find_suspicions
+from chaos.experiments.measurements.additions import check_no_addition_lost, final_values
+from chaos.experiments.measurements.availability import find_suspected_nodes
 from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import ClientPlan, TrialPlan
 from chaos.faults.fault import Fault
@@ -67,7 +67,7 @@ def measure_surviving_writes(trial: Trial) -> Iterator[Finding]:
         f"across the split, through {RIGHT} (right clock)": (_by(NEAR, torn), 100.0),
         f"across the split, through {' '.join(SIDES['B'])}": (_by(FAR, torn), 100.0),
     }
-    kept = check_additions(trial)
+    kept = check_no_addition_lost(trial)
     yield from (kept, _ordered(trial, seen), _trusted(trial, cut), *_lanes(trial, torn))
     yield make_observation("With last write wins, the later write stayed:")
     for group, (own, predicted) in groups.items():
@@ -229,7 +229,7 @@ def _ordered(trial: Trial, seen: Sequence[LaterWrite]) -> RuleOutcome:
 def _trusted(trial: Trial, cut: RecordedFault) -> RuleOutcome:
     """Check that all nodes see each other as up, from the clock's change until the split."""
     settled_s = min((m.at_s for m in trial.head.marks if m.name == "settled"), default=math.inf)
-    samples, breaches = find_suspicions(trial, Window(settled_s, cut.began.from_s))
+    samples, breaches = find_suspected_nodes(trial, Window(settled_s, cut.began.from_s))
     return TRUSTED.judge(trial, samples, breaches=breaches)
 
 

@@ -8,7 +8,7 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.support.objects import Place, final_state_of, group_by_key
-from chaos.workloads.elements import SetOutcome, set_outcome, values_on_primaries
+from chaos.workloads.elements import SetOutcome, outcome_of_set, values_on_primaries
 
 NOTHING_LOST: Final = Rule(
     "with siblings no acknowledged addition is lost", "addition", is_safety=True, needs_cases=True
@@ -29,20 +29,20 @@ def final_values(trial: Trial, place: Place, conflicts: Conflicts) -> frozenset[
         return values_on_primaries(trial.final, *place)
     states = [state for state in trial.final if (state.bucket, state.key) == place]
     return frozenset(
-        one.text for one in final_state_of(place, states, None, 0).latest_value if not one.deleted
+        one.text for one in final_state_of(place, states, None, 0).latest_values if not one.deleted
     )
 
 
-def set_outcomes(trial: Trial, mode: ConsistencyMode) -> list[SetOutcome]:
+def outcomes_of_sets(trial: Trial, mode: ConsistencyMode) -> list[SetOutcome]:
     """What became of each set of a mode; all keys of the trial must be sets."""
     objects = group_by_key(op for op in trial.operations if op.mode == mode.name)
     return [
-        set_outcome(own, final_values(trial, place, mode.conflicts))
+        outcome_of_set(own, final_values(trial, place, mode.conflicts))
         for place, own in objects.items()
     ]
 
 
-def check_additions(trial: Trial, unknown: Sequence[str] = ()) -> RuleOutcome:
+def check_no_addition_lost(trial: Trial, unknown: Sequence[str] = ()) -> RuleOutcome:
     """Check that each acknowledged addition to a set is in the union of the set's final values.
 
     Only buckets with siblings and consistent buckets are checked.
@@ -50,7 +50,7 @@ def check_additions(trial: Trial, unknown: Sequence[str] = ()) -> RuleOutcome:
     operations = {op.index: op for op in trial.operations}
     promised = Conflicts.SIBLINGS, Conflicts.CONSISTENT
     modes = [mode for mode in trial.head.modes if mode.conflicts in promised]
-    found = [one for mode in modes for one in set_outcomes(trial, mode)]
+    found = [one for mode in modes for one in outcomes_of_sets(trial, mode)]
     added = sum(len(one.acknowledged) for one in found)
     breaches = [
         Breach(
@@ -63,7 +63,9 @@ def check_additions(trial: Trial, unknown: Sequence[str] = ()) -> RuleOutcome:
     return NOTHING_LOST.judge(trial, added, breaches=breaches, unknown=unknown)
 
 
-def measure_loss(name: str, group: str, mode: ConsistencyMode, lost: float | None) -> Measurement:
+def make_loss_measurement(
+    name: str, group: str, mode: ConsistencyMode, lost: float | None
+) -> Measurement:
     """A percentage of lost additions, which is predicted to be 0 with siblings."""
     none = 0.0 if mode.conflicts is Conflicts.SIBLINGS else None
     return Measurement(name, lost, predicted=none, tolerance=none, group=group)

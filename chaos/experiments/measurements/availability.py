@@ -55,7 +55,7 @@ def load_end_s(trial: Trial) -> float:
     return trial.head.event_time_s("quiet") or trial.head.duration_s
 
 
-def find_suspicions(trial: Trial, window: Window) -> tuple[int, list[Breach]]:
+def find_suspected_nodes(trial: Trial, window: Window) -> tuple[int, list[Breach]]:
     """The number of samples in a window, and each case of a node that saw another as down."""
     members = len(trial.head.nodes)
     samples = [one for one in trial.samples if window.from_s <= one.at_s <= window.until_s]
@@ -87,7 +87,9 @@ def check_predicted_availability(
     ]
     rows = measure_availability(trials, tail_s=tail_s)
     rules = [
-        check_all_sides_asked(one, rows) for one in trials if one.head.faults and one.operations
+        check_all_sides_had_requests(one, rows)
+        for one in trials
+        if one.head.faults and one.operations
     ]
     return collect_findings([make_observation("{availability}"), *rules, *rows])
 
@@ -125,7 +127,7 @@ def _row(
             if (op.mode, op.side) == group and op.action in ACTIONS[action] and op.error != OVERFULL
         ]
 
-    counted = asked(windows.steady_window(trial, tail_s))
+    counted = asked(windows.steady_fault_window(trial, tail_s))
     measured = percent_answered(counted)
     if measured is None:
         return None
@@ -135,15 +137,19 @@ def _row(
         side=side,
         action=action,
         measured=measured,
-        measured_before=percent_answered(asked(windows.undetected_window(trial))),
+        measured_before=percent_answered(asked(windows.undetected_fault_window(trial))),
         predicted=predictions.predicted_answered_percent(
-            predictions.count_targets(counted, action), trial.head.placements, mode, action, reaches
+            predictions.count_requests_by_target(counted, action),
+            trial.head.placements,
+            mode,
+            action,
+            reaches,
         ),
         requests=len(counted),
     )
 
 
-def check_all_sides_asked(trial: Trial, rows: Iterable[Availability]) -> RuleOutcome:
+def check_all_sides_had_requests(trial: Trial, rows: Iterable[Availability]) -> RuleOutcome:
     """Checks that each mode and side had requests during the fault, and a prediction for them."""
     own = {(row.mode, row.side, row.action): row for row in rows if row.trial == trial.name}
     asked = {

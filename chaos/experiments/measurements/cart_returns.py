@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from chaos.checkers.recordings.recording import Operation, Outcome
 from chaos.checkers.support.causality import Causality
-from chaos.workloads.elements import decode_elements, find_changes
+from chaos.workloads.elements import decode_elements, find_element_changes
 
 
 class ReturnedItem(NamedTuple):
@@ -33,7 +33,7 @@ def explain_returned_items(
 ) -> Iterator[ReturnedItem]:
     """How the `returned` items came back into one cart, from its operations and final values."""
     order = Causality(operations)
-    removals = [(change.write, change.removed) for change in find_changes(operations)]
+    removals = [(change.write, change.removed) for change in find_element_changes(operations)]
     for item in sorted(returned, key=int):
         found = [
             _return(operations, order, values, item, write)
@@ -79,7 +79,7 @@ def _joined(
     for operation in operations:
         if (
             operation.shown
-            and removal.index in order.certainly_covered(operation.index)
+            and removal.index in order.writes_certainly_in_context(operation.index)
             and item in decode_elements(operation.shown)
         ):
             return operation

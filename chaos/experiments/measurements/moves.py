@@ -43,7 +43,7 @@ def _faulty(trial: Trial) -> Window:
 
 
 @conclude_each_trial
-def measure_phases(trial: Trial) -> Iterator[Finding]:
+def measure_requests_by_phase(trial: Trial) -> Iterator[Finding]:
     """Tabulate availability, stale reads and latency before, during and after the faults."""
     if trial.head.faults:
         template = "From the first fault to the end of the last ({title}, {from_s} to {until_s}):"
@@ -53,7 +53,7 @@ def measure_phases(trial: Trial) -> Iterator[Finding]:
 
 
 @conclude_each_trial
-def check_move(trial: Trial) -> Iterator[Finding]:
+def check_rebalancing_ended(trial: Trial) -> Iterator[Finding]:
     """Check that the rebalancing ended, and tabulate what clients saw in each phase."""
     head, took_s = trial.head, _took_s(trial)
     serving = {state.node for state in trial.final}

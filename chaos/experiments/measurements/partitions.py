@@ -5,13 +5,17 @@ from typing import Final
 
 from chaos.checkers.findings import Finding, Measurement, Table, make_observation
 from chaos.checkers.predictions.availability import (
-    count_targets,
+    count_requests_by_target,
     predicted_answered_percent,
     reachability_in_trial,
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import detected_window, requests_in, steady_window
+from chaos.checkers.recordings.windows import (
+    detected_fault_window,
+    requests_in,
+    steady_fault_window,
+)
 from chaos.checkers.rules import staleness
 from chaos.checkers.rules.staleness import ReadStaleness
 from chaos.checkers.support.counters import counter_increase
@@ -24,14 +28,14 @@ OPINIONS: Final = ("opinions_changed_total",)
 _LOOKS_MIN: Final = 3
 
 
-def tabulate_by_node(trial: Trial, action: str) -> Table:
+def tabulate_availability_by_node(trial: Trial, action: str) -> Table:
     """The percentage of requests that each node answered, beside the prediction."""
-    window, reaches = steady_window(trial), reachability_in_trial(trial)
+    window, reaches = steady_fault_window(trial), reachability_in_trial(trial)
     asked = [op for op in requests_in(trial, window) if op.action in ACTIONS[action]]
 
     def cell(node: str, mode: ConsistencyMode) -> tuple[float | None, float | None]:
         own = [op for op in asked if (op.node, op.mode) == (node, mode.name)]
-        sent, placed = count_targets(own, action), trial.head.placements
+        sent, placed = count_requests_by_target(own, action), trial.head.placements
         return percent_answered(own), predicted_answered_percent(
             sent, placed, mode, action, reaches
         )
@@ -76,7 +80,7 @@ def measure_stale_reads(trials: Sequence[Trial]) -> Iterator[Finding]:
 
 
 def _seen(trial: Trial) -> Sequence[ReadStaleness]:
-    window = steady_window(trial)
+    window = steady_fault_window(trial)
     return (
         staleness.reads_in_window(
             staleness.check_reads_for_staleness(trial.operations, trial.head.modes), *window
@@ -91,7 +95,7 @@ def status_changes_per_minute(trial: Trial) -> float | None:
 
     None if there are too few samples. The first is skipped: it may predate the detection.
     """
-    window = detected_window(trial)
+    window = detected_fault_window(trial)
     looks_s = [s.at_s for s in trial.samples if window and window.from_s <= s.at_s < window.until_s]
     if len(looks_s) < _LOOKS_MIN:
         return None
@@ -101,8 +105,8 @@ def status_changes_per_minute(trial: Trial) -> float | None:
 
 
 @conclude_each_trial
-def measure_detection(trial: Trial) -> Iterator[Finding]:
+def measure_detection_time(trial: Trial) -> Iterator[Finding]:
     """Measure the time from the cut until every node had detected it and routed around it."""
-    window, begun_s = detected_window(trial), trial.head.faults[0].began.until_s
+    window, begun_s = detected_fault_window(trial), trial.head.faults[0].began.until_s
     took_s = None if window is None else window.from_s - begun_s
     yield Measurement("until_every_node_had_detected_the_split_s", took_s)

@@ -45,7 +45,7 @@ def deleted_keys(trial: Trial) -> set[Place]:
     return {operation.bucket_and_key for operation in trial.operations if _is_deletion(operation)}
 
 
-def keys_without_value(trial: Trial) -> set[Place]:
+def keys_left_deleted(trial: Trial) -> set[Place]:
     """The keys that had only a tombstone when the faults were over."""
     forgotten_s = trial.head.event_time_s(FORGOTTEN) or float("inf")
     puts = (op for op in trial.operations if op.action is Action.PUT and op.note != PRELOAD)
@@ -54,7 +54,7 @@ def keys_without_value(trial: Trial) -> set[Place]:
     }
 
 
-def collected_after_s(trial: Trial) -> float | None:
+def tombstones_collected_after_s(trial: Trial) -> float | None:
     """Seconds from the end of the last fault until no tombstone was left; None if some stayed."""
     forgotten_s, healed_s = trial.head.event_time_s(FORGOTTEN), trial.head.event_time_s("healed")
     return None if forgotten_s is None or healed_s is None else forgotten_s - healed_s
@@ -129,7 +129,7 @@ def _forgets(trial: Trial) -> RuleOutcome:
         for state in states
         if state.values
     ]
-    after_s = collected_after_s(trial)
+    after_s = tombstones_collected_after_s(trial)
     numbers = {"all_gone_after_s": after_s, "limit_s": FORGOTTEN_S_MAX}
     return FORGETS.judge(trial, numbers=numbers, breaches=left, holds=after_s is not None)
 

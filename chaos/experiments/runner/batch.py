@@ -130,7 +130,7 @@ def replay_arguments(directory: Path) -> list[str]:
     """
     name, runs = _runs_in(directory)
     run = read_run(runs[0])
-    command, kept = run.command, files.saved_copy_path(runs[0], run.experiment)
+    command, kept = run.command, files.saved_experiment_path(runs[0], run.experiment)
     try:
         words = shlex.split(command)
         typed = words[words.index("chaos") + 1 :]
@@ -140,7 +140,7 @@ def replay_arguments(directory: Path) -> list[str]:
         raise RecordingError(f"{directory} does not say what was run: {command!r}") from None
 
 
-def report_recordings(directory: Path, console: Console) -> Verdict:
+def rebuild_reports(directory: Path, console: Console) -> Verdict:
     """Check a recorded run, or set of experiments, again, and rewrite its reports.
 
     Raises:
@@ -159,7 +159,7 @@ def report_recordings(directory: Path, console: Console) -> Verdict:
 
 def _report_again(directory: Path, console: Console) -> RunJudgement:
     recording = load_recording(directory)
-    kept = files.saved_copy_path(directory, name := recording.run.experiment)
+    kept = files.saved_experiment_path(directory, name := recording.run.experiment)
     [experiment] = [files.read_experiment(kept)] if kept.exists() else find_experiments(name)
     try:
         return _report(experiment, recording, directory, console)
@@ -172,7 +172,7 @@ def _report_again(directory: Path, console: Console) -> RunJudgement:
 def _report(
     experiment: Experiment, recording: Recording, directory: Path, console: Console
 ) -> RunJudgement:
-    files.save_copy(experiment, directory)
+    files.save_experiment_file(experiment, directory)
     judgement = judge_run(experiment, recording)
     if missing_packages():
         export_judgement(judgement, directory)

@@ -38,12 +38,12 @@ def resolve_experiments(name: str) -> Sequence[Experiment]:
     return [read_experiment(Path(name))] if is_path(name) else find_experiments(name)
 
 
-def saved_copy_path(directory: Path, name: str) -> Path:
+def saved_experiment_path(directory: Path, name: str) -> Path:
     """The path at which a run's directory keeps its copy of the experiment file."""
     return directory / f"{name}.toml"
 
 
-def save_copy(experiment: Experiment, directory: Path) -> None:
+def save_experiment_file(experiment: Experiment, directory: Path) -> None:
     """Save a user's experiment file with its run, so `report` and `replay` need no original."""
     if isinstance(experiment, FileExperiment) and experiment.path:
-        write_file(saved_copy_path(directory, experiment.name), experiment.text.encode())
+        write_file(saved_experiment_path(directory, experiment.name), experiment.text.encode())

@@ -122,7 +122,10 @@ def reason_to_repeat_trial(experiment: Experiment, trial: Trial) -> str:
 def check_ran_to_end(trial: Trial) -> RuleOutcome:
     """Check that the trial was not cut short, as it is if a node dies or the lab's tools fail."""
     why = trial.head.cut_short
-    excuse, remark = why and health.describe_overload(trial), why or "every planned step was done"
+    excuse, remark = (
+        why and health.describe_start_under_overload(trial),
+        why or "every planned step was done",
+    )
     return TO_THE_END.judge(trial, holds=not why, unknown=excuse, remark=remark)
 
 
@@ -155,7 +158,7 @@ def _notes(trial: Trial) -> Anomalies:
 
 def _predictions(findings: Findings) -> Iterator[RuleOutcome]:
     """One outcome for each trial: whether all its measurements match their predictions."""
-    compared = findings.comparisons
+    compared = findings.checked_predictions
     for trial in dict.fromkeys(one.trial for one in compared):
         own = [one for one in compared if one.trial == trial]
         missed = [

@@ -108,7 +108,7 @@ async def run(
     Raises:
         LabError: the lab could not do its work; finished trials are kept.
     """
-    head, trials = begin_run(order, {"toxiproxy-server": version}), []
+    head, trials = save_run_metadata(order, {"toxiproxy-server": version}), []
     opener = partial(_opened, api, order.wiring)
     for plan in order.plans():
         progress.begin(plan)
@@ -123,7 +123,7 @@ async def run(
     return Recording(run=head, trials=tuple(trials))
 
 
-def begin_run(
+def save_run_metadata(
     order: RunRequest, versions: Mapping[str, str], *, simulated: bool = False
 ) -> RunMetadata:
     """Save the run's metadata before any trial, so that an interrupted run can be identified."""
@@ -288,7 +288,7 @@ async def _died(stage: TrialContext) -> list[str]:
     if died:
         stage.say("; ".join(died.values()))
         with suppress(ClusterError):  # then the report says that their data is unknown
-            await cluster.apply(also=died)
+            await cluster.apply_faults(also=died)
     return list(died.values())
 
 

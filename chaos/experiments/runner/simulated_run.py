@@ -14,8 +14,8 @@ from chaos.experiments.runner.real_run import (
     OpenedStore,
     Progress,
     RunRequest,
-    begin_run,
     perform_trial,
+    save_run_metadata,
 )
 from chaos.experiments.trial.deployments.deployment import ClusterOverrides
 from chaos.experiments.trial.deployments.simulated import SimulatedNodes, find_missing_feature
@@ -49,7 +49,7 @@ def run(order: RunRequest, progress: Progress) -> Recording:
     Raises:
         LabError: the lab could not do its work; finished trials are kept.
     """
-    head, trials = begin_run(order, {}, simulated=True), []
+    head, trials = save_run_metadata(order, {}, simulated=True), []
     for plan in order.plans():
         progress.begin(plan)
         perform = partial(perform_trial, order, plan, partial(_opened, order.seed), progress)

@@ -21,7 +21,7 @@ from typing import Final
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     LATE,
-    CopyCount,
+    KeyHolders,
     Operation,
     Placement,
     ReplicaState,
@@ -75,7 +75,7 @@ class TrialContext(Nemesis):
         clients: the lab's clients, by name.
         rng: the trial's random generator, seeded from the run's seed.
         placements: the primaries and stand-ins of each object.
-        copies: what `count_copies` found.
+        copies: what `record_key_holders` found.
     """
 
     def __init__(
@@ -95,7 +95,7 @@ class TrialContext(Nemesis):
         self.clients = clients
         self.rng = rng
         self.placements: dict[ObjectKey, Placement] = {}
-        self.copies: list[CopyCount] = []
+        self.copies: list[KeyHolders] = []
         self._modes: dict[ObjectKey, ConsistencyMode] = {}
         self.say = say
 
@@ -111,7 +111,7 @@ class TrialContext(Nemesis):
         self.say("preparing")
         for workload in workloads:
             if properties := workload.mode.database_properties:
-                await self.set_database(workload.bucket, properties)
+                await self.set_database_properties(workload.bucket, properties)
             await workload.prepare(self.clients)
         modes = {place: each.mode for each in workloads for place in each.object_keys()}
         await self._locate(list(modes))
@@ -120,7 +120,9 @@ class TrialContext(Nemesis):
         watched = WATCHED_KEYS_LIGHT if self.plan.light_sampling else WATCHED_MAX
         self._watch(self.rng.sample(known, min(watched, len(known))))
 
-    async def set_database(self, database: str, properties: Mapping[str, str | int]) -> None:
+    async def set_database_properties(
+        self, database: str, properties: Mapping[str, str | int]
+    ) -> None:
         """Give a Redis database these properties, and wait until every member knows them.
 
         Raises:
@@ -133,7 +135,7 @@ class TrialContext(Nemesis):
         # Each region has properties of its own.
         clusters = self.plan.sides.values() if self.plan.store is StoreKind.REGIONS else ()
         setters = {nodes[0] for nodes in clusters or [self.plan.nodes]}
-        for node in self.plan.nodes[: len(self.plan.nodes) - self.plan.joining_nodes]:
+        for node in self.plan.nodes[: len(self.plan.nodes) - self.plan.joining_node_count]:
             try:
                 async with self.operator_client(node) as client:
                     bucket = client.bucket(database, bucket_type=Conflicts.REDIS.value)
@@ -151,7 +153,7 @@ class TrialContext(Nemesis):
             self.record_event("moved")
             for node in self.plan.change.leave if self.plan.change else ():
                 self.members = tuple(member for member in self.members if member != node)
-                self._sampler.note_departure(node)
+                self._sampler.drop_hint_counters_of(node)
         await self._locate(list(self.placements))
         self._watch(self._sampler.watched)
 
@@ -204,7 +206,7 @@ class TrialContext(Nemesis):
                 digests.setdefault((state.bucket, state.key), set()).add(state.digest)
         return sum(len(found) > 1 for found in digests.values())
 
-    async def count_copies(self, mode: ConsistencyMode, bucket: str, key: str) -> None:
+    async def record_key_holders(self, mode: ConsistencyMode, bucket: str, key: str) -> None:
         """Record which nodes have an object now.
 
         Nodes without it are asked again, because a hint or copy that moves between two nodes during
@@ -216,7 +218,7 @@ class TrialContext(Nemesis):
         if len(found) - len(lacking) < mode.n:
             found = {node: has for node, has in found.items() if any(has)}
             found |= await observer.find_key_holders(place, lacking)
-        copies = CopyCount(
+        copies = KeyHolders(
             bucket=bucket,
             key=key,
             from_s=from_s,
@@ -254,7 +256,7 @@ class TrialContext(Nemesis):
             ClusterError: they do not find out.
         """
         self.say("waiting until the nodes notice")
-        await self.cluster.wait_until_noticed()
+        await self.cluster.wait_until_faults_noticed()
         await asyncio.sleep(_ACT_S)
         self.record_event("settled")
 

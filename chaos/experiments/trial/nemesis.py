@@ -158,8 +158,8 @@ class Nemesis:
         )
         self.expected_errors.update(_EXPECTED_ERRORS.get(first.kind, ()))
         for fault, key in zip(faults, keys, strict=True):
-            self.cluster.begin(fault, key)
-        bounds = await self.cluster.apply()
+            self.cluster.add_fault(fault, key)
+        bounds = await self.cluster.apply_faults()
         if first.kind == "old-disk":  # recorded at its end, when the old disk is put back
             return _Injection(faults, keys, None)
         description = _describe(faults) + (trigger if has_come else "")
@@ -171,8 +171,8 @@ class Nemesis:
         if _restarts_nodes(faults[0]) and faults[0].scope is not FaultScope.PROCESS:
             await self._sampler.take_sample()
         for key in keys:
-            self.cluster.faults.undo(key)
-        bounds = await self.cluster.apply()
+            self.cluster.faults.end_by_key(key)
+        bounds = await self.cluster.apply_faults()
         if number is None:
             number = self._record(faults, f"{faults[0].nodes[0]} got an old disk back", bounds)
         self._log.end(number, bounds)

@@ -162,7 +162,7 @@ class TrialPlan:
                 object.__setattr__(self, name, value)
 
     @property
-    def joining_nodes(self) -> int:
+    def joining_node_count(self) -> int:
         """The number of nodes that are not members at first, and join during the trial."""
         return 0 if self.change is None else len(self.change.join) + len(self.change.replace)
 

@@ -78,7 +78,9 @@ async def _count(
 ) -> None:
     for each in once:
         keys = [key for key in each.acknowledged[which] if (each.bucket, key) not in but]
-        await asyncio.gather(*(stage.count_copies(each.mode, each.bucket, key) for key in keys))
+        await asyncio.gather(
+            *(stage.record_key_holders(each.mode, each.bucket, key) for key in keys)
+        )
 
 
 async def _run_schedule(stage: TrialContext, then: Then) -> None:

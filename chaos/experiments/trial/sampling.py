@@ -79,7 +79,7 @@ class Sampler:
         """Keep the node's hint counters so far; its new disk counts from zero."""
         self._disks[node] += 1
 
-    def note_departure(self, node: str) -> None:
+    def drop_hint_counters_of(self, node: str) -> None:
         """Exclude a departed node's hint counters from the totals.
 
         It delivers its last hints and exits between two samples, so its counters are incomplete.

@@ -43,7 +43,7 @@ async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -
                 break
     finally:
         await cluster.heal("leak test")
-    await cluster.wait_until_noticed()
+    await cluster.wait_until_faults_noticed()
     past = [f"{link} led on" for link, is_open in zip(clients, reached, strict=True) if is_open]
     if past:
         leak = f"with all links cut, {', '.join(past)}: some link leads past the mesh"

@@ -23,7 +23,7 @@ from chaos.report.cap_table import (
     describe_sample,
     format_cells,
     format_cost,
-    quorum_of,
+    quorum_name_of,
     rank_quorums,
     results_under_faults,
 )
@@ -80,7 +80,7 @@ def draw_cap_map(dots: Sequence[CapMapPoint]) -> Chart | None:
         for dot in (dot for dot in shown if dot.fault == fault):
             for axes, column in zip(columns, COLUMNS, strict=True):
                 has_two = any(column.percent_of(one) is not None for one in lww)
-                y = rows.index(quorum_of(dot)) + 0.5 + _mark(dot).shift * has_two
+                y = rows.index(quorum_name_of(dot)) + 0.5 + _mark(dot).shift * has_two
                 _draw(axes, y, column, dot, quiet.get(dot.mode), tips)
     note = _note(shown, has_calm=bool(quiet))
     style.write_text(

@@ -123,7 +123,7 @@ def label_request(operation: Operation) -> str:
     elif operation.action is Action.DELETE:
         text = "delete"
     else:
-        text = f"write {value_name(operation.written or '')}"
+        text = f"write {short_value_name(operation.written or '')}"
     if operation.is_write:
         text += " blind" if operation.based_on is None else f" after #{operation.based_on}"
     if operation.outcome is not Outcome.OK:
@@ -131,7 +131,7 @@ def label_request(operation: Operation) -> str:
     return f"#{operation.index} {text}"
 
 
-def value_name(text: str) -> str:
+def short_value_name(text: str) -> str:
     """A short name for a value: its client and the number of the write."""
     value = parse_value_name(text)
     if value is None:
@@ -142,7 +142,7 @@ def value_name(text: str) -> str:
 def _values(shown: Sequence[str] | None) -> str:
     if shown is None:
         return ""
-    names = [value_name(text) for text in shown[:_VALUES_MAX]]
+    names = [short_value_name(text) for text in shown[:_VALUES_MAX]]
     if len(shown) > _VALUES_MAX:
         names.append(f"{len(shown) - _VALUES_MAX} more")
     return f"{{{', '.join(names)}}}" if names else "nothing"

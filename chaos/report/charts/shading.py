@@ -7,7 +7,7 @@ from matplotlib.axes import Axes
 from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.report import style
-from chaos.report.style import PanelRow, Tooltips
+from chaos.report.style import TimeAxisPanel, Tooltips
 from chaos.report.times import fault_spans, trial_end_s
 from chaos.report.words import format_number, make_printable, shorten
 from dynamo.core.reports.wording import pluralize
@@ -45,7 +45,7 @@ def tint_faults(axes: Axes, trial: Trial) -> None:
                 axes.axvspan(edge.from_s, edge.until_s, color=style.EDGE, linewidth=0.8, zorder=-9)
 
 
-def make_fault_row(trial: Trial, tips: Tooltips) -> PanelRow | None:
+def make_fault_row(trial: Trial, tips: Tooltips) -> TimeAxisPanel | None:
     """A panel with a lane for each fault, below the labels of the events. None without faults."""
     lanes = _lanes(trial.head.faults)
     if not lanes:
@@ -61,7 +61,7 @@ def make_fault_row(trial: Trial, tips: Tooltips) -> PanelRow | None:
             _draw_lane(axes, faults, number_, trial_end_s(trial), tips)
         _name_moments(axes, trial)
 
-    return PanelRow("", _LANE_IN * len(lanes) + 0.04, draw)
+    return TimeAxisPanel("", _LANE_IN * len(lanes) + 0.04, draw)
 
 
 def _lanes(faults: tuple[RecordedFault, ...]) -> dict[str, list[RecordedFault]]:

@@ -14,7 +14,7 @@ from chaos.checkers.recordings.recording import ClusterSample, Operation, Outcom
 from chaos.checkers.support.counters import hints_held
 from chaos.report import style, times
 from chaos.report.charts.shading import make_fault_row, shade_faults
-from chaos.report.style import Chart, LegendLine, PanelRow, Tooltips
+from chaos.report.style import Chart, LegendLine, TimeAxisPanel, Tooltips
 from chaos.report.times import TimeBins
 from chaos.report.words import format_number
 
@@ -72,7 +72,10 @@ def _how_to_read(trial: Trial) -> str:
 
 
 def _in_words(trial: Trial) -> str:
-    operations, counted_in = times.requests_under_load(trial), times.choose_counted_windows(trial)
+    operations, counted_in = (
+        times.requests_under_load(trial),
+        times.choose_availability_windows(trial),
+    )
     if not operations:
         return "Clients sent no request; the curves are what the nodes reported."
     shares = [
@@ -101,7 +104,7 @@ def _repair_in_words(trial: Trial) -> str:
     )
 
 
-def _latency_row(trial: Trial, side: str) -> PanelRow:
+def _latency_row(trial: Trial, side: str) -> TimeAxisPanel:
     operations = times.requests_of_side(times.requests_under_load(trial), side)
 
     def draw(axes: Axes) -> None:
@@ -113,7 +116,7 @@ def _latency_row(trial: Trial, side: str) -> PanelRow:
         _latency_axis(axes, [one.latency_s for one in operations])
         style.add_legend(axes, _key_of_outcomes(operations))
 
-    return PanelRow(f"Latency, {times.side_name(trial, side)}", _LATENCY_IN, draw)
+    return TimeAxisPanel(f"Latency, {times.side_name(trial, side)}", _LATENCY_IN, draw)
 
 
 def _scatter(axes: Axes, operations: Sequence[Operation], outcome: Outcome) -> None:
@@ -164,19 +167,21 @@ def _rounded(value_s: float) -> str:
     return format_number(1000 * value_s if value_s < _WHOLE_MS_S else round(1000 * value_s), "ms")
 
 
-def _answered_row(trial: Trial, side: str) -> PanelRow:
+def _answered_row(trial: Trial, side: str) -> TimeAxisPanel:
     operations, modes = (
         times.requests_of_side(times.requests_under_load(trial), side),
         times.modes_of(trial),
     )
     bins, counted_in = (
         times.make_bins(times.trial_end_s(trial)),
-        times.choose_counted_windows(trial),
+        times.choose_availability_windows(trial),
     )
 
     def draw(axes: Axes) -> None:
         by_mode = {mode: [one for one in operations if one.mode == mode] for mode in modes}
-        shares = {mode: times.answered_by_bin(asked, bins) for mode, asked in by_mode.items()}
+        shares = {
+            mode: times.percent_answered_by_bin(asked, bins) for mode, asked in by_mode.items()
+        }
         _strips(axes, [bin_ * bins.step_s for bin_ in range(bins.count + 1)], shares)
         shade_faults(axes, trial)
         for place, asked in enumerate(by_mode.values()):
@@ -186,10 +191,10 @@ def _answered_row(trial: Trial, side: str) -> PanelRow:
             axes, counted_in.description, (1, 1), (8, 5), "xy", size=8, color=style.MUTED
         )
 
-    return PanelRow(f"Answered, {times.side_name(trial, side)}", _STRIP_IN * len(modes), draw)
+    return TimeAxisPanel(f"Answered, {times.side_name(trial, side)}", _STRIP_IN * len(modes), draw)
 
 
-def _silence_row(trial: Trial) -> PanelRow | None:
+def _silence_row(trial: Trial) -> TimeAxisPanel | None:
     """A panel of the links that carried no reply between two samples; None if there are none."""
     samples = [
         one for one in trial.samples if one.link_bytes and one.at_s >= times.chart_start_s(trial)
@@ -214,7 +219,7 @@ def _silence_row(trial: Trial) -> PanelRow | None:
             axes, [LegendLine(text, "■", to_hex(style.ANSWERED(share))) for text, share in key]
         )
 
-    return PanelRow(
+    return TimeAxisPanel(
         "Links that fell silent (n1>n2: n1 asks n2)", _LINK_IN * max(len(silent), 2), draw
     )
 
@@ -235,7 +240,7 @@ def _strips(
     axes.spines["left"].set_visible(False)
 
 
-def _curve_rows(trial: Trial, notes: Anomalies) -> list[PanelRow]:
+def _curve_rows(trial: Trial, notes: Anomalies) -> list[TimeAxisPanel]:
     rows = [
         _rate_row(trial, "Stale reads a second", notes.stale, style.STALE),
         _rate_row(
@@ -259,17 +264,17 @@ def _hints(sample: ClusterSample) -> float | None:
 
 def _sampled_row(
     trial: Trial, title: str, value_of: Callable[[ClusterSample], float | None], colour: str
-) -> PanelRow | None:
+) -> TimeAxisPanel | None:
     points = [(sample.at_s, value_of(sample)) for sample in trial.samples]
     known = [(at_s, value) for at_s, value in points if value is not None]
     if not known:
         return None
-    return PanelRow(title, _CURVE_IN, lambda axes: _curve(axes, trial, known, colour))
+    return TimeAxisPanel(title, _CURVE_IN, lambda axes: _curve(axes, trial, known, colour))
 
 
 def _rate_row(
     trial: Trial, title: str, indexes: frozenset[int] | None, colour: str
-) -> PanelRow | None:
+) -> TimeAxisPanel | None:
     """A panel of how many of the requests in `indexes` were sent per second.
 
     None if `indexes` is None, or if the trial had no load.
@@ -284,7 +289,7 @@ def _rate_row(
     return _binned_row(trial, title, bins, rates, colour)
 
 
-def _siblings_row(trial: Trial) -> PanelRow | None:
+def _siblings_row(trial: Trial) -> TimeAxisPanel | None:
     bins = times.make_bins(times.trial_end_s(trial))
     most: list[int] = [0] * bins.count
     for operation in times.requests_under_load(trial):
@@ -297,9 +302,9 @@ def _siblings_row(trial: Trial) -> PanelRow | None:
 
 def _binned_row(
     trial: Trial, title: str, bins: TimeBins, values: Sequence[float], colour: str
-) -> PanelRow:
+) -> TimeAxisPanel:
     points = [(bin_ * bins.step_s, value) for bin_, value in enumerate([*values, values[-1]])]
-    return PanelRow(title, _CURVE_IN, lambda axes: _curve(axes, trial, points, colour))
+    return TimeAxisPanel(title, _CURVE_IN, lambda axes: _curve(axes, trial, points, colour))
 
 
 def _curve(axes: Axes, trial: Trial, points: Sequence[tuple[float, float]], colour: str) -> None:

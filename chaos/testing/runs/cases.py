@@ -1,4 +1,4 @@
-"""The input of one run of a simulated test (`Case`), and its result (`Run`). No IO.
+"""The input of one run of a simulated test (`FaultCase`), and its result (`RunResult`). No IO.
 
 A fault is placed by request number and not by time, since a test that never sleeps ends within
 milliseconds.
@@ -70,7 +70,7 @@ class PlacedFault:
 
 
 @dataclass(frozen=True, slots=True)
-class Case:
+class FaultCase:
     """The seed and the faults, which together determine one run of a test."""
 
     seed: int
@@ -85,7 +85,7 @@ class Case:
         return f"{self.seed}: {'; '.join(map(str, self.faults))}".rstrip()
 
 
-def parse_replay(text: str, nodes: Sequence[str]) -> tuple[Case, str]:
+def parse_replay(text: str, nodes: Sequence[str]) -> tuple[FaultCase, str]:
     """Parse a replay string into its case and its trace digest. Raises `SettingError`."""
     whole = _REPLAY_PATTERN.fullmatch(text.strip())
     parts = whole[2].split(";") if whole and whole[2].strip() else []
@@ -93,7 +93,7 @@ def parse_replay(text: str, nodes: Sequence[str]) -> tuple[Case, str]:
     if whole is None or len(found) < len(parts):
         raise SettingError(f"{text!r:.80} is not a run such as '3: kill n1 at 2 for 5s'")
     faults = (_parse_placed_fault(one[1], int(one[2]), float(one[3] or 0), nodes) for one in found)
-    return Case(int(whole[1]), tuple(faults)), whole[3] or ""
+    return FaultCase(int(whole[1]), tuple(faults)), whole[3] or ""
 
 
 def _parse_placed_fault(words: str, at: int, lasts_s: float, nodes: Sequence[str]) -> PlacedFault:
@@ -113,7 +113,7 @@ class FaultInterval:
     """The time during which a fault was active.
 
     Attributes:
-        placed: the fault as the `Case` has it; None if the test itself injected it.
+        placed: the fault as the `FaultCase` has it; None if the test itself injected it.
         connection: the number of the connection of the request at which it began.
         line: the application's line that sent that request; "" if it is not known.
     """
@@ -141,7 +141,7 @@ class FaultInterval:
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class RunOutcome:
     """How a run of a test has ended. It can be sent to another process.
 
     Attributes:
@@ -157,7 +157,7 @@ class Outcome:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Run:
+class RunResult:
     """The result of one run of a test. All times but `real_s` are virtual.
 
     Attributes:
@@ -169,7 +169,7 @@ class Run:
             application ran on real time, so that no two traces are equal.
     """
 
-    case: Case
+    case: FaultCase
     began_s: float = 0.0
     ended_s: float = 0.0
     real_s: float = 0.0
@@ -179,7 +179,7 @@ class Run:
     spans: Sequence[FaultInterval] = ()
     recoveries: Sequence[tuple[float, int]] = ()
     digest: str = ""
-    outcome: Outcome = Outcome()
+    outcome: RunOutcome = RunOutcome()
 
     @property
     def error(self) -> BaseException | None:

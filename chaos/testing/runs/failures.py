@@ -12,7 +12,7 @@ from types import FrameType
 from typing import Final
 
 import dynamo
-from chaos.testing.runs.cases import Outcome
+from chaos.testing.runs.cases import RunOutcome
 
 _LIBRARIES: Final = (
     f"{Path(__file__).parents[2]}/",  # `chaos.__file__` may be in a project's package of that name
@@ -39,7 +39,7 @@ def is_application_file(file: str) -> bool:
     return not is_installed and not file.startswith(_LIBRARIES)
 
 
-def find_innermost_line(frames: Iterable[FrameType]) -> str:
+def find_application_line(frames: Iterable[FrameType]) -> str:
     """The first of these frames that is the application's, as `shop.py:12`; "" if none is."""
     own = (frame for frame in frames if is_application_file(frame.f_code.co_filename))
     return next((f"{Path(one.f_code.co_filename).name}:{one.f_lineno}" for one in own), "")
@@ -61,7 +61,7 @@ def walk_coroutine(coroutine: object) -> list[FrameType]:
 
 
 def failure_signature(error: BaseException) -> tuple[str, ...]:
-    """The error's type and the application's lines in its traceback; see `Outcome.signature`."""
+    """The error's type and the application's lines in its traceback; see `RunOutcome.signature`."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     places = ((one.f_code.co_filename, at) for one, at in traceback.walk_tb(error.__traceback__))
@@ -69,9 +69,9 @@ def failure_signature(error: BaseException) -> tuple[str, ...]:
     return type(error).__name__, *lines
 
 
-def describe_failure(error: BaseException) -> Outcome:
-    """The `Outcome` of a test that has raised `error`."""
-    return Outcome(make_picklable_error(error), failure_signature(error))
+def make_failure_outcome(error: BaseException) -> RunOutcome:
+    """The `RunOutcome` of a test that has raised `error`."""
+    return RunOutcome(make_picklable_error(error), failure_signature(error))
 
 
 def make_picklable_error(error: BaseException) -> BaseException:

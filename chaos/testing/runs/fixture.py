@@ -102,13 +102,13 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
             self._calls.append(self._await_under_faults(work))
             return self._calls[-1]
         self.require_blocking("a plain function as work")
-        self.send_order(FaultInjector.begin_work)
+        self.send_order(FaultInjector.begin_under_faults)
         try:
             results = self._call_functions(functions)
         except BaseException:
-            self.send_order(FaultInjector.abandon_work)
+            self.send_order(FaultInjector.abandon_under_faults)
             raise
-        self.send_order(FaultInjector.end_work)
+        self.send_order(FaultInjector.end_under_faults)
         if any(map(inspect.iscoroutine, results)):
             _close_coroutines(results)
             raise SettingError(_USAGE)
@@ -119,16 +119,16 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
         try:
             if not work or not all(map(inspect.isawaitable, work)):
                 raise SettingError(_USAGE)
-            await self.send_order(FaultInjector.begin_work)
+            await self.send_order(FaultInjector.begin_under_faults)
         except SettingError:
             _close_coroutines(work)
             raise
         try:
             results = await self._await_coroutines(work)
         except BaseException:
-            self.send_order(FaultInjector.abandon_work)
+            self.send_order(FaultInjector.abandon_under_faults)
             raise
-        await self.send_order(FaultInjector.end_work)
+        await self.send_order(FaultInjector.end_under_faults)
         return results if len(work) > 1 else results[0]
 
     def require_awaited(self) -> None:

@@ -22,7 +22,7 @@ from chaos.errors import LabError
 from chaos.simulation.application import Application
 from chaos.simulation.patched_stdlib import replace_attribute
 from chaos.simulation.world import EPOCH_MS, until
-from chaos.testing.runs.cases import Case, Run
+from chaos.testing.runs.cases import FaultCase, RunResult
 from chaos.testing.runs.forks import is_readable, read_real_clock_s
 from chaos.testing.runs.injector import FaultInjector
 from chaos.testing.runs.ports import Listener, NodePorts
@@ -34,7 +34,7 @@ from dynamo.core.ids import NodeId
 
 FIND_LINE: Final = "find the line"
 KILL_CALLERS: Final = "kill the callers"
-"""The two requests that the gateway sends to the application's process; see `injector.Callers`."""
+"""The two requests that the gateway sends to the application's process (`CallerControl`)."""
 
 _TICK_S: Final = 0.01
 """While virtual time follows real time, it advances in steps of this size, slightly ahead."""
@@ -62,12 +62,15 @@ waits at most this many such periods."""
 
 
 class RealPortServer:
-    """Serves one run's simulated nodes on real ports. It is also that run's `injector.Callers`."""
+    """Serves one run's simulated nodes on real ports.
+
+    It is also that run's `injector.CallerControl`.
+    """
 
     def __init__(
         self,
         cluster: StartedCluster,
-        case: Case,
+        case: FaultCase,
         listeners: list[Listener],
         application_pid: int,
         orders: Connection,
@@ -88,13 +91,13 @@ class RealPortServer:
         self._paused_count = self._input_count = 0
         self._busy_since_s = math.inf
 
-    def serve(self) -> Run:
+    def serve(self) -> RunResult:
         """Serve until the other end of `orders` is closed. Returns what has happened."""
         world = self._world
         with replace_attribute(world.loop, "run_in_executor", self._app.run_in_executor):
             return self._cluster.run(self._serve(), limit_s=math.inf, is_sealed=False)
 
-    async def _serve(self) -> Run:
+    async def _serve(self) -> RunResult:
         await self._catch_up_with_date()
         began_s = self._world.loop.time()
         await self._take_turns()
@@ -254,13 +257,13 @@ class RealPortServer:
         with suppress(OSError):
             self._orders.send((result, error))
 
-    def take_turn(self) -> None:
+    def sync_with_idle_threads(self) -> None:
         """Do nothing. The test calls this to block until the application's other threads are idle.
 
         That works because the test's calls are taken only once all threads wait.
         """
 
-    def listen_beside(self, node: str) -> NodePorts:
+    def open_ports_beside_node(self, node: str) -> NodePorts:
         """For the test: open further ports, whose clients are on this node's side of any split."""
         ports = NodePorts.choose_free(self._world.names)
         self._listeners += [Listener(port, target, node) for port, target in ports.targets.items()]
@@ -268,7 +271,7 @@ class RealPortServer:
 
     # -- the callers -----------------------------------------------------------------------------
 
-    def find_line(self) -> str:
+    def find_sending_line(self) -> str:
         return str(self._ask(FIND_LINE))
 
     def kill(self) -> bool:

@@ -20,7 +20,7 @@ from chaos.simulation.application import CLIENT
 from chaos.simulation.connection import Endpoint
 from chaos.simulation.requests import RequestLog, SeenRequest
 from chaos.simulation.world import World, until
-from chaos.testing.runs.cases import CallerFault, Case, FaultInterval, PlacedFault, Run
+from chaos.testing.runs.cases import CallerFault, FaultCase, FaultInterval, PlacedFault, RunResult
 
 Wait = Coroutine[Any, Any, None]
 
@@ -28,10 +28,10 @@ _LAST_REQUEST_S_MAX: Final = 10.0
 """How long recovery waits for the nodes to carry out the request of a killed caller."""
 
 
-class Callers(Protocol):
+class CallerControl(Protocol):
     """Locates, pauses or kills the application code (caller) that is sending a request now."""
 
-    def find_line(self) -> str:
+    def find_sending_line(self) -> str:
         """The application's source line that sends the request; "" if that is not known."""
 
     def pause(self) -> Callable[[], Awaitable[None]]:
@@ -48,7 +48,7 @@ class FaultInjector:
     applies that change to the nodes.
     """
 
-    def __init__(self, world: World, case: Case, callers: Callers) -> None:
+    def __init__(self, world: World, case: FaultCase, callers: CallerControl) -> None:
         self.log = RequestLog(world)
         self._world, self._case, self._callers = world, case, callers
         self._cluster = SimulatedCluster(world, [CLIENT])
@@ -66,12 +66,12 @@ class FaultInjector:
         self._tasks: set[asyncio.Task[None]] = set()
         self.log.on_sent, self.log.on_ended = self._on_sent, self._on_ended
 
-    def record_run(self) -> Run:
-        """A `Run` with the requests and faults so far.
+    def record_run(self) -> RunResult:
+        """A `RunResult` with the requests and faults so far.
 
         The requests are copied, since closing their connections later would change them.
         """
-        return Run(
+        return RunResult(
             case=self._case,
             began_s=self._began_s,
             ended_s=self._now_s(),
@@ -87,11 +87,11 @@ class FaultInjector:
     def begin_fault(self, fault: Fault, key: int) -> Wait:
         """Begin a fault, and wait until the nodes have noticed it. Raises `SettingError`."""
         self._begin_in_cluster(fault, key)
-        return self._apply(self._cluster.wait_until_noticed)
+        return self._apply(self._cluster.wait_until_faults_noticed)
 
     def end_fault(self, key: int) -> Wait:
         """End a fault, and wait until the hints for reachable nodes are delivered."""
-        self._cluster.faults.undo(key)
+        self._cluster.faults.end_by_key(key)
         return self._apply(self._cluster.wait_for_handoff)
 
     def heal(self, source: str, target: str) -> Wait:
@@ -101,12 +101,12 @@ class FaultInjector:
 
     def start(self, nodes: Sequence[str] | None) -> Wait:
         """Restart or resume these nodes (all if None), and wait for hinted handoff."""
-        self._cluster.faults.end(kinds_in(FaultScope.PROCESS), nodes)
+        self._cluster.faults.end_kinds(kinds_in(FaultScope.PROCESS), nodes)
         return self._apply(self._cluster.wait_for_handoff)
 
     async def recover(self) -> None:
         """End all faults, and wait until the hints are delivered and all replicas are equal."""
-        self._cluster.faults.end()
+        self._cluster.faults.end_kinds()
         self._close_intervals()
         await self._cluster.recover()
         delivered = self._cluster.count_delivered_hints()
@@ -115,7 +115,7 @@ class FaultInjector:
 
     # -- the work --------------------------------------------------------------------------------
 
-    async def begin_work(self) -> None:
+    async def begin_under_faults(self) -> None:
         """Begin `under_faults`, whose requests are counted and trigger the case's faults."""
         if self._is_working:
             raise SettingError("under_faults runs already; give all the work to one call of it")
@@ -125,21 +125,21 @@ class FaultInjector:
             assert isinstance(each.fault, Fault)
             self._begin_in_cluster(each.fault, each).placed = each
         if early:
-            await self._apply(self._cluster.wait_until_noticed)
+            await self._apply(self._cluster.wait_until_faults_noticed)
         self._work_intervals_s.append((self._now_s(), math.inf))
         for each in early:
             self._end_later(each, partial(self._end_in_cluster, each), None)
 
-    def abandon_work(self) -> None:
+    def abandon_under_faults(self) -> None:
         """End `under_faults` after an error.
 
         All faults end too, since the test may catch the error and go on.
         """
         self._stop_work()
-        self._cluster.faults.end()
+        self._cluster.faults.end_kinds()
         self._spawn(self._apply())
 
-    async def end_work(self) -> None:
+    async def end_under_faults(self) -> None:
         """End `under_faults` and all faults, and wait until all replicas are equal."""
         self._stop_work()
         with suppress(TimeoutError):
@@ -169,7 +169,7 @@ class FaultInjector:
             return
         self._work.append(request)
         due = self._take_due_faults()
-        line = self._callers.find_line() if due else ""
+        line = self._callers.find_sending_line() if due else ""
         for each in due:
             if isinstance(each.fault, Fault):
                 self._begin_in_cluster(each.fault, each)
@@ -223,19 +223,19 @@ class FaultInjector:
 
     def _begin_in_cluster(self, fault: Fault, key: object) -> FaultInterval:
         interval = FaultInterval(fault.resolve_nodes(self._cluster.nodes), self._now_s())
-        self._cluster.begin(fault, key)
+        self._cluster.add_fault(fault, key)
         self._intervals[key] = interval
         return interval
 
     def _end_in_cluster(self, key: object) -> None:
-        self._cluster.faults.undo(key)
+        self._cluster.faults.end_by_key(key)
         self._close_intervals()
         if self._is_working:
             self._spawn(self._apply())
 
     async def _apply(self, wait: Callable[[], Awaitable[None]] | None = None) -> None:
         self._close_intervals()
-        await self._cluster.apply()
+        await self._cluster.apply_faults()
         if wait:
             await wait()
 

@@ -15,7 +15,7 @@ from queue import Empty, SimpleQueue
 from typing import Any, Final
 
 from chaos.errors import SettingError
-from chaos.testing.runs.failures import find_innermost_line, walk_coroutine, walk_stack
+from chaos.testing.runs.failures import find_application_line, walk_coroutine, walk_stack
 from chaos.testing.runs.forks import read_real_clock_s
 from chaos.testing.runs.processes import kill_processes, list_children
 from chaos.testing.runs.stage import gather_callers
@@ -148,14 +148,14 @@ class RealCallers:
         if report_death is None or not self._are_mortal:
             return False
         stacks = sys._current_frames().items()
-        busy = {thread for thread, frame in stacks if find_innermost_line(walk_stack(frame))}
+        busy = {thread for thread, frame in stacks if find_application_line(walk_stack(frame))}
         self._dead_threads |= busy | self._threads
         kill_processes({*list_children(os.getpid())} - self._older_children)
         self.has_killed = True
         report_death()
         return True
 
-    def find_line(self) -> str:
+    def find_sending_line(self) -> str:
         """The application's source line that waits for a socket; "" unless exactly one does."""
         frames = [
             frame
@@ -171,7 +171,7 @@ class RealCallers:
             own = (
                 stack for stack in map(list, stacks) if not any(map(_is_waiting_for_work, stack))
             )
-            if lines := {*map(find_innermost_line, own)} - {""}:
+            if lines := {*map(find_application_line, own)} - {""}:
                 return "" if len(lines) > 1 else lines.pop()
         return ""
 

@@ -48,7 +48,9 @@ class RealPortsFixture(SimulationFixture):
     @contextmanager
     def beside(self, node: str) -> Iterator[None]:
         if (node := self._parse_node(node)) not in self._ports_beside:
-            self._ports_beside[node] = self._call_gateway(RealPortServer.listen_beside, node)
+            self._ports_beside[node] = self._call_gateway(
+                RealPortServer.open_ports_beside_node, node
+            )
         token = self._ports.set(self._ports_beside[node])
         try:
             yield
@@ -65,7 +67,7 @@ class RealPortsFixture(SimulationFixture):
 
     def wait_for_turn(self) -> None:
         """Wait until all other threads are blocked, and their bytes have gone to the nodes."""
-        self._call_gateway(RealPortServer.take_turn)
+        self._call_gateway(RealPortServer.sync_with_idle_threads)
 
     def _call_functions(self, work: Sequence[Callable[[], Any]]) -> list[Any]:
         __tracebackhide__ = True
@@ -106,7 +108,7 @@ class RealPortsEnvironment(RunEnvironment):
         threading.Thread(target=self._answer, args=(questions,), daemon=True).start()
 
     def _answer(self, questions: Connection) -> None:
-        answers = {FIND_LINE: self._callers.find_line, KILL_CALLERS: self._callers.kill}
+        answers = {FIND_LINE: self._callers.find_sending_line, KILL_CALLERS: self._callers.kill}
         with questions, suppress(EOFError, OSError):
             while True:
                 questions.send(answers[questions.recv()]())

@@ -46,7 +46,7 @@ class RealConnectionBridge(asyncio.Protocol):
         if self._end is None:
             return self._dial is not None
         assert isinstance(self._end.tap, RequestTap)
-        is_due = self._end.tap.awaits_node or self._is_node_full
+        is_due = self._end.tap.awaits_node_reply or self._is_node_full
         return is_due and not self._end.outgoing.is_held and not self._unwritten
 
     @property

@@ -10,8 +10,8 @@ from multiprocessing.connection import Connection, Pipe
 from typing import Final, Self
 
 from chaos.simulation.patched_stdlib import find_imports_by_name
-from chaos.testing.runs.cases import CallerFault, Case, Outcome, Run
-from chaos.testing.runs.failures import Crash, Hang, describe_failure
+from chaos.testing.runs.cases import CallerFault, FaultCase, RunOutcome, RunResult
+from chaos.testing.runs.failures import Crash, Hang, make_failure_outcome
 from chaos.testing.runs.forks import Fork, read_real_clock_s
 from chaos.testing.runs.gateway import RealPortServer
 from chaos.testing.runs.ports import Listener, NodePorts, exempt_from_proxies, listen_on
@@ -61,7 +61,9 @@ class Runner:
         self._listeners = self._resources.enter_context(listen_on(self._ports))
         self.why_real_ports = reason
 
-    def run(self, test: Test, case: Case, timeout_s: float, *, forks: bool = True) -> Run:
+    def run(
+        self, test: Test, case: FaultCase, timeout_s: float, *, forks: bool = True
+    ) -> RunResult:
         """Run the test once. Without `forks` it runs in this process, where a debugger can see it.
 
         Raises:
@@ -78,12 +80,12 @@ class Runner:
         return replace(run, real_s=read_real_clock_s() - began_s)
 
     def _run_on_virtual_time(
-        self, cluster: StartedCluster, test: Test, case: Case, timeout_s: float, *, forks: bool
-    ) -> Run:
+        self, cluster: StartedCluster, test: Test, case: FaultCase, timeout_s: float, *, forks: bool
+    ) -> RunResult:
         __tracebackhide__ = True
         find_imports_by_name()  # here, so that not every fork searches all modules
 
-        def run_test() -> Run:
+        def run_test() -> RunResult:
             __tracebackhide__ = True
             stage = VirtualTimeEnvironment(cluster, case, timeout_s)
             exempt_from_proxies(self._nodes)
@@ -99,11 +101,11 @@ class Runner:
             try:
                 return application.wait(max(timeout_s, _REAL_S_MIN))
             except (Hang, Crash) as error:
-                return Run(case=case, digest=NO_TRACE, outcome=describe_failure(error))
+                return RunResult(case=case, digest=NO_TRACE, outcome=make_failure_outcome(error))
 
     def _run_behind_ports(
-        self, cluster: StartedCluster, test: Test, case: Case, timeout_s: float, *, forks: bool
-    ) -> Run:
+        self, cluster: StartedCluster, test: Test, case: FaultCase, timeout_s: float, *, forks: bool
+    ) -> RunResult:
         __tracebackhide__ = True
         for listener in self._listeners:
             listener.set_open(False)  # which drops the connections that the last run has left
@@ -112,18 +114,18 @@ class Runner:
         lead = WallClockOffset()
         is_mortal = self._is_mortal or any(one.fault is CallerFault.KILL for one in case.faults)
 
-        def run_test() -> Outcome:
+        def run_test() -> RunOutcome:
             __tracebackhide__ = True
             assert cluster.ports is not None
             _close(orders_there, questions_there)
             exempt_from_proxies(self._nodes)
             random.seed(case.cluster_seed)
-            with lead.add_to_date():
+            with lead.shift_wall_clock():
                 return test(
                     RealPortsEnvironment(cluster.ports, orders, questions, is_mortal=is_mortal)
                 )
 
-        def serve(pid: int) -> Run:
+        def serve(pid: int) -> RunResult:
             _close(orders, questions)
             return RealPortServer(
                 cluster, case, self._listeners, pid, orders_there, questions_there, lead
@@ -141,7 +143,7 @@ class Runner:
                 try:
                     outcome = child.wait(timeout_s, gateway) if child else run_test()
                 except (Hang, Crash) as error:
-                    outcome = describe_failure(error)
+                    outcome = make_failure_outcome(error)
             orders.close()
             return replace(gateway.wait(_GATEWAY_END_S_MAX), outcome=outcome)
 

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 
 from chaos.simulation.patched_stdlib import replace_attribute
-from chaos.testing.runs.cases import Outcome
+from chaos.testing.runs.cases import RunOutcome
 from chaos.testing.runs.failures import failure_signature
 from chaos.testing.runs.fixture import SimulationFixture
 
@@ -43,7 +43,7 @@ class RunEnvironment(ABC):
         """
 
 
-Test = Callable[[RunEnvironment], Outcome]
+Test = Callable[[RunEnvironment], RunOutcome]
 """Sets up, runs and tears down a test. It raises only what should end the whole search."""
 
 

@@ -12,12 +12,12 @@ from chaos.simulation import front_ends
 from chaos.simulation.application import Application, application
 from chaos.simulation.io_guard import RealIoError
 from chaos.simulation.loop import SimulationStuck, VirtualLoop
-from chaos.simulation.process import Process, process_in, process_of
+from chaos.simulation.process import Process, process_of_context, process_of_task
 from chaos.simulation.world import World
-from chaos.testing.runs.cases import CallerFault, Case, Run
+from chaos.testing.runs.cases import CallerFault, FaultCase, RunResult
 from chaos.testing.runs.failures import (
     Hang,
-    find_innermost_line,
+    find_application_line,
     is_application_file,
     walk_coroutine,
     walk_stack,
@@ -51,7 +51,10 @@ _UNSIMULATED_CALLS: Final = {
 
 
 class VirtualCallers:
-    """The coroutines of `under_faults`, each as a simulated process. See `injector.Callers`."""
+    """The coroutines of `under_faults`, each as a simulated process.
+
+    See `injector.CallerControl`.
+    """
 
     def __init__(self, loop: VirtualLoop, *, are_mortal: bool) -> None:
         self.dead: list[Process] = []
@@ -73,14 +76,14 @@ class VirtualCallers:
             [(caller.spawn(_await(self._work[caller])), self._deaths[caller]) for caller in callers]
         )
 
-    def find_line(self) -> str:
+    def find_sending_line(self) -> str:
         # A library may send from a task of its own, while the caller waits for that.
-        caller = process_in(None)
+        caller = process_of_context(None)
         waiting = walk_coroutine(self._work.get(caller)) if caller else []
-        return find_innermost_line([*walk_stack(sys._getframe()), *waiting])
+        return find_application_line([*walk_stack(sys._getframe()), *waiting])
 
     def pause(self) -> Callable[[], Awaitable[None]]:
-        caller, paused_s = process_in(None), self._loop.time()
+        caller, paused_s = process_of_context(None), self._loop.time()
         is_pausing = caller is not None and caller in self._work and not caller.is_paused
         if caller and is_pausing:
             caller.pause()
@@ -94,7 +97,7 @@ class VirtualCallers:
         return resume
 
     def kill(self) -> bool:
-        caller = process_in(None)
+        caller = process_of_context(None)
         if caller is None or not caller.alive or caller not in self._deaths:
             return False
         caller.kill()
@@ -148,7 +151,7 @@ class VirtualTimeFixture(SimulationFixture):
         )
 
     def require_blocking(self, what: str) -> NoReturn:
-        raise self._loop.seal.refuse(what)
+        raise self._loop.seal.record_violation(what)
 
     def _call_functions(self, work: Sequence[Callable[[], Any]]) -> NoReturn:
         self.require_blocking("a thread")
@@ -165,8 +168,8 @@ class VirtualTimeEnvironment(RunEnvironment):
         run: what has happened, without the test's outcome.
     """
 
-    def __init__(self, cluster: StartedCluster, case: Case, timeout_s: float) -> None:
-        self.run = Run(case=case, digest=NO_TRACE)
+    def __init__(self, cluster: StartedCluster, case: FaultCase, timeout_s: float) -> None:
+        self.run = RunResult(case=case, digest=NO_TRACE)
         self._cluster, self._world, self._timeout_s = cluster, cluster.world, timeout_s
         are_mortal = any(each.fault is CallerFault.KILL for each in case.faults)
         self._callers = VirtualCallers(self._world.loop, are_mortal=are_mortal)
@@ -205,7 +208,7 @@ class VirtualTimeEnvironment(RunEnvironment):
         __tracebackhide__ = True
         world, ports, error = self._world, self._cluster.ports, None
         watcher = TaskErrorCollector(
-            lambda task: getattr(process_of(task), "name", "") not in world.machines
+            lambda task: getattr(process_of_task(task), "name", "") not in world.machines
         )
         with application(world) as app, watcher.watch(world.loop):
             app.watch, app.node_ports = self._injector.log.watch, ports.targets if ports else {}
@@ -227,7 +230,9 @@ class VirtualTimeEnvironment(RunEnvironment):
             self._record_run()
             self._escapes = [*world.loop.seal.escapes]
             dead = self._callers.dead
-            await cancel_tasks([task for task in watcher.tasks if process_of(task) not in dead])
+            await cancel_tasks(
+                [task for task in watcher.tasks if process_of_task(task) not in dead]
+            )
         return error
 
     def _record_run(self) -> None:

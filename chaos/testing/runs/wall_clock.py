@@ -28,7 +28,7 @@ class WallClockOffset:
         _NANOSECONDS.pack_into(self._memory, 0, max(int(lead_s * 1e9), self._read_ns()))
 
     @contextmanager
-    def add_to_date(self) -> Iterator[None]:
+    def shift_wall_clock(self) -> Iterator[None]:
         """Inside the block, `time.time` and `datetime.now` of this process include the offset."""
 
         def read_date_ns() -> int:

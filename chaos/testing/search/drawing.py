@@ -6,7 +6,7 @@ from typing import Final
 
 from chaos.faults.generator import FaultTarget, choose_shape, select_fault_shapes
 from chaos.simulation.requests import SeenRequest
-from chaos.testing.runs.cases import DURATIONS_S, Case, PlacedFault
+from chaos.testing.runs.cases import DURATIONS_S, FaultCase, PlacedFault
 
 _EARLY_FAULT_FRACTION: Final = 0.2
 _BRIEF_FAULT_FRACTION: Final = 0.15
@@ -25,7 +25,7 @@ virtual time costs CPU."""
 
 def draw_case(
     seed: int, work: Sequence[SeenRequest], nodes: Sequence[str], kinds: Collection[str]
-) -> Case:
+) -> FaultCase:
     """Draw up to three different faults, aimed at the requests in `work`; fewer if it is short."""
     rng, shapes = Random(f"faults/{seed}"), select_fault_shapes(kinds)
     asked = sorted({request.node for request in work})
@@ -49,4 +49,4 @@ def draw_case(
             lasts_s = rng.choice(_LONG_SPLIT_DURATIONS_S if shape.kind == "split" else _LONG_S)
         is_before = not is_of_reply and rng.random() < _EARLY_FAULT_FRACTION
         faults.append(PlacedFault(fault, 0 if is_before else at + 1, lasts_s))
-    return Case(seed, tuple(sorted(faults, key=lambda each: each.at_request)))
+    return FaultCase(seed, tuple(sorted(faults, key=lambda each: each.at_request)))

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from chaos.faults.fault import Fault
 from chaos.faults.generator import DEFAULT_KINDS
 from chaos.simulation.requests import SeenRequest
-from chaos.testing.runs.cases import CallerFault, PlacedFault, Run
+from chaos.testing.runs.cases import CallerFault, PlacedFault, RunResult
 
 SEARCHED_KINDS: Final = (*DEFAULT_KINDS, CallerFault.LOSE_REQUEST.kind, CallerFault.PAUSE.kind)
 """The kinds of fault that a search tries by default."""
@@ -75,7 +75,7 @@ class _Target:
         group = tuple(node for node in self.nodes if node in side)
         return Fault("split", (group,)).resolve_nodes(self.nodes)
 
-    def list_small_sides(self, node: str, opposite: str) -> list[Fault]:
+    def list_two_node_splits(self, node: str, opposite: str) -> list[Fault]:
         """Splits that cut off `node` with one partner (not `opposite`), and at most one primary.
 
         Sloppy quorums work on such a side, and strict ones do not.
@@ -102,7 +102,7 @@ class FaultPlanner:
     def __init__(self, nodes: Sequence[str], kinds: Collection[str]) -> None:
         self._nodes, self._kinds = tuple(nodes), frozenset(kinds)
 
-    def list_single_faults(self, run: Run) -> list[Placement]:
+    def list_single_faults(self, run: RunResult) -> list[Placement]:
         """List each fault at each request of a run, and the faults that begin before the first.
 
         Of similar requests (`request_signature`), the first comes before the others, and the
@@ -128,14 +128,14 @@ class FaultPlanner:
             *dict.fromkeys(placement for _, placement in sorted(ranked, key=lambda one: one[0]))
         ]
 
-    def list_second_faults(self, run: Run) -> Iterator[tuple[int, list[Placement]]]:
+    def list_second_faults(self, run: RunResult) -> Iterator[tuple[int, list[Placement]]]:
         """For each request after the run's last fault has begun: its number, and its faults."""
         last = max(each.at_request for each in run.case.faults)
         for at, target in enumerate(self._aim(run), 1):
             if at > last:
                 yield at, [_place(choices, at) for choices in _choose_faults(target, self._kinds)]
 
-    def _aim(self, run: Run) -> list[_Target]:
+    def _aim(self, run: RunResult) -> list[_Target]:
         targets: list[_Target] = []
         later_nodes: dict[str, list[str]] = {}
         lease_s = max(
@@ -169,9 +169,9 @@ def _choose_faults(target: _Target, kinds: frozenset[str]) -> list[tuple[_Choice
     node, writes = target.node, target.is_write
     lost, killed = _Choice(CallerFault.LOSE_REQUEST), _Choice(CallerFault.KILL)
     others = [one for one in target.primaries if one != node]
-    splits = target.list_small_sides(node, target.next_node)
+    splits = target.list_two_node_splits(node, target.next_node)
     if writes and target.next_node:  # the write succeeds, and the next reader's side lacks it
-        opposite = target.list_small_sides(target.next_node, node)
+        opposite = target.list_two_node_splits(target.next_node, node)
         splits += opposite[:1] or [target.split_off([target.next_node])]
     notice = [_Choice(CallerFault.PAUSE, _NOTICE_S)] * (CallerFault.PAUSE in kinds)
     lagging = target.next_node if target.next_node in others else others[-1]
@@ -203,7 +203,7 @@ def _choose_early_faults(target: _Target) -> list[Fault]:
     """
     others = [one for one in target.primaries if one != target.node]
     return [
-        *target.list_small_sides(target.node, target.next_node),
+        *target.list_two_node_splits(target.node, target.next_node),
         target.split_off([target.node]),
         Fault.of("kill", target.node),
         Fault.of("cut", target.node, others, one_way=True),

@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 from chaos.errors import ClusterError
 from chaos.faults.fault import Fault
 from chaos.simulation.requests import SeenRequest
-from chaos.testing.runs.cases import CallerFault, FaultInterval, Run
+from chaos.testing.runs.cases import CallerFault, FaultInterval, RunResult
 from chaos.testing.runs.failures import Hang
-from chaos.testing.search.search import Coverage, PhaseProgress, ShrunkFailure
+from chaos.testing.search.search import PhaseProgress, SearchCoverage, ShrunkFailure
 from dynamo.core.reports.wording import list_nodes, pluralize
 
 _WIDTH: Final = 96
@@ -23,7 +23,7 @@ WHY_RUNS_DIFFER: Final = (
 )
 
 
-def format_coverage(coverage: Coverage, budget_s: float) -> str:
+def format_coverage(coverage: SearchCoverage, budget_s: float) -> str:
     """The summary of a search that found no failure: what it tried, and what it left out."""
     singles, follow_ups, seeds = coverage.singles, coverage.follow_ups, coverage.seeds
     requests = pluralize(coverage.requests, "request")
@@ -46,7 +46,7 @@ def format_coverage(coverage: Coverage, budget_s: float) -> str:
     return text
 
 
-def format_progress(coverage: Coverage) -> str:
+def format_progress(coverage: SearchCoverage) -> str:
     """One short line on what a search is doing."""
     if coverage.failed:
         return f"run {coverage.runs} has failed; shrinking and replaying it"
@@ -67,7 +67,7 @@ def _count(progress: PhaseProgress, noun: str) -> str:
 
 
 def format_failure(
-    finding: ShrunkFailure, coverage: Coverage, replay_command: str, *, is_known: bool = False
+    finding: ShrunkFailure, coverage: SearchCoverage, replay_command: str, *, is_known: bool = False
 ) -> str:
     """The report of a failure: its faults, its timeline, and how to replay it.
 
@@ -83,7 +83,7 @@ def format_failure(
     return "\n\n".join(filter(None, parts))
 
 
-def describe_replay(run: Run, digest: str) -> str:
+def describe_replay(run: RunResult, digest: str) -> str:
     """A note on whether a replay's trace matches the original's `digest`; "" without a digest."""
     if digest in ("", run.digest):
         return "Its trace is the recorded one." * bool(digest)
@@ -93,7 +93,7 @@ def describe_replay(run: Run, digest: str) -> str:
     )
 
 
-def describe_passed_replay(run: Run) -> str:
+def describe_passed_replay(run: RunResult) -> str:
     """The summary of a replay that did not fail."""
     affected = pluralize(len(run.affected_requests), "request")
     return f"the replay passed; its faults affected {affected}."
@@ -104,7 +104,7 @@ def wrap_text(text: str) -> str:
     return textwrap.fill(text, _WIDTH)
 
 
-def _headline(finding: ShrunkFailure, coverage: Coverage, is_known: bool) -> str:
+def _headline(finding: ShrunkFailure, coverage: SearchCoverage, is_known: bool) -> str:
     count, original = len(finding.run.case.faults), len(finding.original.faults)
     if not count:
         passed = coverage.runs - coverage.failed
@@ -131,7 +131,7 @@ def _describe_repeatability(finding: ShrunkFailure) -> str:
     return f"Two runs with the same faults differed. {WHY_RUNS_DIFFER} So this replay may differ:"
 
 
-def _fault_lines(run: Run) -> Iterator[str]:
+def _fault_lines(run: RunResult) -> Iterator[str]:
     spans = {span.placed: span for span in run.spans}
     for each in run.case.faults:
         span = spans.get(each)
@@ -153,7 +153,7 @@ def _fault_lines(run: Run) -> Iterator[str]:
         )
 
 
-def _describe_effect(span: FaultInterval, run: Run) -> str:
+def _describe_effect(span: FaultInterval, run: RunResult) -> str:
     affected = [*filter(span.affects_request, run.requests)]
     failed = sum(not request.is_answered for request in affected)
     how = f"of which {failed or 'none'} failed"
@@ -173,7 +173,7 @@ class _Row(NamedTuple):
     mark: str = ""
 
 
-def _timeline(run: Run) -> Iterator[str]:
+def _timeline(run: RunResult) -> Iterator[str]:
     rows = sorted([*_event_rows(run), *_request_rows(run)], key=lambda row: row[:2])
     shown = [row.request for row in rows if row.request]
     width = min(max((len(request.text) for request in shown), default=0), 48)
@@ -196,7 +196,7 @@ def _timeline(run: Run) -> Iterator[str]:
         yield f"    The primaries of {key} are {list_nodes(primaries)}."
 
 
-def _event_rows(run: Run) -> Iterator[_Row]:
+def _event_rows(run: RunResult) -> Iterator[_Row]:
     for span in run.spans:
         yield _Row(span.from_s, 0, f"FAULT {span.fault.sentence}")
         if span.until_s < run.ended_s:
@@ -210,7 +210,7 @@ def _event_rows(run: Run) -> Iterator[_Row]:
     yield _Row(run.ended_s, 2, f"FAILS {run.outcome.signature[0]}: {summary:.70}".rstrip(": "))
 
 
-def _request_rows(run: Run) -> Iterator[_Row]:
+def _request_rows(run: RunResult) -> Iterator[_Row]:
     """Timeline rows for the requests that a fault affected, their neighbours, and the last ones.
 
     The other requests are only counted.
@@ -246,7 +246,7 @@ def _left_out(requests: Sequence[SeenRequest]) -> str:
     )
 
 
-def _advice(run: Run) -> str:
+def _advice(run: RunResult) -> str:
     if not run.requests and run.outcome.signature[0] == Hang.__name__:
         return (
             "Each run is a fork, so it cannot wait for a thread that was started before the test."

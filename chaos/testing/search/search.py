@@ -15,7 +15,7 @@ from typing import Final
 from chaos.errors import SettingError
 from chaos.faults.fault import Fault
 from chaos.faults.generator import select_fault_shapes
-from chaos.testing.runs.cases import DURATIONS_S, Case, Run
+from chaos.testing.runs.cases import DURATIONS_S, FaultCase, RunResult
 from chaos.testing.search.drawing import draw_case
 from chaos.testing.search.placements import FaultPlanner, Placement, request_signature
 from chaos.testing.search.settings import SEEDS_DEFAULT, SearchSettings
@@ -48,8 +48,8 @@ class ShrunkFailure:
         fails_throughout: the test also fails if the faults last for the whole of `under_faults`.
     """
 
-    run: Run
-    original: Case
+    run: RunResult
+    original: FaultCase
     replays: int
     equal_replays: int
     fails_throughout: bool = False
@@ -69,7 +69,7 @@ class PhaseProgress:
 
 
 @dataclass(slots=True)
-class Coverage:
+class SearchCoverage:
     """What a search has tried.
 
     Attributes:
@@ -99,25 +99,31 @@ class Search:
 
     def __init__(
         self,
-        run: Callable[[Case, float], Run],
+        run: Callable[[FaultCase, float], RunResult],
         settings: SearchSettings,
         clock_s: Callable[[], float],
     ) -> None:
         """`run` runs the test once, given a case and a timeout. `clock_s` measures the budget."""
-        self.coverage, self.settings = Coverage(), settings
+        self.coverage, self.settings = SearchCoverage(), settings
         self.on_run: Callable[[], None] = lambda: None
         self._run_with_timeout, self._clock_s = run, clock_s
         self._planner = FaultPlanner(settings.node_names, settings.kinds)
         self._deadline_s = clock_s() + settings.budget_s
-        self._baseline: Run | None = None
+        self._baseline: RunResult | None = None
 
-    def run_baseline(self, seed: int) -> Run:
-        """The fault-free run for this seed. Seeds with the same `Case.cluster_seed` share it."""
-        if self._baseline is None or self._baseline.case.cluster_seed != Case(seed).cluster_seed:
-            self._baseline = self._run_with_timeout(Case(seed), self.settings.timeout_s)
+    def run_baseline(self, seed: int) -> RunResult:
+        """The fault-free run for this seed.
+
+        Seeds with the same `FaultCase.cluster_seed` share it.
+        """
+        if (
+            self._baseline is None
+            or self._baseline.case.cluster_seed != FaultCase(seed).cluster_seed
+        ):
+            self._baseline = self._run_with_timeout(FaultCase(seed), self.settings.timeout_s)
         return self._baseline
 
-    def run(self, case: Case) -> Run:
+    def run(self, case: FaultCase) -> RunResult:
         """Run the test under a case's faults, with a timeout derived from the fault-free run."""
         baseline, timeout_s = self.run_baseline(case.seed), self.settings.timeout_s
         if case.faults and baseline.is_deterministic:
@@ -126,7 +132,7 @@ class Search:
             timeout_s = min(timeout_s, 3 * baseline.real_s + _REAL_EXTRA_S)
         return self._run_with_timeout(case, math.ceil(timeout_s))
 
-    def find_failure(self) -> Run | None:
+    def find_failure(self) -> RunResult | None:
         """Run the test repeatedly under faults. Returns the first failing run, or None."""
         first = None
         for run in self._list_runs():
@@ -138,12 +144,12 @@ class Search:
                 break
         return first
 
-    def _list_runs(self) -> Iterator[Run]:
+    def _list_runs(self) -> Iterator[RunResult]:
         coverage, baseline = self.coverage, self.run_baseline(self.settings.first_seed)
         yield baseline
         _require_requests_under_faults(baseline)
         coverage.requests = len(baseline.work)
-        passed: list[Run] = []
+        passed: list[RunResult] = []
         room = _SAMPLE_REQUESTS_MAX
         for run in self._try(self._planner.list_single_faults(baseline), coverage.singles):
             if run.has_begun_all_faults:
@@ -158,12 +164,12 @@ class Search:
             coverage.pairs.planned = len(pairs)
         yield from self._try_seeds()
 
-    def _try(self, placements: Sequence[Placement], progress: PhaseProgress) -> Iterator[Run]:
+    def _try(self, placements: Sequence[Placement], progress: PhaseProgress) -> Iterator[RunResult]:
         progress.planned = len(placements)
         for faults in placements:
             if self._is_out_of_time():
                 return
-            run = self.run(Case(self.settings.first_seed, faults))
+            run = self.run(FaultCase(self.settings.first_seed, faults))
             progress.done += run.has_begun_all_faults
             progress.missed += not run.has_begun_all_faults
             yield run
@@ -173,7 +179,7 @@ class Search:
         return self.coverage.is_cut_short
 
     def _plan_second_faults(
-        self, baseline: Run, passed: Sequence[Run]
+        self, baseline: RunResult, passed: Sequence[RunResult]
     ) -> tuple[list[Placement], list[Placement]]:
         """Plan the runs that add a second fault to a passing run. Returns (follow-ups, pairs).
 
@@ -199,7 +205,7 @@ class Search:
         likely = [one for one in pairs if one[0].lasts_s and one[-1].fault.kind == "lose-replies"]
         return follow_ups, [*dict.fromkeys(likely[: self.settings.pairs // 2] + pairs)]
 
-    def _try_seeds(self) -> Iterator[Run]:
+    def _try_seeds(self) -> Iterator[RunResult]:
         settings, progress = self.settings, self.coverage.seeds
         if select_fault_shapes(settings.kinds):
             progress.planned = SEEDS_DEFAULT if settings.seeds is None else settings.seeds
@@ -224,26 +230,26 @@ class Search:
                 " allow more kinds of faults"
             )
 
-    def shrink_failure(self, failed: Run, *, shrinks: bool = True) -> ShrunkFailure:
+    def shrink_failure(self, failed: RunResult, *, shrinks: bool = True) -> ShrunkFailure:
         """Shrink a failing case, and see how well it replays."""
         runs, seed = {failed.case: failed}, failed.case.seed
         deadline_s = self._clock_s() + _SHRINKING_S_MAX
 
-        def fails_alike(case: Case) -> bool:
+        def fails_alike(case: FaultCase) -> bool:
             if self._clock_s() < deadline_s and _is_same_failure(run := self.run(case), failed):
                 runs[case] = run
             return case in runs
 
-        if failed.case.faults and fails_alike(calm := Case(seed)):
+        if failed.case.faults and fails_alike(calm := FaultCase(seed)):
             # The test passed without faults before, so an earlier run must have left state behind.
             return ShrunkFailure(run=runs[calm], original=calm, replays=1, equal_replays=0)
         faults = failed.case.faults
         if shrinks:
             # On real time, keep the durations: the shortest failing one would fail only sometimes.
             faults = shrink(
-                faults, lambda one: fails_alike(Case(seed, one)), times=failed.is_deterministic
+                faults, lambda one: fails_alike(FaultCase(seed, one)), times=failed.is_deterministic
             )
-        run, throughout = runs[Case(seed, faults)], False
+        run, throughout = runs[FaultCase(seed, faults)], False
         if (
             faults
             and all(isinstance(each.fault, Fault) for each in faults)
@@ -251,11 +257,13 @@ class Search:
         ):
             baseline = self.run_baseline(seed)
             lasts_s = 2 * (baseline.ended_s - baseline.began_s + DURATIONS_S[-1])
-            whole = Case(seed, tuple(replace(one, at_request=0, lasts_s=lasts_s) for one in faults))
+            whole = FaultCase(
+                seed, tuple(replace(one, at_request=0, lasts_s=lasts_s) for one in faults)
+            )
             if fails_alike(whole):
                 ended_s = runs[whole].work_intervals_s[-1][1]
                 throughout = all(span.until_s >= ended_s for span in runs[whole].spans)
-        replays: list[Run] = []
+        replays: list[RunResult] = []
         for _ in range(1 if run.is_deterministic else _INEXACT_REPLAYS):
             if self._clock_s() + run.real_s > deadline_s + _SHRINKING_S_MAX:
                 break
@@ -271,11 +279,11 @@ class Search:
         )
 
 
-def _is_same_failure(run: Run, failed: Run) -> bool:
+def _is_same_failure(run: RunResult, failed: RunResult) -> bool:
     return run.outcome.signature == failed.outcome.signature
 
 
-def _require_requests_under_faults(baseline: Run) -> None:
+def _require_requests_under_faults(baseline: RunResult) -> None:
     if not baseline.work_intervals_s:
         raise SettingError(
             "the test never runs dynamo_simulation.under_faults(...), so no fault can be tried;"

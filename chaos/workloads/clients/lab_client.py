@@ -125,7 +125,7 @@ class RequestLog:
         """The number of requests that have not returned."""
         return len(self._under_way)
 
-    def next_number(self, client: str) -> int:
+    def next_write_number(self, client: str) -> int:
         """Allocate the number of a client's next write. Each client counts from 1."""
         self._writes[client] += 1
         return self._writes[client]
@@ -248,7 +248,9 @@ class LabClient:
         lane.name = f"{self.base}.{number}"
         return lane
 
-    def open_bulk_bucket(self, target: LabRequestTarget, owner: asyncio.TaskGroup) -> "LabClient":
+    def copy_for_bulk_requests(
+        self, target: LabRequestTarget, owner: asyncio.TaskGroup
+    ) -> "LabClient":
         """A copy of this client for one bucket and node, which batches its concurrent requests."""
         joined = cast("BucketClient", BulkBucket(self._bucket(target), owner))
         client, which = copy.copy(self), (target.node, target.mode.bucket_type, target.bucket)
@@ -294,7 +296,7 @@ class LabClient:
 
         An increment with `ttl_s` must be stored by a primary, and returns the counter's new value.
         """
-        name = f"{self.name}:{self.history.next_number(self.name)}"
+        name = f"{self.name}:{self.history.next_write_number(self.name)}"
         asked = self.history.invoke(self, Action.PUT, target, intended_s, written=name, note=note)
         door, mode, key = self._bucket(target), target.mode, target.key
         how = cast("UpdateOptions", _write_options(mode))
@@ -329,7 +331,7 @@ class LabClient:
         the key's values after the write, and a context for the next one. With `ttl_s` the value
         expires. Queries find it if it is `indexed`. The other arguments are as for `get`.
         """
-        key, number = target.key, self.history.next_number(self.name)
+        key, number = target.key, self.history.next_write_number(self.name)
         written = TaggedValue(key, self.name, number, payload, filler_bytes)
         context = based_on.context if based_on else None
         basis = based_on.index if based_on and context is not None else None
@@ -363,7 +365,7 @@ class LabClient:
         key, mode = target.key, target.mode
         if based_on.context is None:
             raise BadRequest(f"nothing of {key} was shown that could be deleted")
-        name = f"{key} deleted by {self.name}, {self.history.next_number(self.name)}"
+        name = f"{key} deleted by {self.name}, {self.history.next_write_number(self.name)}"
         asked = self.history.invoke(
             self, Action.DELETE, target, written=name, based_on=based_on.index
         )

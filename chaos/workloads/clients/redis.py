@@ -12,7 +12,7 @@ from typing import Final, cast
 
 from chaos.clusters.local.packages import has_redis
 from dynamo.core.ids import Address
-from dynamo.credentials import NO_LOGIN, CredentialOptions, find_credentials, read_login
+from dynamo.credentials import NO_LOGIN, CredentialOptions, find_credentials, read_login_file
 
 if has_redis():  # without redis-py, a simulated run can still have HTTP clients
     from redis.asyncio.connection import ConnectionPool
@@ -70,7 +70,7 @@ class RedisClient:
         self._master = ""
         self._tls = find_credentials(**servers.login).tls if "ca_file" in servers.login else None
         file = servers.login.get("login_file")
-        self._login = read_login(file) if file else ("", "")
+        self._login = read_login_file(file) if file else ("", "")
         self._search: asyncio.Task[None] | None = None
 
     async def aclose(self) -> None:

@@ -13,8 +13,8 @@ from typing import Any, Final, Generic, Literal, TypeVar
 from msgspec import Struct
 from msgspec.json import Decoder
 
-from dynamo.client.answers import HttpAnswer, expect_status, require_route, server_error
-from dynamo.client.bucket_requests import BucketRequests
+from dynamo.client.answers import HttpAnswer, error_of_5xx_answer, expect_status, require_route
+from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.errors import (
     BadAnswer,
     BulkError,
@@ -26,7 +26,7 @@ from dynamo.client.errors import (
 from dynamo.client.options import KeyOptions, query_parameters_of
 from dynamo.client.paths import Name, bucket_path, name_bytes
 from dynamo.client.requests import ClientRequest, checked_timeout_s
-from dynamo.client.usage_warnings import warn
+from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.core.bulk.bulk import BYTES_MAX, KEYS_MAX, BulkResponseBody, BulkResult, from_json
 from dynamo.core.ids import check_key
 from dynamo.errors import BadRequest, DynamoError
@@ -78,7 +78,7 @@ class BulkCall(Generic[_Given, _Done]):
 
     def __init__(
         self,
-        requests: BucketRequests,
+        requests: BucketRequestSender,
         operation: BulkOperation[_Given, _Done],
         given: Iterable[_Given],
         options: KeyOptions,
@@ -184,7 +184,7 @@ class BulkCall(Generic[_Given, _Done]):
 
     def _decode_result(self, result: BulkResult) -> _Done | DynamoError:
         if result.warning is not None:
-            warn(result.warning)
+            warn_at_caller(result.warning)
         if result.error is not None:
             return error_of_bulk_result(result, is_read=self._is_read)
         try:
@@ -247,4 +247,4 @@ def error_of_bulk_result(result: BulkResult, *, is_read: bool) -> DynamoError:
     answer = HttpAnswer(
         status=result.status, headers=headers, body=message.encode(errors="replace")
     )
-    return server_error(answer, read=is_read) or Refused(result.status, message)
+    return error_of_5xx_answer(answer, read=is_read) or Refused(result.status, message)

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
-from dynamo.client.bucket_requests import BucketRequests
+from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.bulk.pages import BulkCall, BulkOperation, key_bytes
 from dynamo.client.codecs import Codec, T
 from dynamo.client.options import ReadOptions
@@ -15,15 +15,15 @@ from dynamo.core.bulk.bulk import (
     KeyItem,
     encode_text_or_binary,
     to_json,
-    value_of,
+    value_from_bulk_item,
 )
 from dynamo.core.values import Value
 
 _Key = TypeVar("_Key", bound=Name)
 
 
-def make_read_call(
-    requests: BucketRequests,
+def make_bulk_read_call(
+    requests: BucketRequestSender,
     keys: Iterable[_Key],
     options: ReadOptions,
     codec: Codec[T],
@@ -60,4 +60,4 @@ def _encode(key: Name) -> tuple[bytes, bytes]:
 def _value_of(sibling: BulkSibling) -> Value:
     if sibling.deleted:
         return Value(body=b"", modified_at_ms=sibling.modified_at_ms, deleted=True)
-    return value_of(sibling, sibling.modified_at_ms)
+    return value_from_bulk_item(sibling, sibling.modified_at_ms)

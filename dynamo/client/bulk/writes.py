@@ -3,11 +3,11 @@
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
-from dynamo.client.bucket_requests import BucketRequests
+from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.bulk.pages import BulkCall, BulkOperation, key_bytes
 from dynamo.client.codecs import Codec, encode_with
 from dynamo.client.headers import FOREIGN_CONTEXT
-from dynamo.client.indexes import Indexes, with_indexes
+from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.options import DeleteOptions, PutOptions
 from dynamo.client.paths import Name
 from dynamo.client.usage_warnings import UNDELETED, UNREPLACED, warn_of_stand_ins
@@ -44,7 +44,7 @@ class Put(NamedTuple):
 
 
 async def put_many(
-    requests: BucketRequests,
+    requests: BucketRequestSender,
     values: Mapping[Any, Any] | Iterable[tuple[Name, Any] | Put],
     options: PutOptions,
     codec: Codec[Any],
@@ -59,7 +59,7 @@ async def put_many(
         name = key_bytes(key)
         text, binary = encode_text_or_binary(name)
         item = PutItem(
-            text, binary, *json_fields_of(with_indexes(encode_with(value, codec), indexes))
+            text, binary, *json_fields_of(with_index_entries(encode_with(value, codec), indexes))
         )
         item.ttl_s, item.context = ttl_s, _context_token(context)
         return name, to_json(item)
@@ -75,7 +75,7 @@ async def put_many(
 
 
 async def delete_many(
-    requests: BucketRequests, keys: Iterable[_Delete], options: DeleteOptions
+    requests: BucketRequestSender, keys: Iterable[_Delete], options: DeleteOptions
 ) -> list[bool]:
     """See `BucketClient.delete_many`."""
     operation = BulkOperation("delete", DeleteOptions, _encode_delete, _key_existed, _too_large)

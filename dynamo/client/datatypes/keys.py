@@ -22,7 +22,7 @@ from dynamo.client.answers import (
     is_not_found,
     require_route,
 )
-from dynamo.client.bucket_requests import BucketRequests
+from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.datatypes.operations import (
     Changes,
     Members,
@@ -41,7 +41,7 @@ from dynamo.client.options import (
     ReadOptions,
     UpdateOptions,
     check_options,
-    select_options,
+    options_declared_by,
 )
 from dynamo.client.paths import Name, Option, key_path
 from dynamo.client.requests import ClientRequest
@@ -90,7 +90,7 @@ class DataTypeKey(Generic[_V]):
     _empty: ClassVar[Json]
     _read: Callable[[Json], _V]
 
-    def __init__(self, requests: BucketRequests, name: Name) -> None:
+    def __init__(self, requests: BucketRequestSender, name: Name) -> None:
         self._requests = requests
         self._key = requests.key(name)
         # The default bucket type supports only Riak 1.4's counters, which have their own path and
@@ -137,7 +137,7 @@ class DataTypeKey(Generic[_V]):
 
     async def _read_before_removal(self, options: KeyOptions) -> Fetched[_V]:
         check_options(options, UpdateOptions)
-        seen = await self._get([("max_results", 1)], select_options(options, ReadOptions))
+        seen = await self._get([("max_results", 1)], options_declared_by(options, ReadOptions))
         if not seen.exists and not seen.reached_primary:
             raise only_stand_ins()
         return _warn_if_only_stand_ins(seen, "what is removed may remain")

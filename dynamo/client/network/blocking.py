@@ -172,7 +172,7 @@ class _ProcessState:
     def close(self) -> None:
         if not sys.is_finalizing() and (worker := self.take_worker()):
             try:
-                worker.drain()
+                worker.wait_for_pending_calls()
             finally:
                 worker.stop()
 

@@ -49,7 +49,7 @@ class EndpointSelector:
         urls = dict.fromkeys((*preferred, *self.urls[turn:], *self.urls[:turn]))
         return self.order_by_failure(list(urls))
 
-    def forget_all_but(self, urls: Sequence[str]) -> None:
+    def forget_other_endpoints(self, urls: Sequence[str]) -> None:
         """Forget the state of all endpoints except `urls`, so that they are no longer pinged."""
         self._observations = {url: seen for url in urls if (seen := self._observations.get(url))}
 
@@ -62,7 +62,7 @@ class EndpointSelector:
         """Whether an endpoint failed and has not answered since."""
         return url in self._failed_at_s()
 
-    def due_for_ping(self, now_s: float) -> list[str]:
+    def urls_due_for_ping(self, now_s: float) -> list[str]:
         """The endpoints that failed at least `rest_s` ago; none if there is only one endpoint."""
         if len(self.urls) == 1 and len(self._observations) <= 1:
             return []

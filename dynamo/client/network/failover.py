@@ -47,7 +47,7 @@ class Failover:
             ping.cancel()
         await asyncio.gather(*pings, return_exceptions=True)
 
-    async def first_answer(
+    async def send_with_failover(
         self,
         request: ClientRequest,
         deadline_s: float,
@@ -60,7 +60,7 @@ class Failover:
             BadRequest: an endpoint rejected the request.
             DynamoError: the most informative failure, with the others as its notes.
         """
-        for url in self._endpoints.due_for_ping(self._now_s()):
+        for url in self._endpoints.urls_due_for_ping(self._now_s()):
             self._start_ping(url)
         failures: list[DynamoError] = []
         untried = self._endpoints.ordered_urls(preferred)

@@ -130,6 +130,6 @@ class ClientRouter:
         usable = [*filter(self._may_use, advertised), *given] if self._may_use else given
         self._urls = {nodes[url]: url for url in usable if url in nodes}
         self._unknown_endpoints = set(given) - nodes.keys()
-        self._endpoints.forget_all_but(usable)
+        self._endpoints.forget_other_endpoints(usable)
         for url in self._avoided_until_s.keys() - usable:
             del self._avoided_until_s[url]

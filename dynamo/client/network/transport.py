@@ -11,7 +11,7 @@ from functools import partial
 import aiohttp
 from yarl import URL
 
-from dynamo.client.answers import HttpAnswer, expect_status, parse_json_object, server_error
+from dynamo.client.answers import HttpAnswer, error_of_5xx_answer, expect_status, parse_json_object
 from dynamo.client.errors import BadAnswer, Lost, NoAnswer, Unreachable
 from dynamo.client.headers import EPOCH, RECEIPT
 from dynamo.client.network.endpoints import EndpointSelector
@@ -20,7 +20,7 @@ from dynamo.client.network.names import ThreadedDnsResolver
 from dynamo.client.network.routing import ClientRouter
 from dynamo.client.paths import Option, query_text
 from dynamo.client.requests import ClientRequest, EndpointAttempt, checked_timeout_s
-from dynamo.core.cluster.routing_table import RoutingTable, decode_table
+from dynamo.core.cluster.routing_table import RoutingTable, decode_routing_table
 from dynamo.core.expiry.ttl import TTL_S_MIN
 from dynamo.credentials import Credentials
 from dynamo.errors import DynamoError
@@ -99,13 +99,13 @@ class Transport:
         """
         deadline_s = self._now_s() + checked_timeout_s(timeout_s)
         if request.encoded_key is None or not self._is_direct:
-            return await self._failover.first_answer(
+            return await self._failover.send_with_failover(
                 request, deadline_s, partial(self._send_and_read, request)
             )
         primaries = self._router.primary_urls(request.encoded_key)
         request = replace(request, headers={**request.headers, EPOCH: str(self._router.epoch)})
         ask = partial(self._send_routed, request)
-        return await self._failover.first_answer(request, deadline_s, ask, primaries)
+        return await self._failover.send_with_failover(request, deadline_s, ask, primaries)
 
     async def _send_and_read(self, request: ClientRequest, attempt: EndpointAttempt) -> HttpAnswer:
         with _translate_errors(request, attempt.url):
@@ -126,7 +126,7 @@ class Transport:
         answer = await self._send_and_read(
             ClientRequest(method="GET", path="/admin/placement"), attempt
         )
-        return decode_table(parse_json_object(answer))
+        return decode_routing_table(parse_json_object(answer))
 
     async def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[bytes]:
         """The chunks of the first body with status 200 from any endpoint.
@@ -146,7 +146,7 @@ class Transport:
                         expect_status(await _read(response, read=True), 200, read=True)
                     return response
 
-        response = await self._failover.first_answer(request, deadline_s, opened)
+        response = await self._failover.send_with_failover(request, deadline_s, opened)
         try:
             while True:
                 with _translate_errors(request, str(response.url.origin())):
@@ -266,7 +266,7 @@ async def _read(response: aiohttp.ClientResponse, *, read: bool) -> HttpAnswer:
         name = name.lower()
         headers[name] = f"{headers[name]}, {text}" if name in headers else text
     answer = HttpAnswer(status=response.status, headers=headers, body=bytes(body))
-    error = server_error(answer, read=read)
+    error = error_of_5xx_answer(answer, read=read)
     if error is not None:
         error.receipt = headers.get(RECEIPT, "")
         raise error

@@ -123,7 +123,7 @@ class EventLoopThread:
             raise Unreachable("the client's background thread has ended") from error
         return call
 
-    def drain(self) -> None:
+    def wait_for_pending_calls(self) -> None:
         """Wait for the requests in progress, at most until the latest of their deadlines."""
 
         async def others(_: Transport) -> None:

@@ -17,8 +17,8 @@ from dynamo.commands.prepare.directory import (
 )
 from dynamo.commands.prepare.site import (
     PORTS,
-    Deployment,
     PrepareArguments,
+    PreparedCluster,
     new_deployment,
     parse_host,
     parse_machine,
@@ -140,7 +140,7 @@ def prepare(
         )
 
 
-def _new_site(directory: Path, wish: PrepareArguments) -> Deployment:
+def _new_site(directory: Path, wish: PrepareArguments) -> PreparedCluster:
     name, usual = Path(os.path.abspath(directory)).name, ClusterConfig().partitions
     site = new_deployment(name, wish, usual)
     if "partitions" in wish.fixed:
@@ -155,13 +155,15 @@ def _new_site(directory: Path, wish: PrepareArguments) -> Deployment:
     )
 
 
-def _node_lines(site: Deployment, nodes: Sequence[str], directory: Path = Path()) -> Iterator[str]:
+def _node_lines(
+    site: PreparedCluster, nodes: Sequence[str], directory: Path = Path()
+) -> Iterator[str]:
     for node in nodes:
         machine = site.nodes[node]
         yield f"  {directory / node}: for {machine.host}{machine.zone and f' in {machine.zone}'}"
 
 
-def _new_cluster_lines(directory: Path, site: Deployment) -> Iterator[str]:
+def _new_cluster_lines(directory: Path, site: PreparedCluster) -> Iterator[str]:
     yield f"The cluster {site.name} is prepared, with {site.fixed['partitions']} partitions."
     yield from _node_lines(site, [*site.nodes], directory)
     yield f"  {directory / 'logins'}: for the users {', '.join(USERS)}"
@@ -172,7 +174,7 @@ def _new_cluster_lines(directory: Path, site: Deployment) -> Iterator[str]:
 
 
 def _change_lines(
-    directory: Path, before: Deployment, site: Deployment, written: WrittenFiles
+    directory: Path, before: PreparedCluster, site: PreparedCluster, written: WrittenFiles
 ) -> Iterator[str]:
     yield f"The cluster {site.name} has the nodes {', '.join(site.nodes)}."
     yield from _node_lines(site, written.nodes, directory)
@@ -187,7 +189,7 @@ def _change_lines(
 
 
 def _next_steps(
-    directory: Path, site: Deployment, written: WrittenFiles, *, is_new: bool
+    directory: Path, site: PreparedCluster, written: WrittenFiles, *, is_new: bool
 ) -> list[str]:
     def path(*names: str) -> str:
         return shlex.quote(str(directory.joinpath(*names)))

@@ -22,15 +22,21 @@ from typing import Final
 
 import msgspec
 
-from dynamo.commands.prepare.site import Deployment, validate_deployment
-from dynamo.commands.prepare.texts import INSTALL, SETTINGS_FILE, USERS, node_files, shared_files
+from dynamo.commands.prepare.site import PreparedCluster, validate_deployment
+from dynamo.commands.prepare.texts import (
+    INSTALL,
+    SETTINGS_FILE,
+    USERS,
+    render_node_files,
+    render_shared_files,
+)
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import ConfigError
 from dynamo.files.private_files import DIRECTORY_MODE, FILE_MODE, write_atomically
 from dynamo.files.text_files import NotTextError, read_text
 from dynamo.settings.schema import ClusterConfig
 from dynamo.settings.toml_files import load
-from dynamo.tls.authority import CA_KEY_FILE, LOOPBACK, Authority, hosts_in_certificate
+from dynamo.tls.authority import CA_KEY_FILE, LOOPBACK, CertificateAuthority, hosts_in_certificate
 from dynamo.tls.names import CA_FILE
 
 SITE_FILE: Final = "prepared.json"
@@ -55,8 +61,8 @@ class WrittenFiles:
 
 
 @contextmanager
-def open_deployment(directory: Path) -> Iterator[Deployment | None]:
-    """Lock the directory against other runs, and yield the `Deployment` that is stored in it.
+def open_deployment(directory: Path) -> Iterator[PreparedCluster | None]:
+    """Lock the directory against other runs, and yield the `PreparedCluster` that is stored in it.
 
     Yields None if the directory is missing or empty.
     """
@@ -72,7 +78,7 @@ def open_deployment(directory: Path) -> Iterator[Deployment | None]:
         yield _read_site(directory) if any(directory.iterdir()) else None
 
 
-def _read_site(directory: Path) -> Deployment:
+def _read_site(directory: Path) -> PreparedCluster:
     if not (path := directory / SITE_FILE).exists():
         raise ConfigError(
             f"{directory} exists, but `dynamo prepare` did not make it: it has no {SITE_FILE}."
@@ -80,12 +86,12 @@ def _read_site(directory: Path) -> Deployment:
         )
     try:
         with path.open("rb") as file:
-            return validate_deployment(msgspec.json.decode(read_text(file), type=Deployment))
+            return validate_deployment(msgspec.json.decode(read_text(file), type=PreparedCluster))
     except (msgspec.DecodeError, NotTextError, ConfigError) as error:
         raise ConfigError(f"{path} is damaged ({error}): restore it") from error
 
 
-def create_cluster_directory(directory: Path, site: Deployment) -> WrittenFiles:
+def create_cluster_directory(directory: Path, site: PreparedCluster) -> WrittenFiles:
     """Make the directory of a new cluster. Raises `ConfigError` and `OSError`."""
     cluster = ClusterConfig(name=site.name, partitions=site.fixed["partitions"])
     # An existing directory is filled, not replaced: it may be a mount point, a symlink or the
@@ -107,7 +113,9 @@ def create_cluster_directory(directory: Path, site: Deployment) -> WrittenFiles:
     return written
 
 
-def update_cluster_directory(directory: Path, before: Deployment, site: Deployment) -> WrittenFiles:
+def update_cluster_directory(
+    directory: Path, before: PreparedCluster, site: PreparedCluster
+) -> WrittenFiles:
     """Add the folders of new nodes, and regenerate the shared files.
 
     Raises like `create_cluster_directory`.
@@ -144,7 +152,7 @@ def _move_all(paths: list[str], draft: Path, directory: Path) -> None:
         undo.pop_all()
 
 
-def _cluster_of(directory: Path, nodes: list[str], site: Deployment) -> ClusterConfig:
+def _cluster_of(directory: Path, nodes: list[str], site: PreparedCluster) -> ClusterConfig:
     """The `[cluster]` settings in the folders of these nodes, which a user may have edited."""
     paths = [path for node in nodes if (path := directory / node / SETTINGS_FILE).exists()]
     found = [load(path).cluster for path in paths]
@@ -154,7 +162,7 @@ def _cluster_of(directory: Path, nodes: list[str], site: Deployment) -> ClusterC
     return found[0] if found else ClusterConfig(name=site.name, partitions=site.fixed["partitions"])
 
 
-def _require_balancers(directory: Path, site: Deployment, nodes: list[str]) -> None:
+def _require_balancers(directory: Path, site: PreparedCluster, nodes: list[str]) -> None:
     """Raise `ConfigError` unless each node's certificate names all load balancers.
 
     A client that connects through a load balancer checks the certificate against that host.
@@ -175,7 +183,7 @@ def _require_balancers(directory: Path, site: Deployment, nodes: list[str]) -> N
 def _fill_draft(
     draft: Path,
     directory: Path,
-    site: Deployment,
+    site: PreparedCluster,
     cluster: ClusterConfig,
     *,
     new: list[str],
@@ -184,15 +192,15 @@ def _fill_draft(
     """Write the new and changed files to the draft directory."""
     written = WrittenFiles(new)
     try:
-        authority = Authority(draft, site.name, datetime.now(UTC))
+        authority = CertificateAuthority(draft, site.name, datetime.now(UTC))
     except ConfigError as error:  # name the user's files, not their copies in the draft
         raise ConfigError(str(error).replace(str(draft), str(directory))) from error
     for node in new:
         authority.issue(node, [site.nodes[node].host, *site.balancers])
-        for name, text in node_files(site, node, cluster, seeds[:_SEEDS_MAX]).items():
+        for name, text in render_node_files(site, node, cluster, seeds[:_SEEDS_MAX]).items():
             _write(draft / node / name, text)
     digests = {}
-    for path, text in shared_files(site, Path(os.path.realpath(directory))).items():
+    for path, text in render_shared_files(site, Path(os.path.realpath(directory))).items():
         digests[path] = _digest(os.fsencode(text))
         there = _digest((directory / path).read_bytes()) if (directory / path).exists() else None
         if there and digests[path] in (there, site.digests.get(path)):

@@ -28,7 +28,7 @@ class Machine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     zone: str = ""
 
 
-class Deployment(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+class PreparedCluster(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The accumulated arguments of all runs of `dynamo prepare`.
 
     Attributes:
@@ -93,7 +93,7 @@ def parse_machine(text: str) -> Machine:
     return Machine(parse_host(host), zone)
 
 
-def validate_deployment(site: Deployment) -> Deployment:
+def validate_deployment(site: PreparedCluster) -> PreparedCluster:
     """Validate a deployment from a file that a user may have edited. Raises `ConfigError`."""
     if not site.nodes or site.fixed.keys() != {"partitions", *PORTS}:
         raise ConfigError("it lacks nodes, ports or partitions")
@@ -110,7 +110,7 @@ def validate_deployment(site: Deployment) -> Deployment:
     return replace(site, nodes=nodes, balancers=tuple(map(parse_host, site.balancers)))
 
 
-def new_deployment(name: str, wish: PrepareArguments, partitions: int) -> Deployment:
+def new_deployment(name: str, wish: PrepareArguments, partitions: int) -> PreparedCluster:
     """A new deployment. `partitions` applies unless `wish` sets it. Raises `ConfigError`."""
     if not is_node_id(name) or re.fullmatch(r"[\d.]+", name):
         raise ConfigError(
@@ -125,10 +125,10 @@ def new_deployment(name: str, wish: PrepareArguments, partitions: int) -> Deploy
     fixed = {"partitions": partitions, **PORTS, **wish.fixed}
     if len({fixed[port] for port in PORTS}) < len(PORTS):
         raise ConfigError(f"the ports must differ: {_options_text({p: fixed[p] for p in PORTS})}")
-    return update_deployment(Deployment(name=name, fixed=fixed), wish)
+    return update_deployment(PreparedCluster(name=name, fixed=fixed), wish)
 
 
-def update_deployment(site: Deployment, wish: PrepareArguments) -> Deployment:
+def update_deployment(site: PreparedCluster, wish: PrepareArguments) -> PreparedCluster:
     """Apply one run's arguments to a deployment. Existing machines may be repeated or omitted.
 
     Raises:

@@ -7,7 +7,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Final
 
-from dynamo.commands.prepare.site import PORTS, Deployment
+from dynamo.commands.prepare.site import PORTS, PreparedCluster
 from dynamo.commands.samples import read_sample
 from dynamo.core.ids import Address
 from dynamo.settings.schema import ClusterConfig
@@ -23,8 +23,8 @@ USERS: Final = ("admin", "app", "prometheus", "dump")
 """The first users. `config/install/logins.sh` has their grants."""
 
 
-def node_files(
-    site: Deployment, node: str, cluster: ClusterConfig, seeds: Sequence[str]
+def render_node_files(
+    site: PreparedCluster, node: str, cluster: ClusterConfig, seeds: Sequence[str]
 ) -> dict[str, str]:
     """The files in a node's folder, by name, except for its certificates."""
     machine, defaults = site.nodes[node], ClusterConfig()
@@ -55,7 +55,7 @@ def node_files(
     }
 
 
-def shared_files(site: Deployment, directory: Path) -> dict[str, str]:
+def render_shared_files(site: PreparedCluster, directory: Path) -> dict[str, str]:
     """The texts of the non-secret files that belong to no node, such as HAProxy's, by path.
 
     The paths are relative to `directory`, which must be absolute.
@@ -85,11 +85,11 @@ def shared_files(site: Deployment, directory: Path) -> dict[str, str]:
     return {path: it for path, it in files.items() if site.balancers or "haproxy" not in path}
 
 
-def _address(site: Deployment, node: str, port: str) -> Address:
+def _address(site: PreparedCluster, node: str, port: str) -> Address:
     return Address(site.nodes[node].host, site.fixed[port])
 
 
-def _haproxy_config(site: Deployment) -> str:
+def _haproxy_config(site: PreparedCluster) -> str:
     """The sample haproxy.cfg, with each server line for n1 repeated for every node."""
     ports = {str(default): site.fixed[port] for port, default in PORTS.items()}
     has_ipv6 = any(":" in host for host in site.balancers)
@@ -109,7 +109,7 @@ def _haproxy_config(site: Deployment) -> str:
     return re.sub(r"( +server n1\S* )10\.0\.0\.1:(\d+)(.*\n)", for_all, text)
 
 
-def _prometheus_config(site: Deployment) -> str:
+def _prometheus_config(site: PreparedCluster) -> str:
     """The sample prometheus.yml, changed to read the list of nodes from dynamo-nodes.yml.
 
     So adding a node does not change prometheus.yml, and users can edit it.
@@ -118,5 +118,5 @@ def _prometheus_config(site: Deployment) -> str:
     return f"{start}file_sd_configs:\n      - files: [dynamo-nodes.yml]\n"
 
 
-def _with_cluster_title(text: str, site: Deployment) -> str:
+def _with_cluster_title(text: str, site: PreparedCluster) -> str:
     return re.sub(r"the three .*?deployment\.md", f"the cluster {site.name}", text, count=1)

@@ -13,7 +13,7 @@ from typing import Final
 from weakref import finalize
 
 from dynamo.core.bulk.transfers import ListElements, RedisValue, is_sorted_set
-from dynamo.core.chunks.chunk import ChunkId, TrieChunk, children_of, decode_chunk
+from dynamo.core.chunks.chunk import ChunkId, TrieChunk, child_chunk_ids, decode_chunk
 from dynamo.core.chunks.edits import edit_trie
 from dynamo.core.chunks.heads import TrieRoots
 from dynamo.core.chunks.trie import Trie
@@ -139,7 +139,7 @@ class SpooledCollection:
         with _as_storage_error():
             while waiting:
                 yield (data := self._encoded(waiting.pop()))
-                waiting += children_of(data)
+                waiting += child_chunk_ids(data)
 
     def load(self, chunk_id: ChunkId) -> TrieChunk:
         """A chunk that `build_tries` has made, by its id."""

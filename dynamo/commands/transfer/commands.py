@@ -17,10 +17,10 @@ from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
 from dynamo.commands.dump_requests import KeysInConflict, ProgressLine, retry_option
 from dynamo.commands.key_options import help_examples
-from dynamo.commands.key_requests import write_options
+from dynamo.commands.key_requests import put_options_of_flags
 from dynamo.commands.output_files import is_stream
-from dynamo.commands.transfer.destination import Destination
-from dynamo.commands.transfer.exporting import may_have_ttl, read_spooled_values, spool_keys
+from dynamo.commands.transfer.destination import ImportDestination
+from dynamo.commands.transfer.exporting import may_have_default_ttl, read_spooled_values, spool_keys
 from dynamo.commands.transfer.files import (
     name_file_in_errors,
     open_input,
@@ -32,14 +32,14 @@ from dynamo.commands.transfer.json_lines import encode_json_line
 from dynamo.commands.transfer.large_keys import LargeKeyTransfer, is_large_collection
 from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.records import (
-    ColumnLayout,
     ImportEntry,
+    KeyValueFields,
     Record,
     records_of_siblings,
     split_into_part_records,
 )
 from dynamo.commands.transfer.requests import TransferClient
-from dynamo.commands.transfer.summary import TransferSummary
+from dynamo.commands.transfer.summary import ImportSummary
 from dynamo.commands.transfer.tables import encode_row, header_row
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Bucket
@@ -49,7 +49,7 @@ from dynamo.terminal.options import (
     STANDARD_OUTPUT,
     OutputPath,
     RepeatableCommand,
-    credential_options,
+    given_credential_options,
     with_node_options,
 )
 
@@ -162,7 +162,9 @@ def import_(
     compared. A URL that ends in a number names one database, and BUCKET may give it another number.
     Any node of a Redis Cluster stands for the whole cluster, and a Sentinel for its master.
     """
-    importer = partial(Importer, options=write_options(w, ttl_s), replaces=replace, retry_s=retry_s)
+    importer = partial(
+        Importer, options=put_options_of_flags(w, ttl_s), replaces=replace, retry_s=retry_s
+    )
     if source is not None:
         of_files = (path, key, value, columns, objects or None, form, encoding, ttl_s)
         if any(one is not None for one in of_files) or bucket_type not in ("default", "redis"):
@@ -196,7 +198,7 @@ def import_(
         raise click.UsageError("--value needs --key")
     if columns is not None and (form == "jsonl" or not columns.strip(", ")):
         raise click.UsageError("--columns names the columns of a CSV file, such as id,name")
-    layout = None if key is None else ColumnLayout(key, value)
+    layout = None if key is None else KeyValueFields(key, value)
     read = partial(
         read_entries,
         form="csv" if columns else form or _FORMATS.get(path.suffix.lower()),
@@ -207,7 +209,7 @@ def import_(
     with name_file_in_errors(path), open_input(path) as file, _client(urls) as client:
         bucket = client.bucket(name, bucket_type=bucket_type)
         requests = TransferClient(urls, Bucket(name_bytes(bucket_type), name_bytes(name)))
-        destination = Destination(bucket, requests, as_objects=objects)
+        destination = ImportDestination(bucket, requests, as_objects=objects)
         if name_bytes(bucket_type) == REDIS_TYPE and not (destination.is_redis or objects):
             ProgressLine.print_message(
                 "warning: Redis clients cannot read this bucket, only databases 0 to 15"
@@ -219,7 +221,7 @@ def import_(
             file.seek(start)
             total = _checked(storable(read(file, lambda _: None)), file, size_bytes)
             file.seek(start)
-        summary = TransferSummary(destination.ttl_s if ttl_s is None else 0)
+        summary = ImportSummary(destination.ttl_s if ttl_s is None else 0)
         _import(
             importer(bucket, requests),
             storable(read(file, ProgressLine.print_message)),
@@ -229,7 +231,7 @@ def import_(
 
 
 def _import(
-    importer: Importer, entries: Iterable[ImportEntry], summary: TransferSummary, total: int | None
+    importer: Importer, entries: Iterable[ImportEntry], summary: ImportSummary, total: int | None
 ) -> None:
     progress = ProgressLine("importing", total or 1)
 
@@ -320,7 +322,7 @@ def export(
         progress = ProgressLine("exporting", spool_keys(spool, bucket, prefix))
         database = _database(urls, named := Bucket(name_bytes(bucket_type), name_bytes(name)))
         records = partial(
-            records_of_siblings, says_never=may_have_ttl(bucket), is_redis=bool(database)
+            records_of_siblings, says_never=may_have_default_ttl(bucket), is_redis=bool(database)
         )
         file.write(preamble)
         for key, found in read_spooled_values(spool, bucket, database, retry_s):
@@ -349,4 +351,4 @@ def _database(urls: list[str], bucket: Bucket) -> TransferClient | None:
 
 
 def _client(urls: list[str]) -> SyncClient:
-    return SyncClient(urls, timeout_s=_REQUEST_S, direct=False, **credential_options())
+    return SyncClient(urls, timeout_s=_REQUEST_S, direct=False, **given_credential_options())

@@ -24,7 +24,7 @@ from dynamo.errors import BadRequest
 _DATATYPE: Final = "application/riak_"
 
 
-class Destination:
+class ImportDestination:
     """The bucket that an import writes to, with its properties and limits.
 
     Attributes:

@@ -18,7 +18,7 @@ from dynamo.commands.printing import as_one_line
 from dynamo.commands.transfer.large_keys import is_large_collection
 from dynamo.commands.transfer.redis_values import as_record_value, has_ambiguous_escape
 from dynamo.commands.transfer.requests import TransferClient
-from dynamo.commands.transfer.retries import with_retries
+from dynamo.commands.transfer.retries import retry_failed_items
 from dynamo.core.bulk.bulk import KEYS_MAX
 from dynamo.core.expiry.ttl import lifetime_of
 from dynamo.core.reports.wording import pluralize
@@ -51,7 +51,7 @@ def read_spooled_keys(spool: IO[bytes]) -> Iterator[list[bytes]]:
         yield keys
 
 
-def may_have_ttl(bucket: SyncBucketClient) -> bool:
+def may_have_default_ttl(bucket: SyncBucketClient) -> bool:
     """Whether the bucket has a default TTL; True if the user may not read its properties."""
     try:
         return bool(lifetime_of(bucket.properties()).ttl_s)
@@ -81,7 +81,7 @@ def read_spooled_values(
                 yield key, found
         while database and (some := inexact[:_EXACT_KEYS_MAX]):
             del inexact[:_EXACT_KEYS_MAX]
-            for key, held in read_all_or_raise(database.read, some, retry_s):
+            for key, held in read_all_or_raise(database.read_redis_keys, some, retry_s):
                 if held is None:  # deleted since, or a plain object
                     yield key, bucket.get(key, sloppy_quorum=False)
                 else:
@@ -106,7 +106,7 @@ def read_all_or_raise(
     retry_s: float,
 ) -> Iterator[tuple[bytes, _T]]:
     """Each key with the result of `read`. Raises if a key still fails after retries."""
-    for key, found in with_retries(read, keys, retry_s):
+    for key, found in retry_failed_items(read, keys, retry_s):
         if isinstance(found, DynamoError):
             found.add_note(
                 f"The key {as_one_line(key.decode(errors='surrogateescape'))} cannot be read."

@@ -14,7 +14,7 @@ import click
 from dynamo.commands.output_files import is_stream, open_atomic_file, open_stream, partial_path_of
 from dynamo.commands.transfer.json_lines import read_json_lines
 from dynamo.commands.transfer.lines import read_numbered_lines
-from dynamo.commands.transfer.records import ColumnLayout, ImportEntry, group_records_by_key
+from dynamo.commands.transfer.records import ImportEntry, KeyValueFields, group_records_by_key
 from dynamo.commands.transfer.tables import read_table
 
 
@@ -24,7 +24,7 @@ def read_entries(
     *,
     form: str | None,
     encoding: str | None,
-    layout: ColumnLayout | None,
+    layout: KeyValueFields | None,
     columns: list[str] | None = None,
     is_redis: bool = False,
 ) -> Iterator[ImportEntry]:

@@ -25,7 +25,7 @@ from dynamo.commands.transfer.large_keys import LargeKeyTransfer
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.redis_values import as_http_body
 from dynamo.commands.transfer.requests import TransferClient
-from dynamo.commands.transfer.retries import with_item_results, with_retries
+from dynamo.commands.transfer.retries import retry_failed_items, with_item_results
 from dynamo.core.bulk.transfers import ListElements, RedisWrite
 from dynamo.core.encoding.codec import encode_context
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -111,7 +111,7 @@ class Importer:
         for_redis: list[bytes] = []
         large: list[tuple[bytes, ImportedValue, Found]] = []
         deletes: list[tuple[bytes, Context]] = []
-        for key, found in with_retries(self._get, [*page], self._retry_s):
+        for key, found in retry_failed_items(self._get, [*page], self._retry_s):
             if isinstance(found, DynamoError):
                 outcomes[key] = found
                 continue
@@ -140,29 +140,29 @@ class Importer:
             # A bulk request may contain a key only once. To keep requests full, send the first
             # sibling of every key, then the second, and so on.
             some.sort(key=lambda one: one[0])
-            for put, error in with_retries(request, [put for _, put in some], self._retry_s):
+            for put, error in retry_failed_items(request, [put for _, put in some], self._retry_s):
                 if isinstance(error, DynamoError):
                     outcomes[name_bytes(put.key)] = error
         store = partial(
-            self._requests.store,
+            self._requests.store_redis_keys,
             given=lambda key: self._write_of(page[key].siblings[0]),
             w=self._options.get("w"),
         )
         refused = []
-        for key, stored in with_retries(store, for_redis, self._retry_s):
+        for key, stored in retry_failed_items(store, for_redis, self._retry_s):
             if isinstance(stored, DynamoError):
                 outcomes[key] = stored
             elif not stored:
                 refused.append(key)
         # These keys already exist. An earlier attempt of this import may have written them, so
         # compare their values.
-        for key, found in with_retries(self._get, refused, self._retry_s):
+        for key, found in retry_failed_items(self._get, refused, self._retry_s):
             is_equal = not isinstance(found, DynamoError) and _has_same_values(
                 page[key].siblings, found
             )
             outcomes[key] = ImportOutcome.EQUAL if is_equal else ImportOutcome.KEPT
         deletes = [one for one in deletes if isinstance(outcomes[one[0]], ImportOutcome)]
-        for (key, _), error in with_retries(self._delete, deletes, self._retry_s):
+        for (key, _), error in retry_failed_items(self._delete, deletes, self._retry_s):
             if isinstance(error, DynamoError):
                 outcomes[key] = error
         # Large collections go last: they can take minutes, which would outdate the TTLs above.

@@ -14,7 +14,7 @@ from msgspec import Raw
 from msgspec.json import Decoder
 
 from dynamo.commands.transfer.lines import BadLine, Line
-from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, ColumnLayout, Record
+from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, KeyValueFields, Record
 from dynamo.core.bulk.bulk import from_json, to_json
 from dynamo.files.text_files import MARK
 
@@ -42,7 +42,7 @@ def encode_json_line(record: Record) -> bytes:
 
 
 def read_json_lines(
-    lines: Iterable[Line], layout: ColumnLayout | None, note_null: Callable[[str], None] | None
+    lines: Iterable[Line], layout: KeyValueFields | None, note_null: Callable[[str], None] | None
 ) -> Iterator[tuple[int, Record]]:
     """The records with the numbers of their lines. Empty lines are skipped.
 
@@ -67,7 +67,7 @@ def read_json_lines(
         yield number, record
 
 
-def record_fields(text: str) -> dict[str, Raw]:
+def split_record_fields(text: str) -> dict[str, Raw]:
     """Split the JSON of a `Record` into its fields, without decoding them.
 
     All fields except the value may together have at most `SHORT_CHARS_MAX` characters.
@@ -104,7 +104,7 @@ def _record(text: str) -> Record:
         record = None
     if record is not None and (record.value is not None or record.value_base64 or record.deleted):
         return record
-    fields = record_fields(text)
+    fields = split_record_fields(text)
     key, value = fields.pop("key", None), fields.pop("value", None)
     record = from_json(msgspec.json.encode(fields), _RECORD)
     if key is not None:
@@ -114,7 +114,7 @@ def _record(text: str) -> Record:
     return record
 
 
-def _record_by_layout(text: str, layout: ColumnLayout) -> Record:
+def _record_by_layout(text: str, layout: KeyValueFields) -> Record:
     record = Record(_key(_field_at(text, layout.key, "--key")))
     _set_value(
         record, Raw(text) if layout.value is None else _field_at(text, layout.value, "--value")

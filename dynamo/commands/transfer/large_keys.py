@@ -19,12 +19,12 @@ from dynamo.client.errors import BadAnswer, Denied
 from dynamo.client.paths import key_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Found
-from dynamo.commands.dump_requests import DumpClient, with_retries
+from dynamo.commands.dump_requests import DumpClient, retry_request
 from dynamo.commands.transfer.collection_spool import SpooledCollection, spool_collection
 from dynamo.commands.transfer.redis_values import as_record_value
 from dynamo.commands.transfer.requests import TransferClient
 from dynamo.core.bulk.transfers import RedisKey, RedisValue
-from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
 from dynamo.core.datatypes.content import Content, ContentNode, ExpiryDot
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
@@ -130,7 +130,10 @@ class LargeKeyTransfer:
             DatatypeVersion({**replaced, dot.actor: dot.counter}, [incarnation], 3), now_ms
         )
         state = EMPTY.write(dot.actor, encode_value(head), replaced, 0)
-        encoded, roots = encode_key(Key(*self._requests.bucket, key)), roots_of_siblings(state)
+        encoded, roots = (
+            encode_key(Key(*self._requests.bucket, key)),
+            root_chunk_ids_in_siblings(state),
+        )
 
         async def give(
             client: DumpClient, page: RestorePageRequest, _has_failed: bool
@@ -141,7 +144,7 @@ class LargeKeyTransfer:
             outcomes = []
             async with self._requests.new_client() as client:
                 for page in pages:
-                    outcomes += await with_retries(partial(give, client, page), self._retry_s)
+                    outcomes += await retry_request(partial(give, client, page), self._retry_s)
             return outcomes
 
         pieces = (
@@ -191,7 +194,7 @@ class LargeKeyTransfer:
             try:
                 while continuation is not None:
                     yield (
-                        page := runner.run(with_retries(partial(ask, continuation), self._retry_s))
+                        page := runner.run(retry_request(partial(ask, continuation), self._retry_s))
                     )
                     continuation = page.continuation
             finally:

@@ -18,7 +18,7 @@ from dynamo.core.bulk.bulk import (
     check_metadata,
     encode_text_or_binary,
     json_fields_of,
-    value_of,
+    value_from_bulk_item,
 )
 from dynamo.core.bulk.transfers import RedisValue
 from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
@@ -56,7 +56,7 @@ class Record(ValueItem):
     parts: Annotated[int, msgspec.Meta(ge=1)] = 1
 
 
-class ColumnLayout(NamedTuple):
+class KeyValueFields(NamedTuple):
     """The fields named by `--key` and `--value`, for a file that is not in the export format.
 
     Attributes:
@@ -72,7 +72,7 @@ class ImportedValue(msgspec.Struct, frozen=True):
 
     Attributes:
         ttl_s: 0 if it never expires.
-        redis: the value in Redis form, if `Destination` decides to store it as a Redis key.
+        redis: the value in Redis form, if `ImportDestination` decides to store it as a Redis key.
         large: all members, if `value` has only the first part of them.
     """
 
@@ -131,7 +131,7 @@ def _all_parts(line: int, first: Record, rest: Iterator[tuple[int, Record]]) -> 
         try:
             if (record.name(), record.parts) != (first.name(), first.parts):
                 break
-            page = as_redis_value(value_of(record))
+            page = as_redis_value(value_from_bulk_item(record))
             if collection is None:
                 collection = SpooledCollection(page)
             else:
@@ -152,7 +152,7 @@ def _sibling_of(record: Record) -> ImportedValue:
         if record.siblings == 1:
             raise BadRequest("only one of several siblings can be deleted; remove this record")
         return ImportedValue(_TOMBSTONE)
-    value = value_of(record)
+    value = value_from_bulk_item(record)
     check_metadata(value)
     if record.ttl_s is not None:
         if record.expires_at is not None:

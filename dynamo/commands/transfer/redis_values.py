@@ -13,7 +13,7 @@ from typing import Final, cast
 
 from dynamo.core.bulk.bulk import BINARY_TYPE
 from dynamo.core.bulk.transfers import ListElements, RedisValue, is_sorted_set
-from dynamo.core.datatypes.as_objects import as_json_value, as_number, to_json
+from dynamo.core.datatypes.as_objects import as_json_value, score_as_json, to_json
 from dynamo.core.datatypes.content import POSITION_BYTES, Shown
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.values import Value
@@ -54,7 +54,9 @@ def as_record_value(held: RedisValue) -> Value:
     if isinstance(held, list):
         body = to_json([*map(_text, held)])
     else:
-        shown = (_text(one) if isinstance(one, bytes) else as_number(one) for one in held.values())
+        shown = (
+            _text(one) if isinstance(one, bytes) else score_as_json(one) for one in held.values()
+        )
         body = to_json(dict(zip(map(_text, held), shown, strict=True)))
     return Value(body=_BYTE_OR_TEXT.sub(rb"\\u005c", body), content_type=_type_of(held))
 

@@ -27,7 +27,7 @@ from dynamo.core.bulk.transfers import (
 from dynamo.core.dumps.contents import decode, encode
 from dynamo.core.ids import Bucket, Key
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
-from dynamo.terminal.options import credential_options
+from dynamo.terminal.options import given_credential_options
 
 KEYS_AT_ONCE: Final = 8
 
@@ -45,7 +45,7 @@ class TransferClient:
         self.bucket = bucket
         self._limits_path = f"{bucket_path(bucket)}/limits"
         self._login = (
-            credential_options()
+            given_credential_options()
         )  # read now, since worker threads cannot see click's context
         self._urls = asyncio.run(urls_supporting_route(urls, self._limits_path))
 
@@ -77,7 +77,9 @@ class TransferClient:
         except msgspec.DecodeError as error:
             raise BadAnswer(f"not the limits of a bucket: {error}", definite=True) from None
 
-    def read(self, keys: Sequence[bytes]) -> list[tuple[bytes, RedisKey | DynamoError | None]]:
+    def read_redis_keys(
+        self, keys: Sequence[bytes]
+    ) -> list[tuple[bytes, RedisKey | DynamoError | None]]:
         """The value of each key; None if it is missing or not a Redis key."""
 
         async def read(client: DumpClient, key: bytes) -> RedisKey | None:
@@ -94,7 +96,7 @@ class TransferClient:
 
         return self._each(read, keys)
 
-    def store(
+    def store_redis_keys(
         self, keys: Sequence[bytes], given: Callable[[bytes], RedisWrite], w: Quorum | None
     ) -> list[tuple[bytes, bool | DynamoError]]:
         """Store keys, and return whether each was stored.

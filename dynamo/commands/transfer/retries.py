@@ -13,7 +13,7 @@ _Item = TypeVar("_Item")
 _Done = TypeVar("_Done")
 
 
-def with_retries(
+def retry_failed_items(
     request: Callable[[Sequence[_Item]], Iterable[tuple[_Item, _Done | DynamoError]]],
     items: Sequence[_Item],
     retry_s: float,
@@ -42,7 +42,7 @@ def with_retries(
 def with_item_results(
     write: Callable[[Sequence[_Item]], object],
 ) -> Callable[[Sequence[_Item]], Iterable[tuple[_Item, Any]]]:
-    """Adapt `put_many` or `delete_many` to return (item, result) pairs, as `with_retries` needs."""
+    """Adapt `put_many` or `delete_many` to return (item, result) pairs for `retry_failed_items`."""
 
     def request(items: Sequence[_Item]) -> Iterable[tuple[_Item, Any]]:
         try:

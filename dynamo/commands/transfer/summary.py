@@ -13,7 +13,7 @@ _NAMED_MAX: Final = 5
 _WRITTEN: Final = (ImportOutcome.NEW, ImportOutcome.REPLACED, ImportOutcome.RESOLVED)
 
 
-class TransferSummary:
+class ImportSummary:
     """Counts the outcomes of an import's entries, and describes them for the user.
 
     Attributes:

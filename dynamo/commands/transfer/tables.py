@@ -19,9 +19,9 @@ from dynamo.commands.transfer.headers import (
     header_from_column_names,
     normalize_column_name,
 )
-from dynamo.commands.transfer.json_lines import SHORT_CHARS_MAX, record_fields
+from dynamo.commands.transfer.json_lines import SHORT_CHARS_MAX, split_record_fields
 from dynamo.commands.transfer.lines import BadLine, Line
-from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, ColumnLayout, Record
+from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, KeyValueFields, Record
 from dynamo.commands.transfer.rows import BadRow, TableRow, parse_row
 from dynamo.core.bulk.bulk import from_json, to_json
 
@@ -78,7 +78,7 @@ def _fits_cell(name: str, fields: dict[str, str], separator: str) -> bool:
 
 
 def read_table(
-    lines: Iterator[Line], layout: ColumnLayout | None, columns: Sequence[str] | None, note: Note
+    lines: Iterator[Line], layout: KeyValueFields | None, columns: Sequence[str] | None, note: Note
 ) -> Iterator[tuple[int, Record]]:
     """The records with the numbers of their lines.
 
@@ -124,7 +124,7 @@ def read_table(
 
 
 def _column_names(
-    header: HeaderRow, layout: ColumnLayout | None, wanted: Sequence[str]
+    header: HeaderRow, layout: KeyValueFields | None, wanted: Sequence[str]
 ) -> list[str]:
     seen: set[str] = set()
     for name, written in zip(
@@ -243,7 +243,7 @@ def _record(row: dict[str, str], separator: str) -> Record:
     try:
         fields = {
             name: from_json(bytes(field), _ANY if len(field) <= SHORT_CHARS_MAX else _TEXT)
-            for name, field in (record_fields(more).items() if more.strip() else ())
+            for name, field in (split_record_fields(more).items() if more.strip() else ())
         }
     except ValueError as error:
         raise ValueError(f"the column more must hold a JSON object: {error}") from None

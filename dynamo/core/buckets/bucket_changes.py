@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 import msgpack
 import msgspec
 
-from dynamo.core.cluster.fact_json import BODY_BYTES_MAX, decode_body, to_json_text
+from dynamo.core.cluster.fact_json import BODY_BYTES_MAX, decode_fact_body, to_json_text
 from dynamo.core.cluster.facts import NAME_BYTES_MAX, PROPERTIES, Fact, Revision, decode_revision
 from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, Bucket, NodeId
 from dynamo.errors import CodecError
@@ -85,7 +85,7 @@ class BucketChanges:
             CodecError: a name or a value is not JSON.
         """
         members = [name + b":" + value for name, (_, value) in self.settings.items()]
-        given = decode_body(b"{%b}" % b",".join(members), JOINED_BYTES_MAX)
+        given = decode_fact_body(b"{%b}" % b",".join(members), JOINED_BYTES_MAX)
         if len(given) != len(members):
             raise CodecError("a bucket property is not a single value")
         return given
@@ -126,7 +126,7 @@ class BucketChanges:
         return BucketChanges(reset=latest, settings=kept)
 
 
-def no_changes(by: NodeId) -> BucketChanges:
+def empty_bucket_changes(by: NodeId) -> BucketChanges:
     """An empty `BucketChanges`, for a bucket whose properties were never changed."""
     return BucketChanges(reset=Revision(0, by), settings={})
 
@@ -175,7 +175,7 @@ def decode_changes(fact: Fact) -> BucketChanges:
 def _decode_replacement(body: bytes, revision: Revision) -> BucketChanges:
     settings = {
         to_json_text(name): PropertyValue(revision, to_json_text(value))
-        for name, value in decode_body(body).items()
+        for name, value in decode_fact_body(body).items()
     }
     return BucketChanges(reset=revision, settings=settings)
 
@@ -195,7 +195,7 @@ def _revision(number: int, by: str) -> Revision:
     return decode_revision(Revision(number, NodeId(by)).encode())
 
 
-def join_changes(one: Fact, other: Fact) -> Fact:
+def merge_bucket_change_facts(one: Fact, other: Fact) -> Fact:
     """Merge two gossiped facts with the property changes of one bucket.
 
     Raises:

@@ -14,7 +14,7 @@ from dynamo.core.buckets.property_rules import (
     find_contradictions,
     with_type_defaults,
 )
-from dynamo.core.cluster.fact_json import decode_body, encode_body
+from dynamo.core.cluster.fact_json import decode_fact_body, encode_fact_body
 from dynamo.core.cluster.facts import TYPE, Fact, Revision, decode_revision
 from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX, DEFAULT_BUCKET_TYPE, NodeId, is_node_id
 from dynamo.errors import BadRequest, CodecError
@@ -75,7 +75,7 @@ def encode_type(made: BucketType, by: NodeId, before: Fact | None) -> Fact:
     """
     number = _revision(before.version).number if before else 0
     document = {"props": dict(made.given), "active": made.active, "claimant": made.claimant}
-    body = encode_body(document, "the properties of a bucket type")
+    body = encode_fact_body(document, "the properties of a bucket type")
     version = bytes([made.active]) + Revision(number + 1, by).encode()
     return Fact(type_fact_name(made.name), version, body)
 
@@ -92,7 +92,7 @@ def decode_type(fact: Fact) -> BucketType:
         check_type_name(name)
     except BadRequest as error:
         raise CodecError(f"not a bucket type: {error}") from error
-    match decode_body(fact.body):
+    match decode_fact_body(fact.body):
         case {"props": dict(given), "active": bool(active), "claimant": str(claimant)} if (
             is_node_id(claimant) and fact.version[0] == active
         ):

@@ -18,7 +18,7 @@ from dynamo.core.quorums.quorum import (
     ReadQuorum,
     WriteQuorum,
     majority,
-    resolve_replica_count,
+    quorum_to_replica_count,
 )
 from dynamo.errors import BadRequest, QuorumTooLarge
 
@@ -198,9 +198,9 @@ class Properties:
         n = self._effective_n(asked)
         quorum = ReadQuorum(
             n=n,
-            r=max(resolve_replica_count(_count_or_default(asked.r, r), n), 1),
-            pr=resolve_replica_count(_count_or_default(asked.pr, self.pr), n),
-            node_confirms=resolve_replica_count(
+            r=max(quorum_to_replica_count(_count_or_default(asked.r, r), n), 1),
+            pr=quorum_to_replica_count(_count_or_default(asked.pr, self.pr), n),
+            node_confirms=quorum_to_replica_count(
                 _count_or_default(asked.node_confirms, self.node_confirms), n
             ),
             basic_quorum=_flag_or_default(asked.basic_quorum, self.basic_quorum),
@@ -217,10 +217,10 @@ class Properties:
         n = self._effective_n(asked)
         quorum = WriteQuorum(
             n=n,
-            w=resolve_replica_count(_count_or_default(asked.w, w), n),
-            pw=resolve_replica_count(_count_or_default(asked.pw, self.pw), n),
-            dw=resolve_replica_count(_count_or_default(asked.dw, self.dw), n),
-            node_confirms=resolve_replica_count(
+            w=quorum_to_replica_count(_count_or_default(asked.w, w), n),
+            pw=quorum_to_replica_count(_count_or_default(asked.pw, self.pw), n),
+            dw=quorum_to_replica_count(_count_or_default(asked.dw, self.dw), n),
+            node_confirms=quorum_to_replica_count(
                 _count_or_default(asked.node_confirms, self.node_confirms), n
             ),
             sloppy=_flag_or_default(asked.sloppy_quorum, self.sloppy_quorum),
@@ -241,7 +241,7 @@ class Properties:
         weak = [
             name
             for name, count in counts.items()
-            if count is not None and resolve_replica_count(count, n) < majority(n)
+            if count is not None and quorum_to_replica_count(count, n) < majority(n)
         ]
         weak += ["n_val"] * (self._effective_n(asked) < n) + ["sloppy_quorum"] * bool(
             asked.sloppy_quorum

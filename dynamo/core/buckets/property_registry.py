@@ -13,16 +13,16 @@ from dynamo.core.buckets.bucket_changes import (
     BucketChanges,
     bucket_of_fact_name,
     decode_changes,
+    empty_bucket_changes,
     encode_changes,
-    no_changes,
 )
 from dynamo.core.buckets.bucket_types import BucketType, check_type_name, decode_type, encode_type
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import (
-    actual_changes,
     change_errors,
     coerce_properties,
-    creation_errors,
+    intended_property_changes,
+    type_creation_errors,
 )
 from dynamo.core.buckets.property_settings import (
     REDIS_TYPE,
@@ -106,7 +106,7 @@ class PropertyRegistry:
     ) -> None:
         """Start with the settings; arguments as for `initial_properties`.
 
-        `shows_built_in`: whether `activity_by_type` and `properties_in_use` include the built-in
+        `shows_built_in`: whether `active_flag_by_type` and `properties_in_use` include the built-in
         bucket type `redis`.
 
         Raises:
@@ -133,7 +133,7 @@ class PropertyRegistry:
         """
         return self._buckets.get(bucket) or self._types.get(bucket[0])
 
-    def known_properties_of(self, bucket: Bucket) -> Properties | None:
+    def properties_even_if_inactive(self, bucket: Bucket) -> Properties | None:
         """Like `properties_of`, but also for inactive types, which may be active elsewhere."""
         return self.properties_of(bucket) or self._inactive_types.get(bucket.bucket_type)
 
@@ -155,7 +155,7 @@ class PropertyRegistry:
         self._built_in[REDIS_TYPE] = redis_properties(default, self._claimant)
         self._compute_type(REDIS_TYPE)
 
-    def is_built_in(self, name: bytes) -> bool:
+    def is_built_in_type(self, name: bytes) -> bool:
         """Whether a type is built in, and not overridden by a configured or created one."""
         return (
             name in self._built_in
@@ -167,7 +167,7 @@ class PropertyRegistry:
         return {
             name: properties
             for name, properties in self._types.items()
-            if self._shows_built_in or not self.is_built_in(name)
+            if self._shows_built_in or not self.is_built_in_type(name)
         }
 
     def n_vals(self) -> NVals:
@@ -192,14 +192,14 @@ class PropertyRegistry:
                 found[bucket] = one.default_lifetime.ttl_s
         return found
 
-    def activity_by_type(self) -> dict[bytes, bool]:
+    def active_flag_by_type(self) -> dict[bytes, bool]:
         """Whether each type is active, by name; the default type comes first."""
         active = dict.fromkeys(self._visible_types(), True) | dict.fromkeys(
             self._inactive_types, False
         )
         return {name: active[name] for name in sorted(active, key=_default_first)}
 
-    def creation_fact(self, name: bytes, given: Mapping[str, object], by: NodeId) -> Fact:
+    def type_creation_fact(self, name: bytes, given: Mapping[str, object], by: NodeId) -> Fact:
         """The fact to gossip that creates an inactive bucket type. Does not apply it.
 
         Raises:
@@ -210,34 +210,36 @@ class PropertyRegistry:
         shown = name.decode()
         if name in self._settings:
             raise BadRequest(f"{shown} is a bucket type of the settings; it cannot be created here")
-        if self.is_built_in(name):
+        if self.is_built_in_type(name):
             raise BadRequest(f"{shown} is a built-in bucket type; it can be updated, not created")
         if name in self._types:
             raise BadRequest(f"{shown} is active already; it can be updated, not created anew")
         if name not in self._created_types and len(self._created_types) >= TYPES_MAX:
             raise BadRequest(f"there are {TYPES_MAX} bucket types already, the most allowed")
-        reasons = creation_errors(given) | ineffective_property_errors(Bucket(name, b""), given)
+        reasons = type_creation_errors(given) | ineffective_property_errors(
+            Bucket(name, b""), given
+        )
         if reasons:
             raise BadRequest(f"{shown} cannot be created: {_format_errors(reasons)}")
         good, _ = coerce_properties(given)
         made = BucketType(name=name, given=good, active=False, claimant=by)
         return self._type_fact(made, by)
 
-    def activation_fact(self, name: bytes, by: NodeId) -> Fact:
+    def type_activation_fact(self, name: bytes, by: NodeId) -> Fact:
         """The fact to gossip that activates a created bucket type. Does not apply it."""
         return self._type_fact(self._created_types[name].bucket_type.as_active(), by)
 
-    def is_created_at_run_time(self, name: bytes) -> bool:
+    def is_type_created_at_run_time(self, name: bytes) -> bool:
         """Whether a type was created while the cluster ran, and is not in the settings."""
         return name in self._created_types and name not in self._settings
 
-    def inactive_type_fact(self, name: bytes) -> Fact:
+    def created_type_fact(self, name: bytes) -> Fact:
         """The gossiped fact of a bucket type that was created at run time, and so can be activated.
 
         Raises:
             BadRequest: there is no such type, or the settings have it as inactive.
         """
-        if self.is_created_at_run_time(name):
+        if self.is_type_created_at_run_time(name):
             return self._created_types[name].fact
         shown = name.decode("utf-8", "backslashreplace")
         if name in self._settings:
@@ -258,7 +260,9 @@ class PropertyRegistry:
         if current is None:
             return {"": "no_type"}
         is_typed = bucket.bucket_type != DEFAULT_BUCKET_TYPE
-        misplaced = ineffective_property_errors(bucket, actual_changes(changes, current.everything))
+        misplaced = ineffective_property_errors(
+            bucket, intended_property_changes(changes, current.everything)
+        )
         return change_errors(current.everything, changes, typed=is_typed) | misplaced
 
     def change_fact(self, bucket: Bucket, changes: Mapping[str, object], by: NodeId) -> Fact:
@@ -277,7 +281,7 @@ class PropertyRegistry:
         )
         current = self.properties_of(bucket)
         assert current is not None, "validate_changes() has checked it"
-        new = actual_changes(good, current.everything)
+        new = intended_property_changes(good, current.everything)
         return self._fact(bucket, self._changes_of(bucket, by).with_properties(new, by))
 
     def _check_count(self, bucket: Bucket) -> None:
@@ -300,7 +304,7 @@ class PropertyRegistry:
 
     def _changes_of(self, bucket: Bucket, by: NodeId) -> BucketChanges:
         known = self._changes.get(bucket)
-        return no_changes(by) if known is None else decode_changes(known.fact)
+        return empty_bucket_changes(by) if known is None else decode_changes(known.fact)
 
     def _fact(self, bucket: Bucket, changes: BucketChanges) -> Fact:
         fact = encode_changes(bucket, changes)

@@ -18,7 +18,7 @@ from dynamo.core.buckets.eviction import (
 )
 from dynamo.core.cluster.fact_json import to_json_text
 from dynamo.core.expiry.ttl import ALLOWED, lifetime_errors
-from dynamo.core.quorums.quorum import N_MAX, majority, resolve_replica_count
+from dynamo.core.quorums.quorum import N_MAX, majority, quorum_to_replica_count
 
 COUNT_MAX = 2**31
 """The highest whole number accepted; some clients read them into 32 bits."""
@@ -148,7 +148,7 @@ def _inconsistencies(properties: Mapping[str, object]) -> dict[str, str]:
         reasons["eviction"] = "a consistent bucket loses keys only to deletes and expiry"
     n_val = cast(int, properties["n_val"])
     for name in QUORUMS:
-        if resolve_replica_count(cast(int | str, properties[name]), n_val) < majority(n_val):
+        if quorum_to_replica_count(cast(int | str, properties[name]), n_val) < majority(n_val):
             reasons[name] = (
                 f'must be a majority of n_val {n_val} in a consistent bucket: use "quorum"'
             )
@@ -163,7 +163,7 @@ def with_type_defaults(given: Mapping[str, object]) -> dict[str, object]:
     return made
 
 
-def creation_errors(given: Mapping[str, object]) -> dict[str, str]:
+def type_creation_errors(given: Mapping[str, object]) -> dict[str, str]:
     """Validate the properties of a new bucket type. Returns errors by property."""
     good, reasons = coerce_properties(given)
     reasons |= find_contradictions(with_type_defaults(good), typed=True) | non_riak_property_errors(
@@ -176,7 +176,7 @@ def creation_errors(given: Mapping[str, object]) -> dict[str, str]:
     return reasons
 
 
-def actual_changes(
+def intended_property_changes(
     given: Mapping[str, object], current: Mapping[str, object]
 ) -> Mapping[str, object]:
     """The properties in `given` that a client means to change.
@@ -198,7 +198,7 @@ def change_errors(
 ) -> dict[str, str]:
     """Validate changes to a bucket's or type's `current` properties. Returns errors by property."""
     good, reasons = coerce_properties(changes)
-    new = actual_changes(good, current)
+    new = intended_property_changes(good, current)
     # Existing contradictions, caused by changes on other nodes or to the type, do not make this
     # change invalid.
     was = find_contradictions(current, typed=typed)
@@ -253,7 +253,7 @@ def nearest_property_name(name: str) -> str:
     return nearest
 
 
-def allowed_values(name: str) -> str:
+def describe_allowed_values(name: str) -> str:
     """A description of the values that a property accepts; for properties that have a check."""
     return _ALLOWED_VALUES[name]
 

@@ -149,7 +149,7 @@ def encode_text_or_binary(data: bytes) -> tuple[str | None, bytes | None]:
         return None, data
 
 
-def sibling_of(value: Value, left_ms: int | None = None) -> BulkSibling:
+def bulk_sibling_of(value: Value, left_ms: int | None = None) -> BulkSibling:
     """Convert a value to its JSON form."""
     if value.deleted:
         return BulkSibling(modified_at_ms=value.modified_at_ms, deleted=True)
@@ -169,8 +169,8 @@ def json_fields_of(value: Value) -> _Fields:
     )
 
 
-def value_of(given: BulkSibling | ValueItem, modified_at_ms: int = 0) -> Value:
-    """The inverse of `sibling_of`, for all but tombstones.
+def value_from_bulk_item(given: BulkSibling | ValueItem, modified_at_ms: int = 0) -> Value:
+    """The inverse of `bulk_sibling_of`, for all but tombstones.
 
     Raises:
         BadRequest: the body is missing or given twice.

@@ -34,7 +34,7 @@ class LeafChunk(Struct, frozen=True, array_like=True, tag=0, gc=False):
     @property
     def path(self) -> str:
         """The trie path (hex digits) of the leaf's first key, which leads from the root to it."""
-        return path_of(next(iter(self.items)))
+        return trie_path_of(next(iter(self.items)))
 
 
 class InnerChunk(Struct, frozen=True, array_like=True, tag=1, gc=False):
@@ -56,12 +56,12 @@ _decode = msgspec.msgpack.Decoder(TrieChunk).decode
 _LEAF_START: Final = encode_chunk(LeafChunk({}))[:2]
 
 
-def path_of(key: bytes) -> str:
+def trie_path_of(key: bytes) -> str:
     """A key's path in the trie: its hex digits, and a "." that sorts before all digits."""
     return key.hex() + "."
 
 
-def id_of(data: bytes) -> ChunkId:
+def chunk_id_of(data: bytes) -> ChunkId:
     """The id of an encoded chunk: the hash of its bytes."""
     return blake2b(data, digest_size=CHUNK_ID_BYTES).digest()
 
@@ -75,7 +75,7 @@ def decode_chunk(data: bytes) -> TrieChunk:
     return chunk
 
 
-def children_of(data: bytes) -> list[ChunkId]:
+def child_chunk_ids(data: bytes) -> list[ChunkId]:
     """The chunks that an encoded chunk refers to. Decodes no leaf; raises only `CodecError`."""
     if data.startswith(_LEAF_START) or isinstance(chunk := decode_chunk(data), LeafChunk):
         return []

@@ -8,7 +8,7 @@ chunks, in whichever order they were written.
 from collections.abc import Generator, Mapping
 from typing import Final, TypeAlias, cast
 
-from dynamo.core.chunks.chunk import ChunkRef, InnerChunk, LeafChunk, path_of
+from dynamo.core.chunks.chunk import ChunkRef, InnerChunk, LeafChunk, trie_path_of
 from dynamo.core.chunks.trie import Trie, items_from
 from dynamo.core.chunks.workspace import ChunkWorkspace
 
@@ -49,7 +49,7 @@ def edit_trie_in_steps(
     size_bytes, only_removes = 0, all(value is None for value in changes.values())
     workspace.announce_lookups(trie, keys := sorted(changes))
     for count, key in enumerate(keys, 1):
-        group.append((path_of(key), key, changes[key]))
+        group.append((trie_path_of(key), key, changes[key]))
         size_bytes += len(key)
         if count == len(changes) or (only_removes and size_bytes >= REMOVAL_BYTES):
             trie = yield from _group_steps(workspace, trie, group)
@@ -75,7 +75,7 @@ def _group_steps(
             if (size_bytes := _size_bytes(items)) <= workspace.leaf_bytes or len(items) == 1:
                 parent[digit] = _leaf(workspace, items, size_bytes)
                 continue
-            edits = [(path_of(key), key, value) for key, value in items.items()]
+            edits = [(trie_path_of(key), key, value) for key, value in items.items()]
             path = _common(edits[0][0], edits[-1][0])
         elif (
             isinstance(chunk, InnerChunk)

@@ -79,7 +79,7 @@ def is_chunked_value(value: Value) -> bool:
     return value.content_type == CHUNKED and bool(value.datatype_state) and not value.deleted
 
 
-def roots_of_encoded(encoded: bytes) -> list[ChunkId]:
+def root_chunk_ids_in_encoded(encoded: bytes) -> list[ChunkId]:
     """The ids of the root chunks that encoded siblings refer to; [] if they are malformed.
 
     The siblings are decoded only if one of them is marked as a large collection.
@@ -88,14 +88,14 @@ def roots_of_encoded(encoded: bytes) -> list[ChunkId]:
         at, end = 4 + _length_at(encoded)[0], len(encoded)
         while at < end:
             if encoded.startswith(_TYPE_TAG, at + 8):
-                return roots_of_siblings(decode_siblings(encoded))
+                return root_chunk_ids_in_siblings(decode_siblings(encoded))
             at += 4 + _length_at(encoded, at)[0]
     except (struct.error, CodecError):
         pass
     return []
 
 
-def roots_of_siblings(state: Siblings) -> list[ChunkId]:
+def root_chunk_ids_in_siblings(state: Siblings) -> list[ChunkId]:
     """The distinct ids of the root chunks that the siblings refer to. Skips malformed values."""
     roots: list[ChunkId] = []
     for _, live in state.entries.values():
@@ -115,7 +115,7 @@ def chunked_bytes(state: Siblings) -> int:
 def bytes_with_chunks(encoded: bytes) -> int:
     """About the size of encoded siblings together with their chunks."""
     return len(encoded) + (
-        chunked_bytes(decode_siblings(encoded)) if roots_of_encoded(encoded) else 0
+        chunked_bytes(decode_siblings(encoded)) if root_chunk_ids_in_encoded(encoded) else 0
     )
 
 

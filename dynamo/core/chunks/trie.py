@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import TypeAlias
 
-from dynamo.core.chunks.chunk import ChunkId, ChunkRef, LeafChunk, path_of
+from dynamo.core.chunks.chunk import ChunkId, ChunkRef, LeafChunk, trie_path_of
 from dynamo.core.chunks.workspace import ChunkSource, ChunkWorkspace
 
 Trie: TypeAlias = ChunkRef | None
@@ -43,7 +43,7 @@ class TrieCursor:
 
 def count_keys_below(workspace: ChunkWorkspace, trie: Trie, key: bytes) -> int:
     """How many keys of the trie sort before `key`."""
-    path, count = path_of(key), 0
+    path, count = trie_path_of(key), 0
     while trie is not None:
         if isinstance(chunk := workspace.load(trie), LeafChunk):
             return count + bisect_left(list(chunk.items), key)
@@ -114,7 +114,9 @@ def _leaf_for(workspace: ChunkWorkspace, trie: Trie, key: bytes) -> dict[bytes, 
     while trie is not None:
         if isinstance(chunk := workspace.load(trie), LeafChunk):
             return chunk.items
-        trie = chunk.child_for_path(path_of(key[: len(chunk.path) // 2 + 1]))  # a key may be huge
+        trie = chunk.child_for_path(
+            trie_path_of(key[: len(chunk.path) // 2 + 1])
+        )  # a key may be huge
     return {}
 
 

@@ -18,9 +18,9 @@ from dynamo.core.chunks.chunk import (
     ChunkRef,
     InnerChunk,
     TrieChunk,
+    chunk_id_of,
     decode_chunk,
     encode_chunk,
-    id_of,
 )
 from dynamo.core.chunks.heads import TrieRoots
 from dynamo.core.ids import Actor
@@ -174,7 +174,7 @@ class ChunkWorkspace:
 
     def make_chunk(self, chunk: TrieChunk, count: int, size_bytes: int) -> ChunkRef:
         """Add a chunk. `count` and `size_bytes` are the totals of the items below it."""
-        chunk_id = id_of(data := encode_chunk(chunk))
+        chunk_id = chunk_id_of(data := encode_chunk(chunk))
         self.made[chunk_id] = data, chunk
         self.steps += _MAKE_STEPS + len(data) // _BYTES_PER_STEP
         return ChunkRef(chunk_id, count, size_bytes)
@@ -207,7 +207,7 @@ class ChunkWorkspace:
         """Reset the per-attempt counters before a request is retried. Saved progress is kept."""
         self._calls, self._pausable_steps = None, 0
 
-    def progress_key(self, work: Hashable) -> Hashable:
+    def next_progress_key(self, work: Hashable) -> Hashable:
         """Return the next key under which this work saves its state in `progress`.
 
         The nth call for the same `work` gets the same key in every attempt of the request.
@@ -217,7 +217,7 @@ class ChunkWorkspace:
         self.has_resumed |= (work, self._calls[work]) in self.progress
         return work, self._calls[work]
 
-    def roots_in_progress(self) -> list[ChunkId]:
+    def roots_of_saved_progress(self) -> list[ChunkId]:
         """The trie roots that saved progress refers to, whose chunks a retry still needs."""
         used = [(*one.inputs, *one.earlier, one.result) for one in self.progress.values()]
         return sorted({ref.id for some in used for tries in some for ref in tries.refs})
@@ -258,7 +258,7 @@ class ChunkWorkspace:
         A retry with the same `name` and `inputs` reuses the list, so the items must depend on
         nothing else.
         """
-        earlier = self.progress.get(key := self.progress_key(name))
+        earlier = self.progress.get(key := self.next_progress_key(name))
         if earlier is not None and earlier.is_done and earlier.inputs == inputs:
             return cast(list[_T], earlier.notes)
         found: list[_T] = []

@@ -46,6 +46,6 @@ class BackupInterval(msgspec.Struct, frozen=True, kw_only=True):
         """The time of the last change, as a fact to gossip to the other restored nodes."""
         return Fact(NAME, self.changed_at_ms.to_bytes(_INSTANT_BYTES, "big"), b"")
 
-    def missed_writes_s(self, newest: Fact) -> float:
+    def gap_to_newest_backup_s(self, newest: Fact) -> float:
         """Seconds from the start of this backup to the last write in the `newest` backup."""
         return (int.from_bytes(newest.version[:_INSTANT_BYTES], "big") - self.made_at_ms) / 1000

@@ -22,7 +22,7 @@ def to_json_text(json_value: object) -> bytes:
         raise BadRequest(f"not JSON: {error}") from error
 
 
-def encode_body(document: Mapping[str, object], what: str) -> bytes:
+def encode_fact_body(document: Mapping[str, object], what: str) -> bytes:
     """An object as JSON bytes. `what` names it in the error.
 
     Raises:
@@ -34,8 +34,8 @@ def encode_body(document: Mapping[str, object], what: str) -> bytes:
     return body
 
 
-def decode_body(body: bytes, bytes_max: int = BODY_BYTES_MAX) -> dict[str, object]:
-    """The inverse of `encode_body`.
+def decode_fact_body(body: bytes, bytes_max: int = BODY_BYTES_MAX) -> dict[str, object]:
+    """The inverse of `encode_fact_body`.
 
     Raises:
         CodecError: not a JSON object, or too large.

@@ -133,7 +133,7 @@ def _is_placement(encoded: bytes) -> bool:
     return encoded[3:4] == PLACEMENT and len(encoded) <= PLACEMENT_BYTES_MAX
 
 
-def encode_first_batch(facts: Iterable[Fact], bytes_max: int = PIECE_BYTES_MAX) -> list[bytes]:
+def encode_one_gossip_batch(facts: Iterable[Fact], bytes_max: int = PIECE_BYTES_MAX) -> list[bytes]:
     """Encode as many of the first facts as fit into one gossip message, but at least one."""
     piece: list[bytes] = []
     room_bytes = bytes_max
@@ -146,7 +146,7 @@ def encode_first_batch(facts: Iterable[Fact], bytes_max: int = PIECE_BYTES_MAX) 
     return piece
 
 
-def fits_one_batch(encoded: list[bytes]) -> bool:
+def fits_one_gossip_batch(encoded: list[bytes]) -> bool:
     """Whether these encoded facts are within the limits of one message."""
     if len(encoded) == 1 and _is_placement(encoded[0]):
         return True
@@ -288,7 +288,9 @@ class FactExchange:
         """
         self._asked_names = list(islice(self._missing_names(), PIECE_FACTS_MAX))
         rest = (self._registry.get(name) for name in self._offered_names[self._sent_count :])
-        piece = encode_first_batch((fact for fact in rest if fact is not None), self._bytes_max)
+        piece = encode_one_gossip_batch(
+            (fact for fact in rest if fact is not None), self._bytes_max
+        )
         self._sent_count += len(piece)
         return piece, self._asked_names
 

@@ -107,14 +107,14 @@ class Lineage:
         """Whether this is the directory's first start since `dynamo detach`."""
         return bool(self.originals) and len(self.starts) == 1
 
-    def after_start(self, drawn: bytes) -> "Lineage":
+    def with_new_process_start(self, drawn: bytes) -> "Lineage":
         """This history with a new process start added. `drawn` is `START_BYTES` random bytes."""
         before, number = self, drawn[:ID_BYTES]
         if len(self.starts) >= STARTS_MAX:
             before = replace(self, directory=drawn[ID_BYTES:], starts=(), ticks={})
         return replace(before, starts=(*before.starts, number), ticks={**before.ticks, number: 0})
 
-    def after_tick(self) -> "Lineage":
+    def with_run_counter_raised(self) -> "Lineage":
         """This history with the running process's counter raised by one.
 
         That happens about once a second while the node stores data.
@@ -129,7 +129,7 @@ class Lineage:
         originals = (*self.originals, self.directory)[-ORIGINALS_MAX:]
         return Lineage(directory=drawn, originals=originals, knows_originals=True)
 
-    def lacks_start(self, start: bytes) -> bool:
+    def lacks_process_start(self, start: bytes) -> bool:
         """Whether a process start that a peer remembers has this directory's id, but is unknown.
 
         That start must have been on a copy of the directory.

@@ -137,7 +137,7 @@ def must_stop_after_split(mine: MembershipStatement, theirs: MembershipStatement
     return (-theirs.side_size, theirs.side_lowest) < (-mine.side_size, mine.side_lowest)
 
 
-def has_caught_up(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
+def knows_peer_epoch_and_removals(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
     """Whether this node knows at least the placement epoch and removals that its peer stated."""
     is_full = len(mine.removed) == NAMES_MAX * _HASH_BYTES  # the list may be truncated
     return mine.epoch >= theirs.epoch and (is_full or not _removals_only_in_first(theirs, mine))

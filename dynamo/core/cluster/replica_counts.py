@@ -42,24 +42,24 @@ class NVals(NamedTuple):
     initial: Mapping[bytes, int]
 
 
-def bucket_entry_of(table: Mapping[bytes, _T], key: bytes) -> _T | None:
+def lookup_by_bucket_or_type(table: Mapping[bytes, _T], key: bytes) -> _T | None:
     """Look up an encoded key or prefix: its bucket's entry, or else its bucket type's entry."""
     bucket, bucket_type = bucket_and_type_prefixes(key)
     return table.get(bucket) or table.get(bucket_type)
 
 
-def settled_counts(ns: Mapping[bytes, int]) -> Counts:
+def unchanging_replica_counts(ns: Mapping[bytes, int]) -> Counts:
     """Replica counts with no change in progress."""
     return {prefix: ReplicaCount(n, n) for prefix, n in sorted(ns.items())}
 
 
 def counts_during_resize(counts: Counts, n_vals: NVals) -> Counts:
     """The new and former replica counts for a move that brings each bucket to its `n_val`."""
-    known = {**settled_counts(n_vals.initial), **counts}
+    known = {**unchanging_replica_counts(n_vals.initial), **counts}
     after = {
-        prefix: ReplicaCount(bucket_entry_of(n_vals.now, prefix) or count.n, count.n)
+        prefix: ReplicaCount(lookup_by_bucket_or_type(n_vals.now, prefix) or count.n, count.n)
         for prefix in sorted({*known, *n_vals.now})
-        if (count := bucket_entry_of(known, prefix))
+        if (count := lookup_by_bucket_or_type(known, prefix))
     }
     return {
         prefix: count
@@ -77,11 +77,11 @@ class ReplicaCountOverrides:
 
     def __init__(self, counts: Counts, n_vals: NVals, *, is_moving: bool) -> None:
         """`is_moving` says that some partitions still use the previous `n_val` as well."""
-        known = {**settled_counts(n_vals.initial), **counts}
+        known = {**unchanging_replica_counts(n_vals.initial), **counts}
         table: dict[bytes, tuple[ReplicaCount, bool]] = {}
         for prefix in {*known, *n_vals.now}:
-            if count := bucket_entry_of(known, prefix):
-                is_behind = count.n != (bucket_entry_of(n_vals.now, prefix) or count.n)
+            if count := lookup_by_bucket_or_type(known, prefix):
+                is_behind = count.n != (lookup_by_bucket_or_type(n_vals.now, prefix) or count.n)
                 table[prefix] = count, is_behind or (is_moving and count.n != count.former)
         self.is_changing = any(is_changing for _, is_changing in table.values())
         has_changed = any(count.n != count.former for count in counts.values())
@@ -92,7 +92,7 @@ class ReplicaCountOverrides:
 
         Returns None if `n` needs no override.
         """
-        if not self._table or (entry := bucket_entry_of(self._table, key)) is None:
+        if not self._table or (entry := lookup_by_bucket_or_type(self._table, key)) is None:
             return None
         count, is_changing = entry
         # A request that began before `n_val` changed still asks for the former N.

@@ -34,7 +34,7 @@ class RoutingTable(msgspec.Struct, frozen=True, kw_only=True):
         return self.replicas[Ring(len(self.replicas)).partition_of(encoded_key)]
 
 
-def decode_table(document: object) -> RoutingTable:
+def decode_routing_table(document: object) -> RoutingTable:
     """The table in a JSON document.
 
     Raises:

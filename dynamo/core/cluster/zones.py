@@ -63,7 +63,7 @@ def spread_over_domains(
     return sorted(walk, key=rounds.__getitem__)
 
 
-class DomainCopies(NamedTuple):
+class ReplicasPerDomain(NamedTuple):
     """How a partition's replicas are divided among failure domains (machines, or zones).
 
     Attributes:
@@ -75,7 +75,7 @@ class DomainCopies(NamedTuple):
     last: int
 
     @classmethod
-    def distribute(cls, sizes: Sequence[int], copies: int) -> "DomainCopies":
+    def distribute(cls, sizes: Sequence[int], copies: int) -> "ReplicasPerDomain":
         """Distribute `copies` over domains whose capacities are `sizes`."""
         assert 0 < copies <= sum(sizes), f"{copies} copies in {sum(sizes)} places"
         most = 1
@@ -103,7 +103,7 @@ class DomainCopies(NamedTuple):
         return [domain for domain in set(taken) if taken.count(domain) == self.most]
 
 
-class SpreadRule:
+class ReplicaSpreadRule:
     """Checks that a replica set is spread over as many machines and zones as possible.
 
     Attributes:
@@ -114,13 +114,15 @@ class SpreadRule:
     def __init__(self, sites: Iterable[FailureDomains], copies: int) -> None:
         """The rule for `copies` replicas. `sites` has the zone and machine of each node."""
         sizes = Counter(sites)
-        self.machines = DomainCopies.distribute([*sizes.values()], copies)
+        self.machines = ReplicasPerDomain.distribute([*sizes.values()], copies)
         self._in_last_round = Counter(
             site.zone for site, size in sizes.items() if size >= self.machines.most
         )
-        self.zones = DomainCopies.distribute([*self._in_last_round.values()], self.machines.last)
+        self.zones = ReplicasPerDomain.distribute(
+            [*self._in_last_round.values()], self.machines.last
+        )
 
-    def fullest_machine_bounds(self, zone: str) -> tuple[int, int]:
+    def full_machine_count_bounds(self, zone: str) -> tuple[int, int]:
         """The bounds on how many machines of a zone hold the maximum number of replicas.
 
         That maximum, for one partition on one machine, is `machines.most`.

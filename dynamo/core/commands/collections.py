@@ -10,14 +10,14 @@ from dynamo.core.commands.command import (
     CommandPlan,
     Planner,
     Words,
-    failing_if_exists_command,
+    error_if_key_exists_command,
     integer_reply,
     member_query_plan,
     parse_integer,
     parse_pairs,
     parse_pop_count,
-    plan_on_key,
     selected_members,
+    single_operation_plan,
     whole_key_read_command,
 )
 from dynamo.core.commands.keys import parse_cursor, parse_scan_options
@@ -93,23 +93,27 @@ scard = count_members_command(Kind.SET)
 
 def hset(caller: CommandCaller, words: Words) -> CommandPlan:
     """HSET key field value [field value ...]."""
-    return plan_on_key(caller, words[1], Assign(Kind.HASH, parse_pairs(words, 2)), integer_reply)
+    return single_operation_plan(
+        caller, words[1], Assign(Kind.HASH, parse_pairs(words, 2)), integer_reply
+    )
 
 
 def hmset(caller: CommandCaller, words: Words) -> CommandPlan:
     """HMSET key field value [field value ...]."""
-    return plan_on_key(caller, words[1], Assign(Kind.HASH, parse_pairs(words, 2)), lambda _: OK)
+    return single_operation_plan(
+        caller, words[1], Assign(Kind.HASH, parse_pairs(words, 2)), lambda _: OK
+    )
 
 
 def hsetnx(caller: CommandCaller, words: Words) -> CommandPlan:
     """HSETNX key field value."""
     assign = Assign(Kind.HASH, parse_pairs(words, 2), only_if_missing=True)
-    return plan_on_key(caller, words[1], assign, integer_reply)
+    return single_operation_plan(caller, words[1], assign, integer_reply)
 
 
 def hincrby(caller: CommandCaller, words: Words) -> CommandPlan:
     """HINCRBY key field amount."""
-    plan = plan_on_key(
+    plan = single_operation_plan(
         caller, words[1], AddInteger(Kind.HASH, parse_integer(words[3]), (words[2],)), integer_reply
     )
 
@@ -123,7 +127,7 @@ def hincrby(caller: CommandCaller, words: Words) -> CommandPlan:
 
 def sadd(caller: CommandCaller, words: Words) -> CommandPlan:
     """SADD key member [member ...]."""
-    return plan_on_key(caller, words[1], Add(Kind.SET, tuple(words[2:])), integer_reply)
+    return single_operation_plan(caller, words[1], Add(Kind.SET, tuple(words[2:])), integer_reply)
 
 
 def spop(caller: CommandCaller, words: Words) -> CommandPlan:
@@ -133,12 +137,12 @@ def spop(caller: CommandCaller, words: Words) -> CommandPlan:
         names = [] if (found := outcome.found) is None else sorted(found.root.children)
         return SetReply(names) if len(words) > 2 else next(iter(names), None)
 
-    return plan_on_key(caller, words[1], Pop(Kind.SET, parse_pop_count(words)), render)
+    return single_operation_plan(caller, words[1], Pop(Kind.SET, parse_pop_count(words)), render)
 
 
 def remove_members_command(kind: Kind) -> Planner:
     """HDEL key field [field ...], SREM and ZREM."""
-    return lambda caller, words: plan_on_key(
+    return lambda caller, words: single_operation_plan(
         caller, words[1], Remove(kind, tuple(words[2:])), integer_reply
     )
 
@@ -151,7 +155,7 @@ def scan(kind: Kind) -> Planner:
         try:
             options = parse_scan_options(caller, words[3:], takes_type=False)
         except Failure as failure:
-            return failing_if_exists_command(kind, failure, [b"0", []])(caller, words)
+            return error_if_key_exists_command(kind, failure, [b"0", []])(caller, words)
 
         def render(selected: MemberQueryResult) -> Reply:
             found = dict(selected.members)

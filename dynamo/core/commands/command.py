@@ -107,12 +107,12 @@ class CommandSpec(Struct, Generic[_Caller], frozen=True):
         return needs if is_blind else (*needs, Permission.GET)
 
 
-def constant_plan(reply: Reply) -> CommandPlan:
+def constant_reply_plan(reply: Reply) -> CommandPlan:
     """A plan that touches no key, and answers with `reply`."""
     return CommandPlan((), lambda _: reply)
 
 
-def plan_on_key(
+def single_operation_plan(
     caller: CommandCaller, name: bytes, operation: Operation, render: Callable[[Outcome], Reply]
 ) -> CommandPlan:
     """A plan that runs one operation on the key `name`. A refusal becomes Redis's error reply."""
@@ -188,7 +188,7 @@ def too_many_members_error() -> Failure:
     return unsupported_error(f"{TOO_MANY}; ask for a range, or use HSCAN, SSCAN or ZSCAN")
 
 
-def failing_if_exists_command(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:
+def error_if_key_exists_command(kind: Kind, failure: Failure, otherwise: Reply) -> Planner:
     """A command that replies `failure` if its key exists, and `otherwise` if it is missing.
 
     Redis reports some invalid arguments only after it has found the key.

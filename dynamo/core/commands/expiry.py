@@ -7,10 +7,10 @@ from dynamo.core.commands.command import (
     CommandPlan,
     Planner,
     Words,
-    constant_plan,
+    constant_reply_plan,
     integer_reply,
     parse_integer,
-    plan_on_key,
+    single_operation_plan,
 )
 from dynamo.core.commands.replies import Failure, Reply, quote_argument
 from dynamo.core.datatypes.content import NUMBERS
@@ -69,14 +69,16 @@ def expire(scale: ExpiryTimeFormat) -> Planner:
             raise Failure("ERR GT and LT options at the same time are not compatible")
         at_ms, ttl_ms = scale.parse_expiry(caller, words, words[2], least=NUMBERS.start)
         only_if = tuple(_CONDITIONS[word] for word in sorted(given))
-        return plan_on_key(caller, words[1], Touch(at_ms, only_if, ttl_ms=ttl_ms), integer_reply)
+        return single_operation_plan(
+            caller, words[1], Touch(at_ms, only_if, ttl_ms=ttl_ms), integer_reply
+        )
 
     return plan
 
 
 def persist(caller: CommandCaller, words: Words) -> CommandPlan:
     """PERSIST key."""
-    return plan_on_key(caller, words[1], Touch(None, ("expiring",)), integer_reply)
+    return single_operation_plan(caller, words[1], Touch(None, ("expiring",)), integer_reply)
 
 
 def ttl(scale: ExpiryTimeFormat) -> Planner:
@@ -93,7 +95,7 @@ def ttl(scale: ExpiryTimeFormat) -> Planner:
             left_ms = max(found.expires_at_ms - zero_ms, 0)
             return (left_ms + scale.unit_ms // 2) // scale.unit_ms
 
-        return plan_on_key(caller, words[1], READ_KEY, render)
+        return single_operation_plan(caller, words[1], READ_KEY, render)
 
     return plan
 
@@ -101,4 +103,4 @@ def ttl(scale: ExpiryTimeFormat) -> Planner:
 def time(caller: CommandCaller, _: Words) -> CommandPlan:
     """TIME: the cluster's time, by which keys expire."""
     seconds, microseconds = divmod(caller.now_us(), 10**6)
-    return constant_plan([b"%d" % seconds, b"%d" % microseconds])
+    return constant_reply_plan([b"%d" % seconds, b"%d" % microseconds])

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from dynamo.core.commands.command import CommandCaller, CommandPlan, Words, plan_on_key
+from dynamo.core.commands.command import CommandCaller, CommandPlan, Words, single_operation_plan
 from dynamo.core.commands.replies import Failure, Reply
 from dynamo.core.datatypes import float_texts
 from dynamo.core.datatypes.content import Kind
@@ -63,7 +63,7 @@ def hincrbyfloat(caller: CommandCaller, words: Words) -> CommandPlan:
 def _plan_float_increment(
     caller: CommandCaller, name: bytes, adding: AddFloat, no_float: str
 ) -> CommandPlan:
-    plan = plan_on_key(caller, name, adding, attrgetter("packed"))
+    plan = single_operation_plan(caller, name, adding, attrgetter("packed"))
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
         match outcomes[0].refusal:

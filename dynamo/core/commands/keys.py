@@ -9,7 +9,7 @@ from dynamo.core.commands.command import (
     CommandPlan,
     Words,
     parse_integer,
-    plan_on_key,
+    single_operation_plan,
 )
 from dynamo.core.commands.patterns import GlobPattern
 from dynamo.core.commands.replies import (
@@ -52,7 +52,7 @@ def type_(caller: CommandCaller, words: Words) -> CommandPlan:
         found = outcome.found
         return StatusReply(b"none" if found is None else found.kind.encode())
 
-    return plan_on_key(caller, words[1], READ_KEY, render)
+    return single_operation_plan(caller, words[1], READ_KEY, render)
 
 
 def memory_usage(caller: CommandCaller, words: Words) -> CommandPlan:
@@ -72,7 +72,7 @@ def memory_usage(caller: CommandCaller, words: Words) -> CommandPlan:
         refs = children.trie_roots.refs if type(children) is ChunkedMembers else []
         return len(words[2]) + len(pack_content(found)) + sum(ref.size_bytes for ref in refs)
 
-    return plan_on_key(caller, words[2], READ_KEY, render)
+    return single_operation_plan(caller, words[2], READ_KEY, render)
 
 
 def parse_cursor(word: bytes) -> int:

@@ -9,12 +9,12 @@ from dynamo.core.commands.command import (
     CommandPlan,
     Planner,
     Words,
-    failing_if_exists_command,
+    error_if_key_exists_command,
     integer_reply,
     member_query_plan,
     parse_integer,
     parse_pop_count,
-    plan_on_key,
+    single_operation_plan,
     whole_key_read_command,
     wrong_arity_error,
 )
@@ -46,7 +46,7 @@ def push(*, at_end: bool, only_if_present: bool = False) -> Planner:
 
     def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         pushing = PushElements(tuple(words[2:]), at_end, "present" if only_if_present else None)
-        return plan_on_key(caller, words[1], pushing, integer_reply)
+        return single_operation_plan(caller, words[1], pushing, integer_reply)
 
     return plan
 
@@ -64,7 +64,7 @@ def pop(*, from_end: bool) -> Planner:
             texts = [text for (text,) in popped_items(outcome, from_end=from_end)]
             return next(iter(texts), None) if len(words) == 2 else texts or NO_ARRAY
 
-        return plan_on_key(caller, words[1], Pop(Kind.LIST, count, from_end), render)
+        return single_operation_plan(caller, words[1], Pop(Kind.LIST, count, from_end), render)
 
     return plan
 
@@ -78,7 +78,7 @@ def lrange(caller: CommandCaller, words: Words) -> CommandPlan:
 def lindex(caller: CommandCaller, words: Words) -> CommandPlan:
     """LINDEX key index."""
     if (index := parse_number(words[2])) is None:
-        return failing_if_exists_command(Kind.LIST, Failure(NOT_AN_INTEGER), None)(caller, words)
+        return error_if_key_exists_command(Kind.LIST, Failure(NOT_AN_INTEGER), None)(caller, words)
     query = InRange(Kind.LIST, Ranks(index, index))
     return member_query_plan(
         caller, words[1], query, lambda selected: next(iter(_texts(selected)), None)
@@ -123,7 +123,7 @@ def _lpos_options(words: Words) -> dict[bytes, int]:
 def lset(caller: CommandCaller, words: Words) -> CommandPlan:
     """LSET key index element."""
     if (index := parse_number(words[2])) is None:
-        return failing_if_exists_command(Kind.LIST, Failure(NOT_AN_INTEGER), Failure(_NO_KEY))(
+        return error_if_key_exists_command(Kind.LIST, Failure(NOT_AN_INTEGER), Failure(_NO_KEY))(
             caller, words
         )
 
@@ -132,21 +132,21 @@ def lset(caller: CommandCaller, words: Words) -> CommandPlan:
             return OK
         return Failure("ERR index out of range" if outcome.number else _NO_KEY)
 
-    return plan_on_key(caller, words[1], SetElement(index, words[3]), render)
+    return single_operation_plan(caller, words[1], SetElement(index, words[3]), render)
 
 
 def linsert(caller: CommandCaller, words: Words) -> CommandPlan:
     """LINSERT key BEFORE | AFTER pivot element."""
     if (side := words[2].upper()) not in (b"BEFORE", b"AFTER"):
         raise Failure(SYNTAX)
-    return plan_on_key(
+    return single_operation_plan(
         caller, words[1], InsertElement(words[4], words[3], side == b"AFTER"), integer_reply
     )
 
 
 def lrem(caller: CommandCaller, words: Words) -> CommandPlan:
     """LREM key count element."""
-    return plan_on_key(
+    return single_operation_plan(
         caller, words[1], RemoveElements(words[3], parse_integer(words[2])), integer_reply
     )
 
@@ -154,4 +154,4 @@ def lrem(caller: CommandCaller, words: Words) -> CommandPlan:
 def ltrim(caller: CommandCaller, words: Words) -> CommandPlan:
     """LTRIM key start stop."""
     keeping = KeepElements(Ranks(parse_integer(words[2]), parse_integer(words[3])))
-    return plan_on_key(caller, words[1], keeping, lambda _: OK)
+    return single_operation_plan(caller, words[1], keeping, lambda _: OK)

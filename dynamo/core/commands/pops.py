@@ -16,7 +16,7 @@ from dynamo.core.commands.command import (
     CommandSpec,
     Words,
     parse_integer,
-    plan_on_key,
+    single_operation_plan,
 )
 from dynamo.core.commands.replies import NO_ARRAY, Failure, Reply, unsupported_error
 from dynamo.core.datatypes.content import Kind
@@ -52,7 +52,7 @@ class PopRequest(NamedTuple):
         def render(outcome: Outcome) -> Reply:
             return self.render(key.key, outcome) if outcome.number else self.missing
 
-        return plan_on_key(caller, key.key, self.operation, render)
+        return single_operation_plan(caller, key.key, self.operation, render)
 
 
 PopParser: TypeAlias = Callable[[CommandCaller, Words], PopRequest]

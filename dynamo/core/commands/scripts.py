@@ -89,7 +89,7 @@ class Interpreter(Protocol):
         """
 
 
-def sha_of(source: bytes) -> bytes:
+def script_sha1(source: bytes) -> bytes:
     """The SHA-1 by which EVALSHA names a script."""
     return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
 

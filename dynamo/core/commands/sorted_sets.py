@@ -14,7 +14,7 @@ from dynamo.core.commands.command import (
     member_query_plan,
     parse_integer,
     parse_pop_count,
-    plan_on_key,
+    single_operation_plan,
 )
 from dynamo.core.commands.replies import Failure, PairsReply, Reply
 from dynamo.core.datatypes.content import ContentNode, Kind
@@ -68,12 +68,14 @@ def zadd(caller: CommandCaller, words: Words) -> CommandPlan:
     def new_score(outcome: Outcome) -> Reply:
         return None if (found := outcome.found) is None else found.root.children[words[-1]].score
 
-    return plan_on_key(caller, words[1], adding, new_score if increments else integer_reply)
+    return single_operation_plan(
+        caller, words[1], adding, new_score if increments else integer_reply
+    )
 
 
 def zremrangebyrank(caller: CommandCaller, words: Words) -> CommandPlan:
     """ZREMRANGEBYRANK key start stop."""
-    return plan_on_key(
+    return single_operation_plan(
         caller,
         words[1],
         Trim(Ranks(parse_integer(words[2]), parse_integer(words[3]))),
@@ -83,7 +85,7 @@ def zremrangebyrank(caller: CommandCaller, words: Words) -> CommandPlan:
 
 def zremrangebyscore(caller: CommandCaller, words: Words) -> CommandPlan:
     """ZREMRANGEBYSCORE key min max."""
-    return plan_on_key(
+    return single_operation_plan(
         caller, words[1], Trim(floats.parse_score_range(words[2], words[3])), integer_reply
     )
 
@@ -98,7 +100,7 @@ def zpop(*, takes_highest: bool) -> Planner:
                 return [word for score, name in ranking for word in (name, score)]
             return _scored(ranking[::-1] if takes_highest else ranking)
 
-        return plan_on_key(
+        return single_operation_plan(
             caller, words[1], Pop(Kind.ZSET, parse_pop_count(words), takes_highest), render
         )
 

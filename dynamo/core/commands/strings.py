@@ -9,11 +9,11 @@ from dynamo.core.commands.command import (
     CommandPlan,
     Planner,
     Words,
-    failing_if_exists_command,
+    error_if_key_exists_command,
     integer_reply,
     parse_integer,
     parse_pairs,
-    plan_on_key,
+    single_operation_plan,
     whole_key_read_command,
 )
 from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT, Expiry, ExpiryTimeFormat
@@ -59,7 +59,9 @@ def set_(caller: CommandCaller, words: Words) -> CommandPlan:
         ttl_ms=ttl_ms,
     )
     operation = SetIfEqual(given["if"], setting) if "if" in given else setting
-    return plan_on_key(caller, words[1], operation, _text_of if setting.returns_old else _ok_if_set)
+    return single_operation_plan(
+        caller, words[1], operation, _text_of if setting.returns_old else _ok_if_set
+    )
 
 
 def setex(scale: ExpiryTimeFormat) -> Planner:
@@ -68,24 +70,26 @@ def setex(scale: ExpiryTimeFormat) -> Planner:
     def plan(caller: CommandCaller, words: Words) -> CommandPlan:
         at_ms, ttl_ms = scale.parse_expiry(caller, words, words[2])
         setting = SetText(words[3], expires_at_ms=at_ms, ttl_ms=ttl_ms)
-        return plan_on_key(caller, words[1], setting, _ok_if_set)
+        return single_operation_plan(caller, words[1], setting, _ok_if_set)
 
     return plan
 
 
 def setnx(caller: CommandCaller, words: Words) -> CommandPlan:
     """SETNX key value."""
-    return plan_on_key(caller, words[1], SetText(words[2], only_if="missing"), integer_reply)
+    return single_operation_plan(
+        caller, words[1], SetText(words[2], only_if="missing"), integer_reply
+    )
 
 
 def getset(caller: CommandCaller, words: Words) -> CommandPlan:
     """GETSET key value."""
-    return plan_on_key(caller, words[1], SetText(words[2], returns_old=True), _text_of)
+    return single_operation_plan(caller, words[1], SetText(words[2], returns_old=True), _text_of)
 
 
 def getdel(caller: CommandCaller, words: Words) -> CommandPlan:
     """GETDEL key."""
-    return plan_on_key(caller, words[1], GetAndDelete(), _text_of)
+    return single_operation_plan(caller, words[1], GetAndDelete(), _text_of)
 
 
 def getex(caller: CommandCaller, words: Words) -> CommandPlan:
@@ -96,14 +100,14 @@ def getex(caller: CommandCaller, words: Words) -> CommandPlan:
     try:
         at_ms, ttl_ms = _expiry(caller, words, chosen, given.get("expiry"))
     except Failure as failure:
-        return failing_if_exists_command(Kind.STRING, failure, None)(caller, words)
+        return error_if_key_exists_command(Kind.STRING, failure, None)(caller, words)
     touch = Touch(at_ms, ("expiring",) if at_ms is None else (), returns_old=True, ttl_ms=ttl_ms)
-    return plan_on_key(caller, words[1], touch, _text_of)
+    return single_operation_plan(caller, words[1], touch, _text_of)
 
 
 def append(caller: CommandCaller, words: Words) -> CommandPlan:
     """APPEND key value."""
-    return plan_on_key(caller, words[1], Append(words[2]), integer_reply)
+    return single_operation_plan(caller, words[1], Append(words[2]), integer_reply)
 
 
 def mget(caller: CommandCaller, words: Words) -> CommandPlan:
@@ -125,7 +129,7 @@ def msetnx(caller: CommandCaller, words: Words) -> CommandPlan:
         raise unsupported_error(
             "MSETNX takes one key here: this store has no transactions across keys"
         )
-    return plan_on_key(caller, name, SetText(text, only_if="missing"), integer_reply)
+    return single_operation_plan(caller, name, SetText(text, only_if="missing"), integer_reply)
 
 
 def getrange(caller: CommandCaller, words: Words) -> CommandPlan:
@@ -147,7 +151,7 @@ def increment(sign: int) -> Planner:
         by = sign * (parse_integer(words[2]) if len(words) > 2 else 1)
         if by not in NUMBERS:
             raise Failure("ERR decrement would overflow")
-        return plan_on_key(caller, words[1], AddInteger(Kind.STRING, by), integer_reply)
+        return single_operation_plan(caller, words[1], AddInteger(Kind.STRING, by), integer_reply)
 
     return plan
 

@@ -21,7 +21,7 @@ SUMMARY_TYPE = "application/riak_summary"
 _encode = json.JSONEncoder(separators=(",", ":")).encode
 
 
-def joined_values(
+def join_datatype_siblings(
     state: Siblings, now_ms: int, seen: ReadResult | None = None
 ) -> tuple[list[tuple[Dot, Value]], Content | None]:
     """A key's siblings with all data type siblings joined into one, and the joined content.
@@ -79,7 +79,7 @@ def as_json_value(value: Shown) -> object:
     if isinstance(value, bytes):
         return value.decode("utf-8", "backslashreplace")
     if isinstance(value, float):
-        return as_number(value)
+        return score_as_json(value)
     if isinstance(value, list):
         return [member.decode("utf-8", "backslashreplace") for member in value]
     if isinstance(value, dict):
@@ -87,7 +87,7 @@ def as_json_value(value: Shown) -> object:
     return value
 
 
-def as_number(score: float) -> float | str:
+def score_as_json(score: float) -> float | str:
     """A sorted set's score as a JSON value. JSON lacks infinity, so it becomes "inf" or "-inf"."""
     if math.isinf(score):
         return str(score)

@@ -14,7 +14,7 @@ from typing import Final, cast
 from msgspec import Struct
 from msgspec.structs import replace
 
-from dynamo.core.chunks.chunk import id_of
+from dynamo.core.chunks.chunk import chunk_id_of
 from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes import operations as op
 from dynamo.core.datatypes.content import Content, ContentNode, Kind
@@ -65,7 +65,7 @@ def apply_in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
             yield from (_restored(draft, one, update) for one in operations)
 
 
-def may_be_bulk(draft: Draft, update: op.Update) -> bool:
+def may_need_bulk_apply(draft: Draft, update: op.Update) -> bool:
     """Whether an update names enough members that `apply_in_bulk` may be needed. A cheap test."""
     return (
         draft.update_context.workspace is not None
@@ -207,7 +207,7 @@ def _rewrite(
     if not base:
         base = ChunkedMembers(kind, replace(base.trie_roots, origin=draft.dot), workspace)
     work = operations, update.context, draft.dot, base.trie_roots.origin
-    key = workspace.progress_key(id_of(pack(work)))
+    key = workspace.next_progress_key(chunk_id_of(pack(work)))
     earlier, parts = workspace.progress.get(key), _MemberParts()
     if earlier and earlier.is_done and isinstance(done := earlier.notes, _MemberParts):
         parts = replace(done, results=done.results.copy(), changed=done.changed.copy())

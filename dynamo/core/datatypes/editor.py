@@ -19,12 +19,12 @@ from dynamo.core.datatypes.content import (
     Text,
 )
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_chunked
-from dynamo.core.datatypes.members.order import ChunkedOrder, MemberOrder, order_of
+from dynamo.core.datatypes.members.order import ChunkedOrder, MemberOrder, member_order_of
 from dynamo.core.datatypes.members.queries import TOO_MANY, AtRandom, InRange
-from dynamo.core.datatypes.members.rewrite import BATCH_MEMBERS, without_names
+from dynamo.core.datatypes.members.rewrite import BATCH_MEMBERS, without_named_members
 from dynamo.core.datatypes.members.selector import select_members
 from dynamo.core.datatypes.merging import large
-from dynamo.core.datatypes.merging.trees import has_removed, subtract_entries
+from dynamo.core.datatypes.merging.trees import is_entry_dot_covered, subtract_entries
 from dynamo.core.datatypes.operations import (
     AddScores,
     Assign,
@@ -267,7 +267,10 @@ class ContentEditor:
         members = _members_to_pop(root, Kind.SET, AtRandom(None, count, repeats=False, seed=seed))
         names = tuple(members)
         if count > BATCH_MEMBERS and type(root.children) is ChunkedMembers:
-            root.children, self.is_changed = without_names(root.children, members.keys()), True
+            root.children, self.is_changed = (
+                without_named_members(root.children, members.keys()),
+                True,
+            )
             self._remove_expired(Kind.SET, (), names)
         else:
             self._remove(Remove(Kind.SET, names))
@@ -275,7 +278,7 @@ class ContentEditor:
 
     def _order(self, root: ContentNode, kind: Kind) -> MemberOrder:
         self.ranked += 0 if is_chunked(root) else len(root.children)
-        return order_of(root, kind)
+        return member_order_of(root, kind)
 
     def _remove_ranks(self, kind: Kind, order: MemberOrder, ranks: range) -> int:
         """Remove the members with these ranks in the key's order. Returns how many."""
@@ -351,7 +354,9 @@ def _members_to_pop(
 
 def _remove_covered(node: ContentNode, context: Context) -> bool:
     """Remove from a node all that a context covers. Returns whether anything is left."""
-    node.entries = tuple(entry for entry in node.entries if not has_removed(context, entry))
+    node.entries = tuple(
+        entry for entry in node.entries if not is_entry_dot_covered(context, entry)
+    )
     if type(children := node.children) is ChunkedMembers:
         node.children = large.map_children(
             frozenset(context.items()),

@@ -45,7 +45,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Siblings
 
 
-def values_of(state: Siblings) -> list[Value]:
+def decoded_siblings_of(state: Siblings) -> list[Value]:
     """The decoded siblings of a key, with TTL changes (touches) applied.
 
     Raises:
@@ -64,7 +64,7 @@ def holds_datatype(state: Siblings) -> bool:
     Raises:
         CodecError: a sibling is malformed.
     """
-    return any(value.datatype_state and not value.deleted for value in values_of(state))
+    return any(value.datatype_state and not value.deleted for value in decoded_siblings_of(state))
 
 
 def datatype_versions_of(
@@ -93,7 +93,7 @@ def content_of(
     )
 
 
-def content_now(
+def content_at_current_time(
     values: Sequence[Value], cluster_ms: Callable[[], int], workspace: ChunkWorkspace | None = None
 ) -> Content | None:
     """`content_of` at the current time, with a fast path for a key that needs no join."""

@@ -559,7 +559,7 @@ def touch_with_remaining_ttl(expires_at_ms: int | None, now_ms: int) -> Touch:
     return Touch(expires_at_ms, ttl_ms=ttl_ms)
 
 
-def has_absolute_expiry(operation: Operation) -> bool:
+def may_set_expiry_time(operation: Operation) -> bool:
     """Whether the operation may set an expiry time.
 
     If so, it needs a correct clock even if its key has no expiry yet.
@@ -642,7 +642,7 @@ def is_list_push(operation: Operation) -> bool:
     return type(operation) in (PushElements, InsertElement)
 
 
-def is_claim(operation: Operation, level: int) -> bool:
+def is_single_winner_write(operation: Operation, level: int) -> bool:
     """Whether this is a conditional write, such as SET NX, that only one client may win.
 
     Only a region that is configured to decide such writes may run it. From feature level 4 on, the

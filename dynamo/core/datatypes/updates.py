@@ -21,16 +21,16 @@ from typing import Final, NamedTuple, TypeAlias
 from mmh3 import hash64
 
 from dynamo.core.chunks.budget import LoadBudget
-from dynamo.core.chunks.heads import roots_of_siblings
-from dynamo.core.datatypes.bulk import apply_in_bulk, may_be_bulk
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
+from dynamo.core.datatypes.bulk import apply_in_bulk, may_need_bulk_apply
 from dynamo.core.datatypes.content import Content, Ending, Kind
 from dynamo.core.datatypes.draft import Draft
 from dynamo.core.datatypes.join import (
     content_of,
     datatype_versions_of,
+    decoded_siblings_of,
     incarnations_of,
     plain_object_placeholder,
-    values_of,
 )
 from dynamo.core.datatypes.members import forms
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, decode_member, is_chunked
@@ -155,7 +155,9 @@ def state_after_update(
         CodecError: a stored value is malformed.
     """
     values = (
-        [] if update_context.stamping and update_context.stamping.is_blind else values_of(state)
+        []
+        if update_context.stamping and update_context.stamping.is_blind
+        else decoded_siblings_of(state)
     )
     replaced, context = state.version_vector(), update.context
     found = _StateBefore(values, update, update_context)
@@ -180,7 +182,7 @@ def state_after_update(
         and update_context.workspace is not None
         and (
             update_context.workspace.has_paused
-            or (not update.operations and bool(roots_of_siblings(state)))
+            or (not update.operations and bool(root_chunk_ids_in_siblings(state)))
         )
     )
     draft.version = partial(found.version, replaced)
@@ -263,7 +265,7 @@ class _StateBefore:
         )
         incarnations = incarnations_of(versions, update_context.now_ms)
         if level >= 4:
-            self._versions = deletes.with_origins(versions)
+            self._versions = deletes.with_key_creations(versions)
             self._reset_finder = resets.ResetFinder(versions, incarnations)
         shown = visible_incarnations(incarnations, update_context.read_at_ms, update_context.now_ms)
         if len(shown) > 1 and Confirm in map(type, update.operations):
@@ -395,7 +397,7 @@ def _results(
         if not draft.update_context.is_ordered:
             raise BadRequest("only ordered commands share an update")
         bytes_max = min(bytes_max, GROUP_ANSWER_BYTES_MAX)
-    bulk = apply_in_bulk(draft, update) if may_be_bulk(draft, update) else None
+    bulk = apply_in_bulk(draft, update) if may_need_bulk_apply(draft, update) else None
     for operation in update.operations:
         if bulk is not None and (applied := next(bulk)) is not None:
             result = applied
@@ -428,13 +430,13 @@ def _ends(update: Update, refused: Result) -> bool:
     return update.is_atomic or refused.refusal in (Refusal.CHANGED, Refusal.TOO_EARLY)
 
 
-def has_expiry_by(state: Siblings, at_ms: float) -> bool:
+def has_data_expiring_by(state: Siblings, at_ms: float) -> bool:
     """Whether anything in a state expires at or before `at_ms`. It does not join the siblings.
 
     Raises:
         CodecError: a stored value is malformed.
     """
-    instants = map(first_expiry_ms, values_of(state))
+    instants = map(first_expiry_ms, decoded_siblings_of(state))
     return any(instant is not None and instant <= at_ms for instant in instants)
 
 
@@ -447,11 +449,11 @@ def has_droppable_data(state: Siblings, settled_ms: int) -> bool:
         CodecError: a stored value is malformed.
     """
     old = (
-        resets.is_old_reset(one, settled_ms)
-        for value in values_of(state)
+        resets.is_reset_droppable(one, settled_ms)
+        for value in decoded_siblings_of(state)
         for one in resets_of(value)
     )
-    return has_expiry_by(state, settled_ms) or any(old)
+    return has_data_expiring_by(state, settled_ms) or any(old)
 
 
 def _unsettled(expired: list[Content], settled_ms: int) -> list[Content]:

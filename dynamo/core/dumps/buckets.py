@@ -13,7 +13,7 @@ from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.property_rules import QUORUMS, QUORUMS_FROM_0, coerce_properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.cluster.fact_json import decode_body, to_json_text
+from dynamo.core.cluster.fact_json import decode_fact_body, to_json_text
 from dynamo.core.dumps.contents import BucketEntry, DumpHeader, KeySelection
 from dynamo.core.ids import Bucket
 from dynamo.errors import BadRequest, CodecError
@@ -94,7 +94,7 @@ def plan_restore(
         if its_type not in dumped:
             continue
         given = dumped.get(name, {})
-        known = here.get(name) if name.bucket else registry.known_properties_of(name)
+        known = here.get(name) if name.bucket else registry.properties_even_if_inactive(name)
         if known is not None:
             _compare(name, {**dumped[its_type], **given}, known, made, keep_properties)
         elif not name.bucket:
@@ -103,7 +103,7 @@ def plan_restore(
                 name, {**given, "n_val": n_val} if is_usual else given, n_val, nodes, made
             )
         elif given and (not keep_properties or its_type in made.missing):
-            base = registry.known_properties_of(its_type)
+            base = registry.properties_even_if_inactive(its_type)
             type_n = base.n_val if base else made.missing[its_type].get("n_val", n_val)
             _plan_properties(name, given, type_n, nodes, made)
     return made
@@ -111,7 +111,7 @@ def plan_restore(
 
 def _given_properties(entry: BucketEntry) -> Given:
     try:
-        good, reasons = coerce_properties(decode_body(entry.properties, 2 * JOINED_BYTES_MAX))
+        good, reasons = coerce_properties(decode_fact_body(entry.properties, 2 * JOINED_BYTES_MAX))
         if reasons:
             raise CodecError(str(reasons))
     except CodecError as error:

@@ -10,7 +10,7 @@ from dynamo.core.datatypes.content import ActorScoreTotal, ActorTotal, Content, 
 from dynamo.core.datatypes.members.chunked import is_chunked, lacks_chunk_source
 from dynamo.core.datatypes.members.rewrite import MemberRule
 from dynamo.core.datatypes.merging import large
-from dynamo.core.datatypes.merging.trees import has_removed
+from dynamo.core.datatypes.merging.trees import is_entry_dot_covered
 from dynamo.core.ids import Actor
 from dynamo.core.versioning.siblings import Context
 
@@ -85,10 +85,12 @@ class _KeepIfClashing(Struct, frozen=True):
 
     def _changes(self, node: ContentNode) -> ContentNode:
         common = dict(self.common)
-        return ContentNode(tuple(one for one in node.entries if not has_removed(common, one)))
+        return ContentNode(
+            tuple(one for one in node.entries if not is_entry_dot_covered(common, one))
+        )
 
 
 def _may_keep_a_member(rule: MemberRule, one: ContentNode, other: ContentNode) -> bool:
     if is_chunked(one) or is_chunked(other):
-        return large.may_keep_a_member(rule, one, other)
+        return large.may_rule_keep_any_member(rule, one, other)
     return any(rule(name, [node, other.children.get(name)]) for name, node in one.children.items())

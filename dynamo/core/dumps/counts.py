@@ -17,7 +17,7 @@ from dynamo.core.encoding.codec import (
     siblings_bytes,
     split_header_and_body,
 )
-from dynamo.core.encoding.packed_items import count_packed_items
+from dynamo.core.encoding.packed_items import count_msgpack_items
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import CodecError
@@ -66,9 +66,9 @@ def check_msgpack_item_count(state: Siblings) -> None:
     left = KEY_ITEMS_MAX
     for _, value in state.dots():
         described, body = split_header_and_body(value)
-        left -= count_packed_items(described[_LENGTH_BYTES:], left)
+        left -= count_msgpack_items(described[_LENGTH_BYTES:], left)
         if len(described) > _LENGTH_BYTES + int.from_bytes(described[:_LENGTH_BYTES]):
-            left -= count_packed_items(bytes(body), left)  # a data type's body is MessagePack too
+            left -= count_msgpack_items(bytes(body), left)  # a data type's body is MessagePack too
         if left < 0:
             raise CodecError(f"its metadata and members have more than {KEY_ITEMS_MAX} items")
 

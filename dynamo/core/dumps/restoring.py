@@ -36,7 +36,12 @@ from msgspec.structs import replace
 
 from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.content import Content, Text
-from dynamo.core.datatypes.join import content_of, datatype_versions_of, holds_datatype, values_of
+from dynamo.core.datatypes.join import (
+    content_of,
+    datatype_versions_of,
+    decoded_siblings_of,
+    holds_datatype,
+)
 from dynamo.core.datatypes.merging.deletes import without_cancelled_versions
 from dynamo.core.datatypes.operations import MergeDumped, Result, Update
 from dynamo.core.datatypes.update_context import UpdateContext
@@ -50,8 +55,8 @@ from dynamo.core.encoding.codec import (
     decode_siblings,
     encode_siblings,
     split_single_value,
-    with_first_value,
-    with_times,
+    with_value_of_new_actor,
+    with_write_and_expiry_times,
     without_stamp,
 )
 from dynamo.core.expiry import expiry_times
@@ -176,7 +181,7 @@ class _DecodedState(Struct, frozen=True):
     def of(
         state: Siblings, conflicts: Conflicts, now_ms: int, workspace: ChunkWorkspace | None
     ) -> "_DecodedState":
-        values = values_of(state)
+        values = decoded_siblings_of(state)
         if not holds_datatype(state):
             shown = [one for _, one in visible_values(state, conflicts) if one.is_alive(now_ms)]
             return _DecodedState(values, shown, None, state.version_vector())
@@ -272,7 +277,9 @@ def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
     )
     stored = dict(dumped.dots())
     values = tuple(
-        without_stamp(with_times(stored[dot], value.modified_at_ms, value.expires_at_ms))
+        without_stamp(
+            with_write_and_expiry_times(stored[dot], value.modified_at_ms, value.expires_at_ms)
+        )
         for dot, value in by_dot
     )
     actor = _new_actor(encode_siblings(dumped), encode_siblings(replaced))
@@ -282,7 +289,7 @@ def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
 def give_plain_value_new_dot(encoded: bytes) -> bytes:
     """Give a new dot to the one plain value of a dumped state, whose key the cluster lacks."""
     seen, value = split_single_value(encoded)
-    return with_first_value(seen, _new_actor(encoded, seen), without_stamp(value))
+    return with_value_of_new_actor(seen, _new_actor(encoded, seen), without_stamp(value))
 
 
 def _new_actor(dumped: bytes, replaced: bytes) -> Actor:

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from dynamo.core.chunks.heads import is_chunked_value
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.join import values_of
+from dynamo.core.datatypes.join import decoded_siblings_of
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.versions import decode_version, required_level_of
 from dynamo.core.dumps.counts import (
@@ -57,7 +57,7 @@ class DumpedState(NamedTuple):
     @property
     def is_datatype(self) -> bool:
         """Whether every value of the state is a data type or a tombstone."""
-        values = values_of(decode_siblings(self.encoded))
+        values = decoded_siblings_of(decode_siblings(self.encoded))
         return all(value.datatype_state or value.deleted for value in values)
 
     def restore_encoded(
@@ -168,7 +168,7 @@ def _check_state(encoded: bytes, level: int) -> None:
         if level < Feature.CONSISTENT_BUCKETS.level and any(map(consistent_version_of, live)):
             raise CodecError("a consistent bucket needs level 6 (`dynamo cluster upgrade`)")
         _check_compression(live, level)
-    if not (values := values_of(state)):
+    if not (values := decoded_siblings_of(state)):
         raise CodecError("it has no value")
     check_join_cost(values)
     for value in values:

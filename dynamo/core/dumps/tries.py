@@ -7,8 +7,8 @@ referred to and have not come yet, which are at most 16 for each level of a trie
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from dynamo.core.chunks.chunk import ChunkId, InnerChunk, decode_chunk, id_of
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.chunk import ChunkId, InnerChunk, chunk_id_of, decode_chunk
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.dumps.contents import AWAITED_MAX, DumpPage
 from dynamo.errors import CodecError
 
@@ -23,7 +23,7 @@ def expected_chunk_ids(awaited: Sequence[ChunkId], chunks: Iterable[bytes]) -> l
     """
     left, seen = dict.fromkeys(awaited), set()
     for data in chunks:
-        if (chunk_id := id_of(data)) not in left or len(left) > AWAITED_MAX:
+        if (chunk_id := chunk_id_of(data)) not in left or len(left) > AWAITED_MAX:
             raise CodecError(_OUT_OF_ORDER)
         del left[chunk_id]
         seen.add(chunk_id)
@@ -33,7 +33,7 @@ def expected_chunk_ids(awaited: Sequence[ChunkId], chunks: Iterable[bytes]) -> l
     return [*left]
 
 
-class ChunkOrderCheck:
+class ChunkOrderChecker:
     """Checks that each large collection in a dump is preceded by all of its chunks."""
 
     def __init__(self) -> None:
@@ -52,5 +52,5 @@ class ChunkOrderCheck:
             if not self._awaited_chunks:
                 whole.add(self._name)
         for key, state in zip(page.keys, page.states, strict=True):
-            if (roots := roots_of_encoded(state)) and (key, *roots) not in whole:
+            if (roots := root_chunk_ids_in_encoded(state)) and (key, *roots) not in whole:
                 raise CodecError(f"the large collection {key!r:.100} lacks some of its members")

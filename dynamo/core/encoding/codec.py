@@ -48,7 +48,7 @@ from dynamo.core.encoding.compression import (
     compress_body,
     decompress_body,
 )
-from dynamo.core.encoding.packed_items import count_packed_items
+from dynamo.core.encoding.packed_items import count_msgpack_items
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import TOUCH_TYPE, VALUE_ENTRIES_MAX, Link, Value, make_value
@@ -91,7 +91,7 @@ STAMPED: Final = 0xC4
 """The first byte of a stamped data type state. The stamp's length and the stamp follow."""
 
 UNDECIDED: Final = -1
-"""Returned by `recorded_death_ms` if siblings may change each other's expiry.
+"""Returned by `latest_stored_expiry_ms` if siblings may change each other's expiry.
 
 The caller must then decode the siblings.
 """
@@ -330,7 +330,7 @@ def split_single_value(encoded: bytes) -> tuple[bytes, bytes]:
     return encoded[:_ENTRY_BYTES] + _U32.pack(0), encoded[_ONE_VALUE_HEADER_BYTES:]
 
 
-def with_first_value(seen: bytes, actor: Actor, value: bytes) -> bytes:
+def with_value_of_new_actor(seen: bytes, actor: Actor, value: bytes) -> bytes:
     """Return the encoded state `seen`, with `value` added as the first write of a new `actor`.
 
     `seen` is a state of one actor and no value, as `split_single_value` returns it.
@@ -339,7 +339,7 @@ def with_first_value(seen: bytes, actor: Actor, value: bytes) -> bytes:
     return b"".join((_U32.pack(2 * _ENTRY_BYTES), *clock, _U32.pack(len(value)), value))
 
 
-def recorded_death_ms(encoded: bytes) -> int | None:
+def latest_stored_expiry_ms(encoded: bytes) -> int | None:
     """The latest expiry time stored in the encoded siblings. Never raises.
 
     Returns 0 if all are tombstones, and `UNDECIDED` if siblings may change each other's expiry.
@@ -550,7 +550,7 @@ def encode_context(context: Context) -> bytes:
     return payload + zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES)
 
 
-def bind_context(encoded: bytes, key_hash: bytes) -> bytes:
+def bind_context_to_key(encoded: bytes, key_hash: bytes) -> bytes:
     """Make an encoded context valid for only one key, by adding that key's hash.
 
     If `key_hash` is empty, the context is returned unchanged.
@@ -562,9 +562,9 @@ def bind_context(encoded: bytes, key_hash: bytes) -> bytes:
 
 
 def encoded_context_of(state: Siblings, key_hash: bytes = b"") -> bytes:
-    """The encoded context of a state, bound to its key if `key_hash` is given (`bind_context`)."""
+    """The encoded context of a state, bound to its key if `key_hash` is given."""
     if len(state.entries) > WHOLE_CONTEXT_ACTORS_MAX:
-        return bind_context(encode_context(state.context()), key_hash)
+        return bind_context_to_key(encode_context(state.context()), key_hash)
     payload = (key_hash and _BOUND_CONTEXT_VERSION + key_hash) + _WHOLE
     for actor, (counter, _) in sorted(state.entries.items()):
         payload += _CONTEXT_ENTRY.pack(actor, counter)
@@ -572,7 +572,7 @@ def encoded_context_of(state: Siblings, key_hash: bytes = b"") -> bytes:
 
 
 def decode_context(data: bytes) -> dict[Actor, int]:
-    """The inverse of `encode_context` and `bind_context`, for bytes from a client.
+    """The inverse of `encode_context` and `bind_context_to_key`, for bytes from a client.
 
     The checksum detects accidents (truncated, from another store, differently encoded). It does not
     stop a client from making up a context.
@@ -663,13 +663,15 @@ def _policy_of(value: Encoded) -> Conflicts | None:
     return Conflicts.LATEST if form.startswith(_LATEST_FORM) else None
 
 
-def times_of(value: Encoded) -> tuple[int, int | None]:
+def write_and_expiry_times(value: Encoded) -> tuple[int, int | None]:
     """The write time and the expiry of an encoded value. Raises as `decode_value`."""
     head_end = _U32_BYTES + int.from_bytes(value[:_U32_BYTES])
     return _decode_head(bytes(value[_U32_BYTES:head_end]))[5:7]
 
 
-def with_times(value: Encoded, modified_at_ms: int, expires_at_ms: int | None) -> bytes:
+def with_write_and_expiry_times(
+    value: Encoded, modified_at_ms: int, expires_at_ms: int | None
+) -> bytes:
     """Replace the write time and expiry of a valid encoded value. The body's bytes are kept."""
     head_end = _U32_BYTES + _length_at(value)[0]
     *described, _, _, state_bytes, deleted = _decode_head(bytes(value[_U32_BYTES:head_end]))
@@ -764,7 +766,7 @@ def decode_value(data: Encoded) -> Value:
 
 
 def single_value_death_ms(encoded: bytes) -> int | None:
-    """Fast path of `recorded_death_ms` for a single value: its expiry time, or 0 for a tombstone.
+    """The expiry time of a single value, read without decoding it; 0 for a tombstone.
 
     Returns None for any other state, and if the value may record a delete that cancels concurrent
     writes. Never raises.
@@ -827,7 +829,7 @@ def _decode_head(data: bytes) -> _Head:
 def _decode_any_head(data: bytes) -> _Head:
     if (
         len(data) > _METADATA_ITEMS_MAX
-        and count_packed_items(data, _METADATA_ITEMS_MAX) > _METADATA_ITEMS_MAX
+        and count_msgpack_items(data, _METADATA_ITEMS_MAX) > _METADATA_ITEMS_MAX
     ):
         raise CodecError(f"the head of an encoded value has more than {_METADATA_ITEMS_MAX} items")
     try:

@@ -14,7 +14,7 @@ _ARRAYS: Final = frozenset({*range(0x90, 0xA0), 0xDC, 0xDD})
 _MAPS: Final = frozenset({*range(0x80, 0x90), 0xDE, 0xDF})
 
 
-def count_packed_items(packed: bytes, items_max: int) -> int:
+def count_msgpack_items(packed: bytes, items_max: int) -> int:
     """Count the items in MessagePack bytes, at all depths.
 
     If array and map headers declare more items than are present, the declared number is returned.

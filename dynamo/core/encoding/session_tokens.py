@@ -93,7 +93,7 @@ class SessionState:
         """What the session knows of a key."""
         return self._entries.get(_hash(key))
 
-    def covering_context(self, key: bytes, context: Context) -> Context:
+    def context_with_session_dots(self, key: bytes, context: Context) -> Context:
         """Extend `context` by the dots that the session has read or written of this key."""
         entry = self.entry(key)
         return context if entry is None else entry.join(SessionEntry(context, 0)).context

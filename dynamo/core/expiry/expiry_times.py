@@ -119,10 +119,10 @@ def context_of_expired_values(state: Siblings, cluster_ms: Callable[[], int]) ->
         for dot, value in values_with_expiry(state)
         if value.has_expired(now_ms) and not value.datatype_state
     }
-    return context_covering(state, expired)
+    return context_covering_dots(state, expired)
 
 
-def context_covering(state: Siblings, dots: Container[Dot]) -> Context:
+def context_covering_dots(state: Siblings, dots: Container[Dot]) -> Context:
     """A context that covers as many of these dots as it can without covering another sibling."""
     covered: dict[Actor, int] = {}
     for actor, (counter, live) in state.entries.items():

@@ -48,10 +48,10 @@ from dynamo.core.encoding.codec import (
     decode_siblings,
     decode_value,
     has_one_sibling,
-    with_times,
+    with_write_and_expiry_times,
 )
 from dynamo.core.expiry.expiry_times import (
-    context_covering,
+    context_covering_dots,
     dead_from_ms,
     newest_value_sort_key,
     values_with_expiry,
@@ -142,10 +142,10 @@ def context_of_hidden_values(state: Siblings, conflicts: Conflicts, now_ms: int)
         return {}
     others = [(dot, decode_value(encoded)) for dot, encoded in state.dots() if dot not in visible]
     hidden = {dot for dot, value in others if not (value.deleted or value.is_kept_as_sibling)}
-    return context_covering(state, hidden)
+    return context_covering_dots(state, hidden)
 
 
-def is_live(state: Siblings) -> bool:
+def has_non_tombstone_value(state: Siblings) -> bool:
     """Whether any value of a state is not a tombstone.
 
     Raises:
@@ -203,4 +203,4 @@ def _with_later_timestamp(state: Siblings, value: bytes) -> bytes:
     decoded = decode_value(value)
     if decoded.modified_at_ms > newest_ms:
         return value
-    return with_times(value, newest_ms + 1, decoded.expires_at_ms)
+    return with_write_and_expiry_times(value, newest_ms + 1, decoded.expires_at_ms)

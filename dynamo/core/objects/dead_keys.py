@@ -1,6 +1,6 @@
 """When a stored state becomes dead (deleted or expired), and the tombstone that replaces it."""
 
-from dynamo.core.datatypes.join import datatype_versions_of, incarnations_of, values_of
+from dynamo.core.datatypes.join import datatype_versions_of, decoded_siblings_of, incarnations_of
 from dynamo.core.datatypes.merging import deletes
 from dynamo.core.datatypes.versions import (
     DatatypeVersion,
@@ -13,7 +13,7 @@ from dynamo.core.encoding.codec import (
     consistent_version_of,
     decode_siblings,
     encode_value,
-    recorded_death_ms,
+    latest_stored_expiry_ms,
     single_value_death_ms,
     stamp_of,
     stamps_in,
@@ -33,11 +33,11 @@ def death_ms(encoded: bytes) -> int | None:
     Returns 0 if all are tombstones. Returns None if a sibling never expires or is malformed, or if
     there are no siblings.
     """
-    at_ms = recorded_death_ms(encoded)
+    at_ms = latest_stored_expiry_ms(encoded)
     if at_ms != UNDECIDED:
         return at_ms
     try:
-        values = values_of(decode_siblings(encoded))
+        values = decoded_siblings_of(decode_siblings(encoded))
         instants = [value.expires_at_ms for value in values if not value.deleted]
         if any(stamps_in(encoded)):
             # A tombstone with a higher stamp may hide a value, so do not report "all tombstones"
@@ -78,7 +78,9 @@ def is_collectable(encoded: bytes, now_ms: int) -> bool:
 def cancels_writes_until_ms(encoded: bytes) -> int:
     """The time up to which a state's deletes cancel concurrent creations of the key; else -1."""
     try:
-        ended = filter(None, map(cancelled_creations_of, values_of(decode_siblings(encoded))))
+        ended = filter(
+            None, map(cancelled_creations_of, decoded_siblings_of(decode_siblings(encoded)))
+        )
         return max((one.at_ms for one in ended), default=-1)
     except CodecError:
         return -1
@@ -101,7 +103,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False) -> bytes:
     Raises:
         CodecError: a stored value is malformed.
     """
-    values = values_of(state)
+    values = decoded_siblings_of(state)
     at_ms = max((value.modified_at_ms for value in values), default=0)
     if versions := datatype_versions_of(values):
         ended = (

@@ -104,8 +104,8 @@ class GenerationRegistry:
         self.known: dict[bytes, Generation] = {}
         self._stored: dict[bytes, Generation] = {}
         self._regions = regions
-        # The key prefix (bucket and generation tag) that `is_current` last accepted. It is cached,
-        # since consecutive keys mostly share it.
+        # The key prefix (bucket and generation tag) that `is_in_current_generation` last accepted.
+        # It is cached, since consecutive keys mostly share it.
         self._last_current_prefix: tuple[bytes, ...] = ()
 
     # -- facts -----------------------------------------------------------------------------------
@@ -117,12 +117,12 @@ class GenerationRegistry:
         self._last_current_prefix = ()
         return current.to_fact()
 
-    def note_stored(self, fact: Fact) -> None:
+    def record_fact_on_disk(self, fact: Fact) -> None:
         """Note that a gossiped fact has reached the disk. Only generations are recorded."""
         if fact.name[:1] == GENERATION:
             self._stored[fact.name[1:]] = decode_generation(fact)
 
-    def is_stored(self, bucket: bytes) -> bool:
+    def is_generation_on_disk(self, bucket: bytes) -> bool:
         """Whether the current generation of a bucket is on disk."""
         return self._stored.get(bucket) == self.known.get(bucket)
 
@@ -185,7 +185,7 @@ class GenerationRegistry:
             return plain
         return known.bucket + generation_tag(known.number) + plain[len(known.bucket) :]
 
-    def is_current(self, key: bytes) -> bool:
+    def is_in_current_generation(self, key: bytes) -> bool:
         """Whether a key, or a prefix that includes the bucket name, has the current generation."""
         if key.startswith(self._last_current_prefix):
             return True
@@ -202,7 +202,7 @@ class GenerationRegistry:
 
     def is_flushed(self, key: bytes) -> bool:
         """Whether a key belongs to a flushed generation, and so may be dropped from disk."""
-        if not self.known or self.is_current(key):
+        if not self.known or self.is_in_current_generation(key):
             return False
         bucket, number = generation_of(key)
         return number < self.first_unflushed_generation(bucket)

@@ -20,7 +20,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context, Siblings
 
 
-def hidden_by_write(
+def values_hidden_by_write(
     held: Siblings, value: bytes, context: Context, cluster_ms: Callable[[], int]
 ) -> list[Value]:
     """The value that a write overwrites although its client has not read it, in a list; else [].
@@ -41,7 +41,7 @@ def hidden_by_write(
     ]
 
 
-def hidden_by_merge(held: Siblings, merged: Siblings, now_ms: int) -> list[Value]:
+def values_hidden_by_merge(held: Siblings, merged: Siblings, now_ms: int) -> list[Value]:
     """The concurrent values that reads of `merged` hide, except those already hidden in `held`.
 
     Raises:

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from dynamo.core.datatypes.as_objects import joined_values
+from dynamo.core.datatypes.as_objects import join_datatype_siblings
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import expiry_check_time_ms
 from dynamo.core.datatypes.members.queries import MemberQueryResult
@@ -70,7 +70,7 @@ class ObjectView(msgspec.Struct, frozen=True):
             raise only_stand_ins()
 
 
-def view_of(
+def object_view_of(
     state: Siblings,
     conflicts: Conflicts,
     cluster_ms: Callable[[], int],
@@ -94,7 +94,7 @@ def view_of(
         return ObjectView(values, context, exists, state, by_stand_ins)
     now_ms, content = expiry_check_time_ms((value for _, value in values), cluster_ms), None
     if is_typed:
-        values, content = joined_values(state, now_ms, seen)
+        values, content = join_datatype_siblings(state, now_ms, seen)
     selected = next(iter(seen.answers.values())) if seen and seen.answers else None
     if content is not None and selected is not None:
         content = selected.content_with_selected(content)

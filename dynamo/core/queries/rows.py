@@ -12,7 +12,12 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from dynamo.core.datatypes.join import content_of, expiry_check_time_ms, holds_datatype, values_of
+from dynamo.core.datatypes.join import (
+    content_of,
+    decoded_siblings_of,
+    expiry_check_time_ms,
+    holds_datatype,
+)
 from dynamo.core.encoding.codec import index_entries
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
@@ -38,17 +43,17 @@ def encode_term_prefix(field: bytes, term: bytes) -> bytes | None:
     return term.replace(b"\0", b"\0\1") + _END
 
 
-def key_name_in(field: bytes, row: bytes) -> bytes:
+def key_name_in_row(field: bytes, row: bytes) -> bytes:
     """The name of the key in a row."""
     return row if field == KEYS else row.partition(_END)[2]
 
 
-def term_prefix_in(row: bytes) -> bytes:
+def encoded_term_in_row(row: bytes) -> bytes:
     """The encoded term at the start of an index row; all of `row` if it ends inside the term."""
     return b"".join(row.partition(_END)[:2])
 
 
-def term_in(field: bytes, row: bytes) -> bytes:
+def decode_row_term(field: bytes, row: bytes) -> bytes:
     """Decode a row's index term, an integer as digits. For a key query, return the key's name."""
     if field == KEYS:
         return row
@@ -76,7 +81,7 @@ def visible_term_prefixes(
         CodecError: a stored value is malformed.
     """
     if field == KEYS and holds_datatype(state):
-        every = values_of(state)
+        every = decoded_siblings_of(state)
         return set() if content_of(every, expiry_check_time_ms(every, now_ms)) is None else {b""}
     shown = [
         value

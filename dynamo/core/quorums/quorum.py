@@ -73,7 +73,7 @@ def majority(count: int) -> int:
     return count // 2 + 1
 
 
-def resolve_replica_count(count: int | str, n: int) -> int:
+def quorum_to_replica_count(count: int | str, n: int) -> int:
     """Convert a quorum (a number, "one", "quorum" or "all") to a number of the `n` replicas.
 
     As in Riak, a negative number is accepted and means 0.
@@ -88,6 +88,6 @@ def do_quorums_overlap(read: ReadQuorum, write: WriteQuorum) -> bool:
     return not write.sloppy and read.r + write.required_acks > write.n
 
 
-def are_majorities(read: ReadQuorum, write: WriteQuorum) -> bool:
+def are_strict_majority_quorums(read: ReadQuorum, write: WriteQuorum) -> bool:
     """Whether both quorums are strict majorities, so any two requests share a primary."""
     return 2 * min(read.r, write.required_acks) > write.n and not write.sloppy

@@ -193,7 +193,7 @@ class ReadTally(Tally):
         return others
 
     @property
-    def may_be_not_found(self) -> bool:
+    def may_answer_not_found(self) -> bool:
         """Whether a read that missed its quorum may answer "not found" instead of an error.
 
         The caller must still check that the nodes with the key hold only tombstones.
@@ -201,9 +201,9 @@ class ReadTally(Tally):
         return self._has_uncounted_not_found() and self._verdict(self._others) is QuorumVerdict.MET
 
     @property
-    def has_only_not_found(self) -> bool:
+    def failed_only_by_not_found(self) -> bool:
         """Whether the read missed its quorum only because no node that answered has the key."""
-        return not self.good and self.may_be_not_found
+        return not self.good and self.may_answer_not_found
 
     def _not_found(self) -> Set[NodeId]:
         """The replicas whose "not found" does not count as an answer, as `notfound_ok` is off."""

@@ -29,7 +29,7 @@ from mmh3 import hash64
 from dynamo.core.cluster.placement import Replicas
 from dynamo.core.cluster.zones import failure_domains_of, spread_over_domains
 from dynamo.core.ids import NodeId
-from dynamo.core.rebalancing.balance import SlotTable
+from dynamo.core.rebalancing.balance import ReplicaSlotTable
 
 _CANDIDATE_SLOTS_MAX = 12
 """How many replica slots an underloaded node compares before it takes one.
@@ -87,15 +87,15 @@ def assign_partitions(
     period = _repeating_period(now, max(_PERIOD_MIN, _OWNED_MIN * sum(weights) // min(weights)))
     rows = [[numbers.get(node, nobody) for node in dict.fromkeys(nodes)] for nodes in period]
 
-    _vacate_slots(rows, SlotTable(rows, weights, sites, copies))
-    table = SlotTable(rows, weights, sites, copies)
+    _vacate_slots(rows, ReplicaSlotTable(rows, weights, sites, copies))
+    table = ReplicaSlotTable(rows, weights, sites, copies)
     _assign_slots(table)
     table.balance()
     assert not table.loads[nobody], "every slot has a node"
     for row in rows:
         row[:] = spread_over_domains(row, sites.__getitem__)
     for k in range(copies - 1, 0, -1):
-        SlotTable(rows, weights, sites, k).balance()
+        ReplicaSlotTable(rows, weights, sites, k).balance()
     return [tuple([ids[node] for node in row]) for row in rows] * (len(now) // len(period))
 
 
@@ -106,7 +106,7 @@ def _repeating_period(now: Sequence[Replicas], length_min: int) -> Sequence[Repl
     return now
 
 
-def _vacate_slots(rows: list[list[int]], table: SlotTable) -> None:
+def _vacate_slots(rows: list[list[int]], table: ReplicaSlotTable) -> None:
     """Give each partition k replica slots, and empty the slots of nodes that may not stay.
 
     Where one of several nodes has to go, it is the most loaded one.
@@ -127,15 +127,15 @@ def _vacate_slots(rows: list[list[int]], table: SlotTable) -> None:
             table.loads[after] += 1
 
 
-def _staying_nodes(nodes: Iterable[int], table: SlotTable) -> list[int]:
+def _staying_nodes(nodes: Iterable[int], table: ReplicaSlotTable) -> list[int]:
     staying: list[int] = []
     for node in nodes:
-        if table.can_hold_with(node, staying):
+        if table.can_share_partition_with(node, staying):
             staying.append(node)
     return staying
 
 
-def _assign_slots(table: SlotTable) -> None:
+def _assign_slots(table: ReplicaSlotTable) -> None:
     """Give underloaded nodes the empty slots, and then slots of overloaded nodes."""
     company = _PairCounts(table)
     only_nobody = [len(table.rows)] * table.nobody + [0]
@@ -161,7 +161,7 @@ def _assign_slots(table: SlotTable) -> None:
                 unserved.add(taker)
 
 
-def _underloaded_nodes(table: SlotTable, bounds: Sequence[int]) -> list[int]:
+def _underloaded_nodes(table: ReplicaSlotTable, bounds: Sequence[int]) -> list[int]:
     """The nodes with fewer replica slots than `bounds` gives them, most underloaded first.
 
     A node is listed once for each slot that it lacks.
@@ -174,7 +174,7 @@ def _underloaded_nodes(table: SlotTable, bounds: Sequence[int]) -> list[int]:
     return [node for _, node in turns]
 
 
-def _surplus_slots(table: SlotTable, bounds: Sequence[int]) -> deque[_ReplicaSlot]:
+def _surplus_slots(table: ReplicaSlotTable, bounds: Sequence[int]) -> deque[_ReplicaSlot]:
     """The replica slots of nodes that hold more than `bounds`, in a fixed pseudo-random order."""
     slots = [
         (partition, slot)
@@ -186,7 +186,7 @@ def _surplus_slots(table: SlotTable, bounds: Sequence[int]) -> deque[_ReplicaSlo
 
 
 def _candidate_slots(
-    table: SlotTable, taker: int, offered: deque[_ReplicaSlot], bounds: Sequence[int]
+    table: ReplicaSlotTable, taker: int, offered: deque[_ReplicaSlot], bounds: Sequence[int]
 ) -> list[_ReplicaSlot]:
     """Remove from `offered`, and return, the next few slots that `taker` may take."""
     choices: list[_ReplicaSlot] = []
@@ -205,7 +205,7 @@ def _candidate_slots(
 class _PairCounts:
     """Counts the partitions that each pair of nodes shares, and each node's replica positions."""
 
-    def __init__(self, table: SlotTable) -> None:
+    def __init__(self, table: ReplicaSlotTable) -> None:
         size = table.nobody + 1
         self._table = table
         self._shared_partitions = [[0] * size for _ in range(size)]

@@ -9,7 +9,7 @@ from math import ceil, floor
 from operator import add, gt, lt
 from typing import NamedTuple
 
-from dynamo.core.cluster.zones import FailureDomains, SpreadRule, spread_over_domains
+from dynamo.core.cluster.zones import FailureDomains, ReplicaSpreadRule, spread_over_domains
 
 _ROUNDING = 1e-6
 """The floating-point tolerance for rounding a fair load to a whole number."""
@@ -56,8 +56,8 @@ def fair_loads(
     """The number of partitions that each node should hold.
 
     Proportional to the weights as far as possible: no node holds a partition twice, and machines
-    and zones hold as many copies as `SpreadRule` demands. An assignment always exists in which each
-    load is rounded up or down.
+    and zones hold as many copies as `ReplicaSpreadRule` demands. An assignment always exists in
+    which each load is rounded up or down.
 
     Args:
         weights: one for each node, at least 1.
@@ -65,7 +65,7 @@ def fair_loads(
         partitions: the number of partitions.
         copies: the replicas of each partition; at most the number of nodes.
     """
-    rule = SpreadRule(sites, copies)
+    rule = ReplicaSpreadRule(sites, copies)
     nodes: dict[FailureDomains, list[_FailureDomain]] = {}
     for node, (weight, site) in enumerate(zip(weights, sites, strict=True)):
         nodes.setdefault(site, []).append(_FailureDomain(0, partitions, node=node, weight=weight))
@@ -77,7 +77,9 @@ def fair_loads(
     zones = []
     for zone, parts in sorted(machines.items()):
         earlier = sum(machine.least for machine in parts)
-        least, most = (earlier + partitions * bound for bound in rule.fullest_machine_bounds(zone))
+        least, most = (
+            earlier + partitions * bound for bound in rule.full_machine_count_bounds(zone)
+        )
         zones.append(_FailureDomain(least, most, parts))
     # `partitions` bounds the rate: at that rate, even a node of weight 1 holds every partition.
     total = partitions * copies
@@ -99,7 +101,7 @@ def _solve(rising: Callable[[float], float], value: float, most: float) -> float
     return high
 
 
-class SlotTable:
+class ReplicaSlotTable:
     """Tracks and balances the nodes' loads in the first k replica slots of each partition.
 
     Attributes:
@@ -126,9 +128,9 @@ class SlotTable:
             for node in row[:k]:
                 self.loads[node] += 1
         self._sites = sites
-        self._rule = SpreadRule(sites, k)
+        self._rule = ReplicaSpreadRule(sites, k)
 
-    def can_hold_with(self, node: int, others: Sequence[int]) -> bool:
+    def can_share_partition_with(self, node: int, others: Sequence[int]) -> bool:
         """Whether `node` may hold a partition together with `others`, given machines and zones."""
         sites = self._sites
         return node not in others and self._rule.has_capacity(
@@ -138,7 +140,7 @@ class SlotTable:
     def may_replace_holder(self, taker: int, partition: int, holder: int) -> bool:
         """Whether `taker` may replace `holder` among the partition's first k replicas."""
         row = self.rows[partition][: self.k]
-        return taker not in row and self.can_hold_with(
+        return taker not in row and self.can_share_partition_with(
             taker, [node for node in row if node not in (holder, self.nobody)]
         )
 
@@ -204,7 +206,7 @@ class _PartitionsByNode:
     small cluster has few groups, however many partitions it has.
     """
 
-    def __init__(self, table: SlotTable) -> None:
+    def __init__(self, table: ReplicaSlotTable) -> None:
         self._rows, self._k = table.rows, table.k
         self._partitions: list[dict[tuple[int, ...], dict[int, None]]] = [{} for _ in table.loads]
         for partition in range(len(self._rows)):

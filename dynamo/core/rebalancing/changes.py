@@ -18,7 +18,10 @@ from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import majority
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
-from dynamo.core.rebalancing.next_placement import has_crowded_machine, with_enough_staying_members
+from dynamo.core.rebalancing.next_placement import (
+    has_avoidable_shared_machine,
+    with_enough_staying_members,
+)
 from dynamo.core.rebalancing.report import node_shares_of, partitions_without_live_copy
 from dynamo.errors import BadRequest
 
@@ -61,7 +64,7 @@ def planned_placement(changes: MembershipChanges, survey: ClusterMoveProgress) -
     """
     placement = survey.placement
     _check_names(changes, survey)
-    check_can_decide(survey)
+    check_voter_quorum(survey)
     dead = {*changes.dead, *changes.replace} - survey.progress_by_node.keys()
     if placement.targets and not dead:
         raise BadRequest(
@@ -69,7 +72,9 @@ def planned_placement(changes: MembershipChanges, survey: ClusterMoveProgress) -
         )
     members = _members_after(changes, survey, dead)
     wanted = transitions.replicas_after_replacement(placement.target_replicas, changes.replace)
-    if _only_replaces(changes, placement, members) and not has_crowded_machine(wanted, members):
+    if _only_replaces(changes, placement, members) and not has_avoidable_shared_machine(
+        wanted, members
+    ):
         after = transitions.begin_moves(placement, members, wanted)
     else:
         after = transitions.begin_rebalance(placement, members, changes.replace)
@@ -79,14 +84,14 @@ def planned_placement(changes: MembershipChanges, survey: ClusterMoveProgress) -
     return after
 
 
-def check_can_decide(survey: ClusterMoveProgress) -> None:
+def check_voter_quorum(survey: ClusterMoveProgress) -> None:
     """Check that enough voters answer to agree on the next placement now.
 
     Raises:
         BadRequest: too few answer, or the first placement is not agreed yet.
     """
     voters = survey.placement.voters
-    if not survey.can_decide:
+    if not survey.has_voter_quorum:
         silent = sorted(voters - survey.progress_by_node.keys() - survey.removed)
         wiped = sorted(node for node, remembers in survey.remembers_votes.items() if not remembers)
         besides = f" besides {', '.join(wiped)}, whose votes were lost with a disk" if wiped else ""

@@ -110,7 +110,7 @@ def estimate_replica_bytes(placement: Placement, told: Mapping[NodeId, MoveProgr
     return median_low([told[node].held_bytes // copies for node, copies in now.items()] or [0])
 
 
-def measured_bytes_per_s(told: Mapping[NodeId, MoveProgress]) -> int:
+def median_copy_bytes_per_s(told: Mapping[NodeId, MoveProgress]) -> int:
     """The median copy rate of the nodes that have measured theirs; 0 if none has."""
     return median_low(
         [*filter(None, (progress.copy_bytes_per_s for progress in told.values()))] or [0]
@@ -230,7 +230,7 @@ class ClusterMoveProgress:
         }
 
     @property
-    def can_decide(self) -> bool:
+    def has_voter_quorum(self) -> bool:
         """Whether enough voters have answered to decide the next placement."""
         return is_quorum(self.remembers_votes, self.placement.voters, self.removed)
 

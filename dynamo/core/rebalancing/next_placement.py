@@ -11,7 +11,7 @@ from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
 from dynamo.core.rebalancing.waves import WAVE_BYTES_MAX, split_into_waves
 
 
-def due_placement(
+def next_automatic_placement(
     survey: ClusterMoveProgress,
     n_vals: NVals,
     *,
@@ -58,7 +58,7 @@ def _next_placement(
     placement, members = survey.placement, survey.members
     if placement.is_from_token_ring:
         return (
-            transitions.record_token_placement(placement, members, n_vals.now)
+            transitions.placement_after_token_ring(placement, members, n_vals.now)
             if survey.has_gossip_converged
             else None
         )
@@ -86,7 +86,7 @@ def _next_placement(
         and not placement.resizing
         and lacks_replica_counts(placement, n_vals)
     ):
-        return transitions.begin_resize(
+        return transitions.begin_n_val_change(
             placement, members, counts_during_resize(placement.counts, n_vals)
         )
 
@@ -118,7 +118,7 @@ def with_enough_staying_members(
     return needed
 
 
-def has_crowded_machine(
+def has_avoidable_shared_machine(
     replicas: Iterable[Replicas], members: Mapping[NodeId, PlacementMember]
 ) -> bool:
     """Whether a machine gets a second replica of a partition before each machine has one."""
@@ -139,7 +139,7 @@ def _is_misassigned(placement: Placement, members: dict[NodeId, PlacementMember]
     """
     staying = _staying_nodes(members)
     copies = min(placement.n_max, len(staying))
-    return has_crowded_machine(placement.target_replicas, members) or any(
+    return has_avoidable_shared_machine(placement.target_replicas, members) or any(
         len(nodes) < copies or not staying.issuperset(nodes) for nodes in placement.target_replicas
     )
 

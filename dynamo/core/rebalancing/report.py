@@ -19,7 +19,7 @@ from dynamo.core.rebalancing.move_progress import (
     MoveProgress,
     copy_sources_of,
     estimate_replica_bytes,
-    measured_bytes_per_s,
+    median_copy_bytes_per_s,
 )
 
 ASSUMED_BYTES_PER_S: Final = 5_000_000
@@ -150,7 +150,7 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
         node for p in behind for node in placement.incoming_replicas(p) if node in behind[p]
     )
     waits = _waits(survey, behind)
-    each_bytes, pace = estimate_replica_bytes(placement, told), measured_bytes_per_s(told)
+    each_bytes, pace = estimate_replica_bytes(placement, told), median_copy_bytes_per_s(told)
     # The time per copy in earlier moves, used until a node has finished its first copy.
     earlier_s = each_bytes / pace if pace else 0.0
     paces_s = {node: (told[node].copy_s or earlier_s) if node in told else 0.0 for node in left}
@@ -167,7 +167,9 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
         waiting=sorted([*survey.non_members, *paused]),
         waits=waits,
         majority=Majority(
-            needed=min(majority, reached) if survey.can_decide else max(majority, reached + 1),
+            needed=min(majority, reached)
+            if survey.has_voter_quorum
+            else max(majority, reached + 1),
             reached=reached,
         ),
         zones_shared=_zones_shared(placement),
@@ -183,7 +185,7 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
 def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress]) -> PlanPreview:
     """The preview of a plan whose resulting placement is `after`."""
     incoming, each_bytes = _incoming_counts(after), estimate_replica_bytes(after, told)
-    measured = measured_bytes_per_s(told)
+    measured = median_copy_bytes_per_s(told)
     bytes_per_s = measured or ASSUMED_BYTES_PER_S
     return PlanPreview(
         plan=plan,

@@ -21,7 +21,7 @@ from dynamo.core.cluster.placement import (
     Replicas,
     first_placement,
 )
-from dynamo.core.cluster.replica_counts import Counts, settled_counts
+from dynamo.core.cluster.replica_counts import Counts, unchanging_replica_counts
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.assignment import MemberWeightAndDomains, assign_partitions
 
@@ -33,16 +33,20 @@ def founding_placement(
 ) -> Placement:
     """The first placement of a new cluster, whose buckets have these numbers of replicas."""
     replicas = assign_partitions([()] * partitions, _member_loads(members), max(ns.values()))
-    return replace(first_placement(members, replicas, born_ms=born_ms), counts=settled_counts(ns))
+    return replace(
+        first_placement(members, replicas, born_ms=born_ms), counts=unchanging_replica_counts(ns)
+    )
 
 
-def record_token_placement(
+def placement_after_token_ring(
     of_tokens: Placement, members: Members, ns: Mapping[bytes, int]
 ) -> Placement:
     """The first agreed placement of a cluster with a legacy token ring. No key moves."""
     n_max = max(ns.values())
     replicas = [nodes[:n_max] for nodes in of_tokens.replicas]
-    return replace(with_members(of_tokens, members), replicas=replicas, counts=settled_counts(ns))
+    return replace(
+        with_members(of_tokens, members), replicas=replicas, counts=unchanging_replica_counts(ns)
+    )
 
 
 def with_members(placement: Placement, members: Members) -> Placement:
@@ -112,7 +116,7 @@ def begin_moves(placement: Placement, members: Members, wanted: Sequence[Replica
     )
 
 
-def begin_resize(placement: Placement, members: Members, counts: Counts) -> Placement:
+def begin_n_val_change(placement: Placement, members: Members, counts: Counts) -> Placement:
     """The next placement, which starts to apply changed `n_val`s and adds new bucket types."""
     assert not placement.resizing, "the former counts are still needed"
     before = replace(placement, counts=counts)

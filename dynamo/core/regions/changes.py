@@ -92,17 +92,17 @@ class ShareRequest(
     @property
     def prefix(self) -> bytes:
         """The prefix of the shared keys in their encoded form."""
-        return prefix_of(self.type_and_bucket)
+        return key_prefix_of(self.type_and_bucket)
 
 
-def prefix_of(bucket: Bucket) -> bytes:
+def key_prefix_of(bucket: Bucket) -> bytes:
     """The prefix of the encoded keys of a bucket, or of a type if the bucket has no name."""
     # Raises if a name is too long.
     encoded = encode_bucket(Bucket(bucket.bucket_type, bucket.bucket or b"any"))
     return encoded if bucket.bucket else type_prefix(bucket.bucket_type)
 
 
-def agreed_properties_of(properties: Properties) -> tuple[Conflicts, str]:
+def conflict_policy_and_datatype(properties: Properties) -> tuple[Conflicts, str]:
     """The conflict policy and data type, on which regions that share a bucket must agree."""
     return properties.conflicts, properties.datatype
 
@@ -207,7 +207,7 @@ def draft_share(
     }
     if asked.claims not in ("", EACH, *among):
         raise BadRequest(f'claims are decided by one of {", ".join(among)}, or by "{EACH}"')
-    conflicts, datatype = agreed_properties_of(properties)
+    conflicts, datatype = conflict_policy_and_datatype(properties)
     if asked.deletes == "win" and not (datatype or asked.type_and_bucket[0] == REDIS_TYPE):
         raise BadRequest(
             "deletes can win only in Redis databases and in buckets of a data type; to extend a"
@@ -284,7 +284,9 @@ def with_share(
     return region_config.with_share(share)
 
 
-def check_claims_takeover(region_config: RegionConfig, share: Share, asked: ShareRequest) -> None:
+def check_conditional_takeover(
+    region_config: RegionConfig, share: Share, asked: ShareRequest
+) -> None:
     """Refuse to make this region the one that decides conditional writes while another is paused.
 
     The operator can override this with `even_if_paused`.
@@ -302,11 +304,11 @@ def check_claims_takeover(region_config: RegionConfig, share: Share, asked: Shar
         and not asked.even_if_paused
     ):
         raise BadRequest(
-            f"{claims_takeover_warning(paused)} To take the claims over anyway, give --yes"
+            f"{conditional_takeover_warning(paused)} To take the claims over anyway, give --yes"
         )
 
 
-def claims_takeover_warning(paused: Sequence[str]) -> str:
+def conditional_takeover_warning(paused: Sequence[str]) -> str:
     """The warning for an operator who takes over conditional writes from paused regions."""
     return (
         f"{' and '.join(paused)} cannot be asked in the pause. A lock that was or still is granted"

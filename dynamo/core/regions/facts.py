@@ -25,9 +25,9 @@ from dynamo.core.regions.region_config import (
     RegionId,
     decode_region_record,
     join_configs,
-    join_entries,
+    merge_mappings,
 )
-from dynamo.core.versioning.actors import actor_of_region
+from dynamo.core.versioning.actors import make_actor_for_region
 from dynamo.errors import BadRequest, NotReady
 
 ROLLBACK_COUNTERS: Final = REGIONS + b"marks"
@@ -91,7 +91,7 @@ class NodePauseActors(msgspec.Struct, frozen=True):
         return Fact(INNER + node.encode(), self.version.to_bytes(8), msgspec.msgpack.encode(self))
 
 
-def are_drawn_during_pause(actors: Iterable[Actor], inner: Iterable[bytes]) -> bool:
+def are_actors_from_region_pause(actors: Iterable[Actor], inner: Iterable[bytes]) -> bool:
     """Whether all `actors` (writer ids) were created while a region was paused.
 
     `inner` lists the actors created then. The actors derived from them for touches (TTL changes)
@@ -121,7 +121,7 @@ def join_region_facts(one: Fact, other: Fact) -> Fact:
             decode_region_record(other.body, RollbackCounters),
         )
         return RollbackCounters(
-            max(ours.own, theirs.own), join_entries(ours.stored, theirs.stored, max)
+            max(ours.own, theirs.own), merge_mappings(ours.stored, theirs.stored, max)
         ).to_fact()
     return newer_fact(one, other)
 
@@ -207,15 +207,17 @@ class RegionFacts:
                 f" {where}see `dynamo region share --claims`"
             )
 
-    def is_remote(self, actor: Actor) -> bool:
+    def is_actor_of_other_region(self, actor: Actor) -> bool:
         """Whether an actor (writer id) certainly belongs to another region, by its checksum."""
         region_config = self.region_config
         found = [
-            region for region in region_config.regions if actor_of_region(actor, region) == actor
+            region
+            for region in region_config.regions
+            if make_actor_for_region(actor, region) == actor
         ]
         return bool(found) and region_config.me not in found
 
-    def expiry_settled_ms(self, key: bytes, at_ms: int) -> int:
+    def expiries_final_until_ms(self, key: bytes, at_ms: int) -> int:
         """The time, at most `at_ms`, up to which a key's expiries are final.
 
         An expiry is final once any TTL extension made before it in another region has arrived here.
@@ -229,7 +231,7 @@ class RegionFacts:
         )
         return max(min([at_ms, *received]), 0)
 
-    def actors_sealed_during_pause(self, seal: bytes) -> list[bytes]:
+    def actors_created_in_pause(self, seal: bytes) -> list[bytes]:
         """The actors (writer ids) that this region's nodes created while another was paused.
 
         `seal` is the hash that identifies that pause (`NodePauseActors`).

@@ -60,7 +60,7 @@ class FenceRegistry:
             if fence.reason and name.startswith(_RESTORED)
         }
 
-    def refusal_by(self, region: RegionId) -> str:
+    def refusal_reason_of_region(self, region: RegionId) -> str:
         """Why the other `region` permanently refuses to link with this one; "" if it does not."""
         return self._fences.get(_REFUSED + region.encode(), Fence()).reason
 
@@ -71,12 +71,12 @@ class FenceRegistry:
         found = self.prefixes_fenced_by_restore
         for share in region_config.shares.values():
             others = region_config.other_regions_of(share)
-            refusing = next(filter(self.refusal_by, others), None)
+            refusing = next(filter(self.refusal_reason_of_region, others), None)
             if refusing and answering.isdisjoint(others):
                 name = region_config.name_of(refusing)
                 found[share.prefix] = (
-                    f"{share} {_FENCED_MESSAGE}:"
-                    f" {self.refusal_by(refusing)}. Send its clients to {name}, or go on alone with"
+                    f"{share} {_FENCED_MESSAGE}: {self.refusal_reason_of_region(refusing)}."
+                    f" Send its clients to {name}, or go on alone with"
                     f" `dynamo region remove {name}` in {region_config.name}"
                 )
         return found

@@ -280,11 +280,11 @@ def decode_region_record(data: bytes, kind: type[_V]) -> _V:
 def join_configs(one: RegionConfig, other: RegionConfig) -> RegionConfig:
     """The region config that has the changes of both."""
     me, name = max((one.me, one.name), (other.me, other.name))
-    regions = join_entries(one.regions, other.regions, _join_regions)
-    return RegionConfig(me, name, regions, join_entries(one.entries, other.entries, _join_shares))
+    regions = merge_mappings(one.regions, other.regions, _join_regions)
+    return RegionConfig(me, name, regions, merge_mappings(one.entries, other.entries, _join_shares))
 
 
-def join_entries(
+def merge_mappings(
     one: Mapping[_K, _V], other: Mapping[_K, _V], join: Callable[[_V, _V], _V]
 ) -> dict[_K, _V]:
     """Merge two mappings, combining the values of a common key with `join`."""

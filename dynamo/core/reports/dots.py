@@ -10,7 +10,7 @@ from msgspec import Struct
 from dynamo.core.ids import Actor, Dot, NodeId
 from dynamo.core.regions.region_config import RegionConfig
 from dynamo.core.reports.fields import Digest
-from dynamo.core.versioning.actors import actor_of_node, actor_of_region
+from dynamo.core.versioning.actors import make_actor_for_node, make_actor_for_region
 from dynamo.core.versioning.siblings import Context
 
 _CHECKSUM_TESTS_MAX: Final = 20_000
@@ -54,14 +54,14 @@ class ActorOwners:
             node
             for region in {"", self.regions.me}  # "" for actors from before it was a region
             for node in self.members
-            if actor_of_node(actor, f"{self.cluster}/{node}", region) == actor
+            if make_actor_for_node(actor, f"{self.cluster}/{node}", region) == actor
         ]
         return found[0] if len(found) == 1 else None
 
     def region_of(self, actor: Actor) -> str:
         """The name of the other region that created an actor id, by its checksum; "" if none."""
         for identity, region in self.regions.regions.items():
-            if actor_of_region(actor, identity) == actor:
+            if make_actor_for_region(actor, identity) == actor:
                 return region.card.name
         return ""
 

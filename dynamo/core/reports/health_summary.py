@@ -91,7 +91,7 @@ class HealthSummary:
             for nodes in sets
         )
 
-    def describe_by_machine(self, nodes: Set[NodeId]) -> list[str]:
+    def node_or_machine_names(self, nodes: Set[NodeId]) -> list[str]:
         """Names for `nodes` in a message.
 
         If all nodes of a machine with several are included, they become one name, such as "machine

@@ -17,7 +17,7 @@ from dynamo.core.cluster.ring import Route
 from dynamo.core.datatypes.as_objects import render_value
 from dynamo.core.datatypes.content import Content, ContentNode
 from dynamo.core.datatypes.members.chunked import is_chunked
-from dynamo.core.datatypes.members.order import order_of
+from dynamo.core.datatypes.members.order import member_order_of
 from dynamo.core.datatypes.merging.overlay import combine_incarnations, visible_incarnations
 from dynamo.core.datatypes.versions import decode_version, pack
 from dynamo.core.encoding.codec import (
@@ -199,7 +199,7 @@ def _first_members(
             or incarnations[-1],
             {},
         )
-        for name, member in order_of(content.root, content.kind).members_from(0):
+        for name, member in member_order_of(content.root, content.kind).members_from(0):
             first[name] = member
             if (bytes_max := bytes_max - len(name) - len(pack(member)) - _MEMBER_BYTES) < 0:
                 break

@@ -16,7 +16,7 @@ from dynamo.core.cluster.replica_counts import (
     NVals,
     ReplicaCount,
     ReplicaCountOverrides,
-    bucket_entry_of,
+    lookup_by_bucket_or_type,
 )
 from dynamo.core.cluster.ring import PreferenceList, Ring
 from dynamo.core.ids import Bucket, NodeId
@@ -72,7 +72,7 @@ def fewest_replicas_by_n_val(
     """
     fewest: dict[int, ReplicaCount] = {}
     for prefix in (*n_vals.now, *(ring.placement.counts if ring.placement else ())):
-        if n := bucket_entry_of(n_vals.now, prefix):
+        if n := lookup_by_bucket_or_type(n_vals.now, prefix):
             count = overrides.override_for(prefix, n) or ReplicaCount(n, n)
             least = fewest.get(n, count)
             fewest[n] = ReplicaCount(min(count.n, least.n), min(count.former, least.former))
@@ -85,7 +85,7 @@ def buckets_in_use(
     """The bucket types and buckets that the health verdict covers; the Redis type only if used."""
     found, redis = registry.properties_in_use(), Bucket(REDIS_TYPE, b"")
     answers = {one.has_redis_use for one in vitals if one}
-    if answers == {False} and registry.is_built_in(REDIS_TYPE):
+    if answers == {False} and registry.is_built_in_type(REDIS_TYPE):
         return {bucket: one for bucket, one in found.items() if bucket.bucket_type != REDIS_TYPE}
     if True in answers and (properties := registry.properties_of(redis)):
         found[redis] = properties  # even if this node itself has no Redis port
@@ -109,7 +109,7 @@ def _serving_nodes(preference: PreferenceList) -> list[NodeId]:
 
 
 @lru_cache(maxsize=8)
-def replica_sets(ring: Ring, n: int, count: ReplicaCount | None) -> ReplicaSets:
+def partitions_per_replica_set(ring: Ring, n: int, count: ReplicaCount | None) -> ReplicaSets:
     """Each distinct replica set with its number of partitions, without nodes still copying."""
     preferences = (ring.preference_list(p, n, count) for p in range(ring.partitions))
     return Counter(frozenset(_serving_nodes(preference)) for preference in preferences)

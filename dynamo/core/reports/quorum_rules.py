@@ -15,7 +15,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
 from dynamo.core.reports.node_health import Quorums, ReplicaSets
-from dynamo.core.reports.partitions import replica_sets
+from dynamo.core.reports.partitions import partitions_per_replica_set
 from dynamo.core.reports.wording import list_nodes
 
 _Quorum = ReadQuorum | WriteQuorum
@@ -122,7 +122,7 @@ def count_served_partitions(
     if (placement := ring.placement) is None:
         return 0
     machines = {node: site.machine for node, site in placement.failure_domains.items()}
-    sets = replica_sets(ring, quorums.write.n, count)
+    sets = partitions_per_replica_set(ring, quorums.write.n, count)
     supplies = _supplies(sets, machines, reachable, placement.staying_members, refilling=set())
     return sum(
         partitions

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
-from dynamo.core.reports.regions import Regions, RegionStatus, combine_reports
+from dynamo.core.reports.regions import Regions, RegionStatus, combine_region_reports
 from dynamo.core.reports.wording import pluralize
 
 LAG_MS_MAX: Final = 60_000
@@ -29,10 +29,10 @@ def region_findings(seen: HealthSummary) -> Iterator[Finding]:
     reports = [vitals.regions for vitals in seen.vitals.values() if vitals.regions.name]
     if not reports:
         return
-    report = combine_reports(reports[0], reports[1:], [])
+    report = combine_region_reports(reports[0], reports[1:], [])
     for one in report.regions:
         yield from _findings_of_region(report, one)
-        yield from region_warnings(report.name, one)
+        yield from clock_and_authority_findings(report.name, one)
     for share in report.shares:
         if share.problem:
             wait = "Yes, but its deleted keys are not collected meanwhile."
@@ -66,7 +66,7 @@ def _findings_of_region(report: Regions, one: RegionStatus) -> Iterator[Finding]
         yield Finding(Severity.WARN, "A region is behind", message, wait, _STATUS)
 
 
-def region_warnings(here: str, one: RegionStatus) -> Iterator[Finding]:
+def clock_and_authority_findings(here: str, one: RegionStatus) -> Iterator[Finding]:
     """Warn if another region's clock is skewed, or its certificate authority expires soon."""
     if abs(ahead_ms := one.clock_ahead_ms or 0) > CLOCK_MS_MAX:
         side = "ahead of" if ahead_ms > 0 else "behind"

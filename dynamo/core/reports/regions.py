@@ -141,7 +141,7 @@ class Regions(msgspec.Struct, frozen=True, kw_only=True):
         return replace(self, regions=regions)
 
 
-def combine_reports(own: Regions, others: list[Regions], silent: list[str]) -> Regions:
+def combine_region_reports(own: Regions, others: list[Regions], silent: list[str]) -> Regions:
     """Merge the nodes' reports, keeping the worst status of each region and shared bucket.
 
     If any node did not answer, the lag is unknown.

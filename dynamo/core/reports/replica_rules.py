@@ -41,7 +41,7 @@ def missing_replica_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Ite
     hints = sum(seen.hints[node] for node in seen.away)
     end = (
         f"; {pluralize(hints, 'write waits', 'writes wait')}"
-        f" for {pronoun_for(seen.describe_by_machine(seen.away))}."
+        f" for {pronoun_for(seen.node_or_machine_names(seen.away))}."
         if hints
         else "."
     )
@@ -114,7 +114,7 @@ def _unreachable_advice(seen: HealthSummary) -> str:
 
     No node can distinguish the two cases.
     """
-    away = seen.describe_by_machine(seen.away)
+    away = seen.node_or_machine_names(seen.away)
     return (
         f"Check whether {subject_and_verb(away, 'runs', 'run')}. If so, repair the network; if not,"
         f" start {pronoun_for(away)}, empty if a disk is lost."
@@ -122,7 +122,7 @@ def _unreachable_advice(seen: HealthSummary) -> str:
 
 
 def _away_text(seen: HealthSummary) -> str:
-    names = seen.describe_by_machine(seen.away)
+    names = seen.node_or_machine_names(seen.away)
     if all(one.opinion == "down" for one in seen.situation.nodes if one.node in seen.away):
         return subject_and_verb(names, "is down", "are down")
     return subject_and_verb(names, "does not answer", "do not answer")

@@ -19,7 +19,7 @@ REQUESTS_MAX: Final = 10
 """The most slow requests shown, and the most failed ones, so that neither kind hides the other."""
 
 
-class FrequentKeys:
+class FrequentKeyCounter:
     """Counts keys in bounded memory (Misra and Gries, "Finding repeated elements", 1982).
 
     Attributes:

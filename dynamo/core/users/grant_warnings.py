@@ -13,7 +13,9 @@ from dynamo.core.users.registry import User
 _TYPES_NAMED_MAX: Final = 5  # the search for a similar name is slow
 
 
-def warnings_about(change: UserChange, user: User, types: Mapping[bytes, bool]) -> list[str]:
+def warnings_about_user_change(
+    change: UserChange, user: User, types: Mapping[bytes, bool]
+) -> list[str]:
     """The warnings about a change.
 
     `user` is the user after it, and `types` tells for each bucket type whether it is active.

@@ -18,7 +18,9 @@ class RateLimiter:
         self._period_s = period_s
         self._full_at_s: dict[Hashable, float] = {}
 
-    def try_acquire(self, subject: Hashable, count: int, now_s: float, events: int = 1) -> float:
+    def acquire_or_get_wait_s(
+        self, subject: Hashable, count: int, now_s: float, events: int = 1
+    ) -> float:
         """Count events and return 0, or refuse them and return the seconds until one is allowed.
 
         Several events are allowed together as soon as one is, and later events wait longer.
@@ -35,7 +37,7 @@ class RateLimiter:
 
     def charge(self, subject: Hashable, count: int, now_s: float, events: int) -> None:
         """Count events that have happened already, so that later ones wait for longer."""
-        if self.try_acquire(subject, count, now_s, events):
+        if self.acquire_or_get_wait_s(subject, count, now_s, events):
             self._full_at_s[subject] += events * self._period_s / count
 
     def forget(self, subject: Hashable) -> None:

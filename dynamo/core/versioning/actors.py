@@ -46,14 +46,14 @@ _CHECKSUM_BYTES: Final = 2
 _RANDOM_PREFIX_BYTES: Final = 4
 
 
-def actor_of_node(drawn: bytes, owner: str, region: str) -> Actor:
+def make_actor_for_node(drawn: bytes, owner: str, region: str) -> Actor:
     """Make an actor from random bytes, with the checksum of `owner`, which is "cluster/node"."""
     start = drawn[:_RANDOM_PREFIX_BYTES]
     checksum = blake2s(start + f"{owner}/{region}".encode(), digest_size=_CHECKSUM_BYTES).digest()
     return Actor(start + checksum + drawn[-_CHECKSUM_BYTES:])
 
 
-def actor_of_region(drawn: bytes, region: str) -> Actor:
+def make_actor_for_region(drawn: bytes, region: str) -> Actor:
     """Make an actor id that shows its region: random bytes, then a checksum of the region's id."""
     start = drawn[:-_CHECKSUM_BYTES]
     return Actor(start + blake2s(start + region.encode(), digest_size=_CHECKSUM_BYTES).digest())
@@ -111,11 +111,11 @@ class DotGenerator:
         Call it when this node may have lost a key's state that holds dots of the current actor.
         """
         drawn = self.draw_extra_actor()
-        self.actor = actor_of_region(drawn, self._region) if self._region else drawn
+        self.actor = make_actor_for_region(drawn, self._region) if self._region else drawn
         self._minted_count = 0
 
     def draw_extra_actor(self) -> Actor:
         """Create an extra actor id for this node, e.g. to write a key that it has no copy of."""
         drawn = self._draw_actor()
         assert len(drawn) == ACTOR_BYTES, drawn
-        return actor_of_node(drawn, self._owner, self._region)
+        return make_actor_for_node(drawn, self._owner, self._region)

@@ -87,12 +87,12 @@ def cluster_tag(name: str, born_ms: int) -> bytes:
     return zlib.crc32(f"{name} {born_ms}".encode()).to_bytes(_CLUSTER_BYTES)
 
 
-def first_serial(drawn: bytes) -> int:
+def initial_stamp_serial(drawn: bytes) -> int:
     """The random start of a process's stamp counter, so that two processes' stamps differ."""
     return int.from_bytes(drawn[:_SERIAL_BYTES]) // 2
 
 
-def term_after(term: bytes, process: int) -> bytes:
+def next_paxos_term(term: bytes, process: int) -> bytes:
     """The next Paxos term (round) after `term`, begun by `process`. b"" is below all terms."""
     number = int.from_bytes(term[:_NUMBER_BYTES]) + 1
     return number.to_bytes(_NUMBER_BYTES) + process.to_bytes(_SERIAL_BYTES)

@@ -14,7 +14,7 @@ from dynamo.core.users.permissions import Permission
 from dynamo.errors import BadRequest
 from dynamo.http.credentials import credentials_in
 from dynamo.http.negotiation import negotiate_media_type
-from dynamo.http.parameters import ObjectParameters, parse_query, timeout_of
+from dynamo.http.parameters import ObjectParameters, parse_query, parse_timeout_ms
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import CHANGED, JSON, NOT_ACCEPTABLE, RETRY, VARY, HttpReply
 from dynamo.http.request import HttpRequest
@@ -43,7 +43,7 @@ def key_report_handler(make: Callable[[Key], object]) -> _Handler:
     return send
 
 
-class AdminRequests:
+class AdminHandlers:
     """The `/admin` handlers that need query parameters or headers, unlike plain reports."""
 
     def __init__(self, api: Api) -> None:
@@ -51,7 +51,7 @@ class AdminRequests:
         self._admin = api.admin
         self._cluster = api.cluster
 
-    async def remove(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
+    async def remove_node(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """Remove a node from the cluster for good."""
         name = target.key.decode("utf-8", "replace")
         force = parse_qs(query).get("force", ["false"])[-1] == "true"
@@ -70,7 +70,9 @@ class AdminRequests:
     async def divergence(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET of a comparison of all replicas."""
         given = parse_query(query)
-        timeout_s = min(timeout_of(given) or DIVERGENCE_TIMEOUT_MS, DIVERGENCE_TIMEOUT_MS) / 1000
+        timeout_s = (
+            min(parse_timeout_ms(given) or DIVERGENCE_TIMEOUT_MS, DIVERGENCE_TIMEOUT_MS) / 1000
+        )
         compare = self._admin.divergence.report
         return report_reply(await compare(keys_max=_keys_max(given), timeout_s=timeout_s))
 
@@ -87,7 +89,7 @@ class AdminRequests:
         report: HiddenWrites = await self._admin.cluster_reports["hidden-writes"]()
         return report_reply(report.with_permitted_keys(may_list))
 
-    async def clocks(
+    async def read_key_clocks(
         self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
     ) -> HttpReply:
         """GET of a key's dots and vector clock, which an ordinary quorum read finds."""

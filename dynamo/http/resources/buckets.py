@@ -15,7 +15,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, Overloaded, QuorumError
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import negotiate_media_type
-from dynamo.http.parameters import parse_query, sloppy_quorum_of, timeout_of
+from dynamo.http.parameters import parse_query, parse_timeout_ms, sloppy_quorum_of
 from dynamo.http.paths import PathNames, PathStyle
 from dynamo.http.reply import (
     CHANGED,
@@ -44,7 +44,7 @@ _BAD_BODY = """PUT must be a JSON object of the form:
 {"props":{...bucket properties...}}"""
 
 
-class BufferedLists:
+class ListingBuffer:
     """Buffers listings that are not streamed, within memory limits."""
 
     def __init__(self) -> None:
@@ -81,7 +81,7 @@ class BucketHandlers:
     def __init__(self, api: Api, bodies: BodyReader) -> None:
         self._buckets = api.buckets
         self._bodies = bodies
-        self.buffered_lists = BufferedLists()
+        self.buffered_lists = ListingBuffer()
 
     # -- properties ------------------------------------------------------------------------------
 
@@ -95,7 +95,7 @@ class BucketHandlers:
         return NO_PATH if shown is None else json_reply(shown)
 
     def _properties(self, target: PathNames) -> dict[str, object] | None:
-        if not self._buckets.exists(Bucket(target.bucket_type, target.bucket)):
+        if not self._buckets.is_type_active(Bucket(target.bucket_type, target.bucket)):
             return None
         properties = self._buckets.properties(target.bucket_type, target.bucket)
         name = {"name": name_as_text(target.bucket)} if target.bucket else {}
@@ -117,7 +117,7 @@ class BucketHandlers:
             return UNSUPPORTED_MEDIA_TYPE
         if not target.bucket and target.bucket_type == DEFAULT_BUCKET_TYPE:
             return json_reply("no_default_update", 400)
-        if not self._buckets.exists(bucket):
+        if not self._buckets.is_type_active(bucket):
             return json_reply("no_type" if target.bucket else "not_active", 400)
         reasons = await self._buckets.change_properties(bucket, changes)
         return json_reply(reasons, 400) if reasons else CHANGED
@@ -127,7 +127,7 @@ class BucketHandlers:
     ) -> HttpReply:
         """DELETE of a bucket's own properties: back to those of its type."""
         bucket = Bucket(target.bucket_type, target.bucket)
-        if not self._buckets.exists(bucket):
+        if not self._buckets.is_type_active(bucket):
             return NO_PATH
         await self._buckets.reset_properties(bucket)
         return CHANGED
@@ -141,7 +141,7 @@ class BucketHandlers:
             raise BadRequest(
                 "a flush removes all keys of the bucket, and nothing selects among them"
             )
-        if not self._buckets.exists(bucket := Bucket(target.bucket_type, target.bucket)):
+        if not self._buckets.is_type_active(bucket := Bucket(target.bucket_type, target.bucket)):
             return NO_PATH
         await self._buckets.flush(bucket)
         return CHANGED
@@ -152,7 +152,7 @@ class BucketHandlers:
             raise BadRequest("only a whole bucket is counted: list the keys with that prefix")
         if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
-        if not self._buckets.exists(bucket := Bucket(target.bucket_type, target.bucket)):
+        if not self._buckets.is_type_active(bucket := Bucket(target.bucket_type, target.bucket)):
             return NO_PATH
         count = await self._buckets.count_keys(bucket, KEYS_TIMEOUT_MS / 1000, unsure := set[int]())
         return with_stand_in_header(
@@ -161,7 +161,7 @@ class BucketHandlers:
 
     # -- lists -----------------------------------------------------------------------------------
 
-    async def keys(
+    async def read_key_list(
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply | StreamedReply:
         """GET of a bucket's keys. The old path `/riak/BUCKET` shows its properties as well."""
@@ -174,7 +174,7 @@ class BucketHandlers:
         if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         bucket = Bucket(target.bucket_type, target.bucket)
-        if not self._buckets.exists(bucket):
+        if not self._buckets.is_type_active(bucket):
             return NO_PATH
         first: dict[str, object] = {}
         if target.style is PathStyle.OLD and given.get("props") != "false":
@@ -192,7 +192,7 @@ class BucketHandlers:
             _stream_pages("keys", pages, unsure, first, old=target.style is PathStyle.OLD),
         )
 
-    async def buckets(
+    async def read_bucket_list(
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply | StreamedReply:
         """GET of the buckets of a type that have keys."""
@@ -200,7 +200,7 @@ class BucketHandlers:
         timeout_s = _timeout_s(given, BUCKETS_TIMEOUT_MS)
         if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
-        if not self._buckets.exists(Bucket(target.bucket_type, b"")):
+        if not self._buckets.is_type_active(Bucket(target.bucket_type, b"")):
             return NO_PATH
         wanted = given.get("buckets")
         if wanted not in ("true", "stream"):
@@ -222,7 +222,7 @@ class BucketHandlers:
                 [*map(name_as_text, page)] async for page in pages
             )
         except DynamoError as error:
-            return json_reply(listing_failure(error))
+            return json_reply(listing_error_json(error))
         head = json_bytes({**first, **_stand_in_fields(unsure), name: []}).removesuffix(b"]}")
         reply = HttpReply(200, JSON + VARY, b"%b%b]}" % (head, listed))
         return with_stand_in_header(reply, bool(unsure))
@@ -267,7 +267,7 @@ def parse_property_changes(body: bytes) -> Mapping[str, object] | None:
 
 
 def _timeout_s(given: Mapping[str, str], otherwise_ms: int) -> float:
-    timeout_ms = timeout_of(given)
+    timeout_ms = parse_timeout_ms(given)
     return min(otherwise_ms if timeout_ms is None else timeout_ms, otherwise_ms) / 1000
 
 
@@ -285,12 +285,12 @@ async def _stream_pages(
         async for page in pages:
             yield json_bytes({name: [name_as_text(entry) for entry in page]})
     except DynamoError as error:
-        yield json_bytes(listing_failure(error))
+        yield json_bytes(listing_error_json(error))
         return
     yield json_bytes({name: [], **_stand_in_fields(unsure)})
 
 
-def listing_failure(error: DynamoError) -> Mapping[str, str]:
+def listing_error_json(error: DynamoError) -> Mapping[str, str]:
     """The JSON error of a failed listing: Riak's text if there is one, and any known reason."""
     if isinstance(error, DeadlineExceeded):
         return {"error": "timeout"}

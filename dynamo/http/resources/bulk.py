@@ -12,7 +12,7 @@ from msgspec.json import Decoder
 
 from dynamo.api.api import Api
 from dynamo.api.bulk import ObjectDelete, ObjectPut
-from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
+from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.objects import DeleteResult, PutResult
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.bulk.bulk import (
@@ -23,11 +23,11 @@ from dynamo.core.bulk.bulk import (
     DeleteItem,
     KeyItem,
     PutItem,
+    bulk_sibling_of,
     check_metadata,
     from_json,
-    sibling_of,
     to_json,
-    value_of,
+    value_from_bulk_item,
 )
 from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Bucket, Key, check_key
@@ -84,7 +84,7 @@ class _BulkKind(NamedTuple, Generic[_Item, _Argument, _Done]):
     show: Callable[[BulkResult, _Done], None]
 
 
-class BulkRequests:
+class BulkHandlers:
     """Handlers for the paths `bulk/get`, `bulk/put` and `bulk/delete` of a bucket."""
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
@@ -128,7 +128,7 @@ class BulkRequests:
             kind.of_name(one) if isinstance(one, str) else one for one in _parse_items(body, kind)
         ]
         results = [BulkResult(item.key, item.key_base64) for item in items]
-        allowed, refusal = self._api.logins.count_keys_within_rate(
+        allowed, refusal = self._api.logins.charge_keys_up_to_rate_limit(
             request.derived[credentials_in], len(items)
         )
         failures: list[tuple[BulkResult, DynamoError]] = []
@@ -147,7 +147,7 @@ class BulkRequests:
             if (
                 isinstance(one, _WRITES)
                 and one.context
-                and is_foreign(one.context, Key(*bucket, one.key))
+                and is_context_of_other_key(one.context, Key(*bucket, one.key))
             ):
                 result.warning = FOREIGN_CONTEXT
             if isinstance(done, DynamoError):
@@ -210,7 +210,7 @@ def _name_of(item: KeyItem, _now_ms: int) -> bytes:
 
 
 def _put_of(item: PutItem, now_ms: int) -> ObjectPut:
-    value = value_of(item, now_ms)
+    value = value_from_bulk_item(item, now_ms)
     check_metadata(value)
     return ObjectPut(check_key(item.name()), value, _context_of(item), item.ttl_s)
 
@@ -233,7 +233,7 @@ def _render_found(result: BulkResult, view: ObjectView) -> None:
     if view.exists:
         values, now_ms = with_datatype_rendered(view).values, view.now_ms
         result.status = 200 if len(values) == 1 else 300
-        result.values = [sibling_of(value, value.left_ms(now_ms)) for _, value in values]
+        result.values = [bulk_sibling_of(value, value.left_ms(now_ms)) for _, value in values]
     if view.is_from_stand_ins:
         result.primaries = 0
 

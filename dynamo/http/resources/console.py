@@ -12,7 +12,7 @@ from importlib.resources import files
 from typing import Final
 
 from dynamo.http.paths import PathNames
-from dynamo.http.reply import NO_PATH, VARY, HttpReply, html_page
+from dynamo.http.reply import NO_PATH, VARY, HttpReply, html_status_reply
 from dynamo.http.request import HttpRequest
 
 _TYPES: Final = {"js": "text/javascript", "css": "text/css"}
@@ -31,7 +31,7 @@ _PAGE_HEAD: Final = (
 async def console_page(request: HttpRequest, target: PathNames, query: str) -> HttpReply:
     """GET of the page. Its links are relative, so that a proxy may put a prefix before them."""
     if request.raw_path.partition("?")[0].endswith("/"):
-        return html_page(303, "Location: ../console\r\n")
+        return html_status_reply(303, "Location: ../console\r\n")
     nonce = secrets.token_hex(16)
     return HttpReply(
         200, _PAGE_HEAD.replace("NONCE", nonce), _page().replace("NONCE", nonce).encode()

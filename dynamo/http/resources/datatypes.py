@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
-from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
+from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.datatypes import DatatypeView
 from dynamo.api.objects import Trace
 from dynamo.core.buckets.property_rules import DATATYPES, HLL_PRECISION
@@ -21,7 +21,13 @@ from dynamo.http.datatype_json import parse_update
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import WHOLE_NUMBER, ObjectParameters
 from dynamo.http.paths import PathNames
-from dynamo.http.render import DRAWN_BITS, object_path, quote, random_name, ttl_header_line
+from dynamo.http.render import (
+    DRAWN_BITS,
+    object_path,
+    quote_path_part,
+    random_name,
+    ttl_header_line,
+)
 from dynamo.http.reply import (
     CHANGED,
     JSON,
@@ -113,7 +119,7 @@ class DatatypeHandlers:
         made = target
         if not target.key:
             made = replace(target, key=random_name(self._api.random_bits(DRAWN_BITS)).encode())
-        if is_foreign(update.context, _key_of(made)):
+        if is_context_of_other_key(update.context, _key_of(made)):
             request.warnings += (FOREIGN_CONTEXT,)
         found = await self._change(made, update, wanted, trace, returns=wanted.return_body)
         if wanted.return_body:
@@ -216,7 +222,7 @@ def _kind_in(target: PathNames, datatype: object) -> Kind | HttpReply:
     """The data type that a bucket's `datatype` names, or the error reply if there is none."""
     if target.bucket_type == DEFAULT_BUCKET_TYPE:
         moved = text_reply(301, "Counters in the default bucket-type should use the legacy URL\n")
-        path = f"/buckets/{quote(target.bucket)}/counters/{quote(target.key)}"
+        path = f"/buckets/{quote_path_part(target.bucket)}/counters/{quote_path_part(target.key)}"
         return moved._replace(head=f"Location: {path}\r\n{moved.head}")
     if isinstance(datatype, str) and datatype in _KINDS:
         return _KINDS[datatype]

@@ -31,7 +31,7 @@ _BODY_BYTES_MAX: Final = ENCODED_BYTES_MAX + 2**20
 _HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}Cache-Control: no-store\r\n"
 
 
-class DumpRequests:
+class DumpHandlers:
     """Handlers for the requests of `api/dumps.py`."""
 
     def __init__(self, api: Api, small_bodies: BodyReader) -> None:

@@ -15,12 +15,12 @@ from dynamo.http.negotiation import (
     NOT_MODIFIED,
     accepts_anything,
     accepts_charset,
+    applicable_range_header,
     byte_range,
     has_read_conditions,
     matching_etag,
     negotiate_media_type,
     precondition_status,
-    wanted_range,
 )
 from dynamo.http.parameters import ObjectParameters
 from dynamo.http.paths import PathNames
@@ -41,7 +41,7 @@ from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.object_view import (
     context_header_line,
     siblings_reply,
-    single_value_lines,
+    single_value_header_lines,
     with_datatype_rendered,
 )
 
@@ -49,7 +49,7 @@ _TEXT_OR_PARTS = ("text/plain", "multipart/mixed")
 _JSON = ("application/json",)
 
 
-class ObjectReads:
+class ObjectReadHandlers:
     """Reads objects."""
 
     def __init__(self, api: Api) -> None:
@@ -96,7 +96,7 @@ class ObjectReads:
     def _read_one(self, request: HttpRequest, target: PathNames, view: ObjectView) -> HttpReply:
         value = view.values[0][1]
         vary = "" if value.content_encoding else VARY
-        head = single_value_lines(view, target) + vary
+        head = single_value_header_lines(view, target) + vary
         if request.derived[_accepts_any_value]:
             return HttpReply(200, head, value.body)
         headers = request.headers
@@ -112,7 +112,9 @@ class ObjectReads:
             )
         ):
             return refusal
-        part = byte_range(wanted_range(headers, view.as_resource_state().tag), len(value.body))
+        part = byte_range(
+            applicable_range_header(headers, view.as_resource_state().tag), len(value.body)
+        )
         if part is None or request.method != "GET":  # `Range` applies only to GET (RFC 9110, 14.2)
             return HttpReply(200, head, value.body)
         start, end = part

@@ -4,7 +4,7 @@ from binascii import b2a_base64
 
 from msgspec.structs import replace
 
-from dynamo.core.bulk.bulk import BYTES_MAX, sibling_of, to_json
+from dynamo.core.bulk.bulk import BYTES_MAX, bulk_sibling_of, to_json
 from dynamo.core.datatypes.as_objects import render_value
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.values import value_bytes
@@ -61,7 +61,7 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
             return text_reply(
                 406, f"JSON holds {BYTES_MAX} bytes of siblings: accept multipart/mixed\n"
             )
-        values = [sibling_of(value, value.left_ms(view.now_ms)) for _, value in view.values]
+        values = [bulk_sibling_of(value, value.left_ms(view.now_ms)) for _, value in view.values]
         return HttpReply(300, JSON + lines, to_json({"values": values, "context": view.context}))
     return HttpReply(
         300,
@@ -81,7 +81,7 @@ def version_header_lines(view: ObjectView, tag: str, modified_at_ms: int) -> str
     return f'{context_header_line(view)}ETag: "{tag}"\r\nLast-Modified: {date}\r\n'
 
 
-def single_value_lines(view: ObjectView, target: PathNames) -> str:
+def single_value_header_lines(view: ObjectView, target: PathNames) -> str:
     """All header lines of a single value."""
     dot, value = view.values[0]
     lines = value_header_lines(value, target) + version_header_lines(

@@ -8,7 +8,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
-from dynamo.api.contexts import FOREIGN_CONTEXT, is_foreign
+from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.keys import KeyRequest
 from dynamo.api.objects import PutResult, Trace
 from dynamo.core.buckets.properties import Properties
@@ -40,7 +40,7 @@ from dynamo.http.reply import (
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.object_view import (
     siblings_reply,
-    single_value_lines,
+    single_value_header_lines,
     with_datatype_rendered,
 )
 from dynamo.http.value_headers import (
@@ -83,7 +83,7 @@ def _parse_put_headers(headers: Headers) -> _PutHeaders:
     return _PutHeaders(described, form is not None, is_media_type(content_type), stored)
 
 
-class ObjectWrites:
+class ObjectWriteHandlers:
     """Stores and deletes objects."""
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
@@ -111,7 +111,7 @@ class ObjectWrites:
             at = target if target.key else replace(target, key=self._random_name().encode())
             work = api.objects.put(
                 Key(at.bucket_type, at.bucket, at.key),
-                described.value(body, links, api.wall_ms()),
+                described.to_value(body, links, api.wall_ms()),
                 context,
                 wanted.asked,
                 timeout_s,
@@ -172,7 +172,7 @@ class ObjectWrites:
             form = choose_media_type(request.headers.get("Accept"), _PARTS_OR_TEXT) or "text/plain"
             return siblings_reply(view, target, form, self._random_name())
         value = view.values[0][1]
-        head = single_value_lines(view, target) + VARY
+        head = single_value_header_lines(view, target) + VARY
         return HttpReply(200 if value.body else 204, head, value.body)
 
     async def touch(
@@ -232,7 +232,7 @@ def _context_for(request: HttpRequest, target: PathNames) -> Context | None:
     if VCLOCK not in request.headers:
         return None
     context = context_of(request.headers)
-    if is_foreign(context, Key(target.bucket_type, target.bucket, target.key)):
+    if is_context_of_other_key(context, Key(target.bucket_type, target.bucket, target.key)):
         request.warnings += (FOREIGN_CONTEXT,)
     return context
 

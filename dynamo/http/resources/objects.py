@@ -28,8 +28,8 @@ from dynamo.http.parameters import NO_PARAMETERS, ObjectParameters, parse_parame
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HttpReply, as_awaitable, receipt_line, text_reply
 from dynamo.http.request import HttpRequest
-from dynamo.http.resources.object_reads import ObjectReads
-from dynamo.http.resources.object_writes import ObjectWrites
+from dynamo.http.resources.object_reads import ObjectReadHandlers
+from dynamo.http.resources.object_writes import ObjectWriteHandlers
 from dynamo.http.value_headers import REQUEST_ID, SESSION
 
 _MISSING_CONTENT_TYPE = text_reply(400, "Missing Content-Type request header")
@@ -43,8 +43,8 @@ class ObjectHandlers:
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
         self._api = api
-        self._reads = ObjectReads(api)
-        self._writes = ObjectWrites(api, bodies)
+        self._reads = ObjectReadHandlers(api)
+        self._writes = ObjectWriteHandlers(api, bodies)
 
     def read(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """GET or HEAD of an object."""
@@ -95,7 +95,7 @@ class ObjectHandlers:
         trace: Trace | None,
     ) -> HttpReply:
         """Call `handle` with the request's session, and add the updated token to the reply."""
-        session = self._api.objects.session(request.headers[SESSION])
+        session = self._api.objects.decode_session_token(request.headers[SESSION])
         try:
             reply = await handle(request, target, replace(wanted, session=session), trace)
         except ConditionFailed as failed:  # the check has read the key, so the token is still due

@@ -7,7 +7,7 @@ from typing import Final
 from dynamo.api.api import Api
 from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import RangeQuery, term_query
-from dynamo.core.queries.rows import KEYS, key_name_in, term_in
+from dynamo.core.queries.rows import KEYS, decode_row_term, key_name_in_row
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError
 from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import WHOLE_NUMBER, parse_query
@@ -26,9 +26,9 @@ from dynamo.http.reply import (
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.buckets import (
     KEYS_TIMEOUT_MS,
-    BufferedLists,
+    ListingBuffer,
     json_bytes,
-    listing_failure,
+    listing_error_json,
     name_as_text,
 )
 
@@ -55,9 +55,9 @@ class _ResultRenderer:
         field, self._last_row = self._query.field, rows[-1]
         self._rows_left = self._rows_left and self._rows_left - len(rows)
         if self.name == "keys":
-            return [name_as_text(key_name_in(field, row)) for row in rows]
+            return [name_as_text(key_name_in_row(field, row)) for row in rows]
         return [
-            {name_as_text(term_in(field, row)): name_as_text(key_name_in(field, row))}
+            {name_as_text(decode_row_term(field, row)): name_as_text(key_name_in_row(field, row))}
             for row in rows
         ]
 
@@ -76,7 +76,7 @@ class _ResultRenderer:
 class QueryHandlers:
     """Handler for the paths of indexes."""
 
-    def __init__(self, api: Api, whole_lists: BufferedLists) -> None:
+    def __init__(self, api: Api, whole_lists: ListingBuffer) -> None:
         self._api = api
         self._buffered_lists = whole_lists
 
@@ -85,7 +85,7 @@ class QueryHandlers:
     ) -> HttpReply | StreamedReply:
         """GET of the keys whose index term equals a value, or lies in a range."""
         bucket, given = Bucket(target.bucket_type, target.bucket), parse_query(query)
-        if not self._api.buckets.exists(bucket):
+        if not self._api.buckets.is_type_active(bucket):
             return NO_PATH
         try:
             wanted, with_terms = _parse_max_results(given), _parse_flag("return_terms", given)
@@ -125,7 +125,7 @@ async def _stream_pages(
                 yield _PART + json_bytes({results.name: results.render(page)})
         last: Mapping[str, str] = results.final_fields()
     except DynamoError as error:
-        last = listing_failure(error)
+        last = listing_error_json(error)
     yield _PART + json_bytes(last) + _END if last else _END
 
 

@@ -20,14 +20,14 @@ from dynamo.http.resources.cluster import decode_json_body
 _T = TypeVar("_T")
 
 
-class RegionRequests:
+class RegionHandlers:
     """Handlers that link regions and report their status."""
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
         self._regions = regions = api.regions
         self._logins = api.logins
         self._bodies = bodies
-        self.card = self._post_handler(CardRequest, regions.card)
+        self.card = self._post_handler(CardRequest, regions.make_region_card)
         self.add = self._post_handler(Card, regions.add_region)
         self.turn = self._post_handler(RegionStateChange, regions.set_region_state)
         self.share = self._post_handler(ShareRequest, regions.share)

@@ -10,20 +10,20 @@ from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import HttpReply, StreamedReply
 from dynamo.http.request import HttpRequest
-from dynamo.http.resources.admin import AdminRequests
+from dynamo.http.resources.admin import AdminHandlers
 from dynamo.http.resources.bucket_types import BucketTypeHandlers
 from dynamo.http.resources.buckets import BucketHandlers
-from dynamo.http.resources.bulk import BulkRequests
+from dynamo.http.resources.bulk import BulkHandlers
 from dynamo.http.resources.cluster import ClusterChangeHandlers
 from dynamo.http.resources.datatypes import OPERATIONS_BYTES_MAX, DatatypeHandlers
-from dynamo.http.resources.dumps import DumpRequests
+from dynamo.http.resources.dumps import DumpHandlers
 from dynamo.http.resources.metrics import MetricsHandler
 from dynamo.http.resources.objects import ObjectHandlers
 from dynamo.http.resources.queries import QueryHandlers
-from dynamo.http.resources.regions import RegionRequests
+from dynamo.http.resources.regions import RegionHandlers
 from dynamo.http.resources.server_info import ServerInfoHandlers
 from dynamo.http.resources.transfers import ImportExportHandlers
-from dynamo.http.resources.users import UserRequests
+from dynamo.http.resources.users import UserHandlers
 
 PROPERTIES_BYTES_MAX: Final = 128 * 1024
 """The largest request body with bucket properties.
@@ -57,7 +57,7 @@ class ResourceHandlers:
         )
         self.objects = ObjectHandlers(api, bodies)
         self.datatypes = DatatypeHandlers(api, self.objects, operations)
-        self.bulk = BulkRequests(
+        self.bulk = BulkHandlers(
             api, BodyReader(body_bytes_max=bulk.BYTES_MAX, reading_bytes_max=api.memory_bytes_max)
         )
         self.buckets = BucketHandlers(api, small_bodies)
@@ -70,9 +70,9 @@ class ResourceHandlers:
         self.metrics = MetricsHandler(
             statistics.metrics, api.config.node_id, api.admin.health_if_known
         )
-        self.users = UserRequests(api, small_bodies)
-        self.regions = RegionRequests(api, small_bodies)
-        self.dumps = DumpRequests(api, small_bodies)
+        self.users = UserHandlers(api, small_bodies)
+        self.regions = RegionHandlers(api, small_bodies)
+        self.dumps = DumpHandlers(api, small_bodies)
         self.transfers = ImportExportHandlers(
             api,
             BodyReader(
@@ -80,5 +80,5 @@ class ResourceHandlers:
                 reading_bytes_max=api.memory_bytes_max,
             ),
         )
-        self.admin = AdminRequests(api)
+        self.admin = AdminHandlers(api)
         self.reports = api.admin

@@ -9,7 +9,7 @@ from dynamo.errors import BadRequest
 from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import parse_query
 from dynamo.http.paths import PathNames
-from dynamo.http.reply import HTML, JSON, NOT_ACCEPTABLE, PLAIN, VARY, HttpReply, html_page
+from dynamo.http.reply import HTML, JSON, NOT_ACCEPTABLE, PLAIN, VARY, HttpReply, html_status_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.buckets import json_bytes
 
@@ -53,7 +53,9 @@ class ServerInfoHandlers:
         self._readiness = readiness
         self._description = description
 
-    async def description(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
+    async def openapi_document(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply:
         """GET of the description of this interface, in OpenAPI 3.1."""
         if negotiate_media_type(
             request.headers, ("application/json", "application/vnd.oai.openapi+json")
@@ -65,7 +67,7 @@ class ServerInfoHandlers:
         """GET of the list of resources. A browser that opens it is led to the console."""
         # `Accept` cannot identify a browser: Java's HTTP client also asks for HTML first.
         if request.headers.get("Upgrade-Insecure-Requests") is not None:
-            return html_page(303, "Location: console\r\n")
+            return html_status_reply(303, "Location: console\r\n")
         form = negotiate_media_type(request.headers, ("text/html", "application/json"))
         head = _RESOURCE_LINKS + "Vary: Accept\r\n"
         if form == "text/html":

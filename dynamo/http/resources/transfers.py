@@ -46,7 +46,9 @@ class ImportExportHandlers:
         self._api = api
         self._bodies = bodies
 
-    async def limits(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
+    async def read_bucket_limits(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply:
         """GET of the bucket's limits, against which an import checks its file."""
         api, config = self._api, self._api.config
         is_sloppy = (
@@ -68,7 +70,9 @@ class ImportExportHandlers:
         )
         return HttpReply(200, JSON + VARY, msgspec.json.encode(limits))
 
-    async def read(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
+    async def read_redis_key(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply:
         """GET of a Redis key's exact value and its expiry, in MessagePack, for an export."""
         wanted, timeout_s = self._parse_query(target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
@@ -89,7 +93,9 @@ class ImportExportHandlers:
             ),
         )
 
-    async def store(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
+    async def store_redis_keys(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply:
         """POST of a page of Redis keys. Each key's value and expiry are written atomically."""
         api, (wanted, timeout_s) = self._api, self._parse_query(target, query)
         body = await self._bodies.read(request)
@@ -109,7 +115,7 @@ class ImportExportHandlers:
             update = Update(writes[at].operations(now_ms), is_atomic=True, confirms=False)
             return api.datatypes.update(keys[at], update, wanted.asked, timeout_s)
 
-        allowed, refusal = api.logins.count_keys_within_rate(
+        allowed, refusal = api.logins.charge_keys_up_to_rate_limit(
             request.derived[credentials_in], len(keys)
         )
         done = await api.keys.run_requests(keys[:allowed], work, timeout_s, admitted=1)
@@ -123,7 +129,9 @@ class ImportExportHandlers:
         failed = sum(result.error is not None for result in results)
         return HttpReply(200, JSON + VARY, bulk.to_json(bulk.BulkResponseBody(failed, results)))
 
-    async def edit(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
+    async def edit_redis_key(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply:
         """POST of one change to a Redis key."""
         wanted, timeout_s = self._parse_query(target, query)
         key = Key(target.bucket_type, target.bucket, target.key)

@@ -15,7 +15,7 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.resources.cluster import decode_json_body
 
 
-class UserRequests:
+class UserHandlers:
     """Handlers that show and change users."""
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
@@ -23,7 +23,9 @@ class UserRequests:
         self._logins = api.logins
         self._bodies = bodies
 
-    async def rights(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
+    async def read_caller_rights(
+        self, request: HttpRequest, target: PathNames, query: str
+    ) -> HttpReply:
         """GET of what the caller may do."""
         if not self._logins.is_required:
             return _reply(CallerRights())

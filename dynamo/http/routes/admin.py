@@ -89,7 +89,9 @@ def _report_routes() -> Iterator[HttpRoute]:
     yield own("members", "Members", "Read the members of the cluster.", AdminReports.members)
     yield own("gossip", "Gossip", "Read what the asked node has heard.", lambda of: of.gossip())
     yield own("ring", "RingTable", "Read the owner of each partition.", AdminReports.ring)
-    yield own("placement", "Placement", "Read who serves which keys.", AdminReports.placement)
+    yield own(
+        "placement", "Placement", "Read who serves which keys.", AdminReports.client_routing_table
+    )
     yield own("hints", "Hints", "Read the hints of the asked node.", lambda of: of.hints())
     yield own(
         "tombstones",
@@ -167,7 +169,7 @@ def _key_report_routes(form: str, key: str) -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         f"/admin/local/{key}",
-        lambda on: key_report_handler(on.reports.local_copy),
+        lambda on: key_report_handler(on.reports.local_copy_report),
         f"readLocal{form}",
         "Read the asked node's own copy of a key, and its hints for it.",
         report_responses("Held"),
@@ -186,7 +188,7 @@ def _key_report_routes(form: str, key: str) -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         f"/admin/clocks/{key}",
-        lambda on: partial(on.objects.run_handler, on.admin.clocks, takes_ttl=False),
+        lambda on: partial(on.objects.run_handler, on.admin.read_key_clocks, takes_ttl=False),
         f"readClocks{form}",
         "Read a key with its dots and vector clock, by the names of nodes.",
         {**_CLOCKS_RESPONSES, **unknown},
@@ -199,7 +201,7 @@ def _cluster_change_routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "DELETE",
         "/admin/members/{node}",
-        lambda on: on.admin.remove,
+        lambda on: on.admin.remove_node,
         "removeMember",
         "Remove a node from the cluster for good; others take over its partitions.",
         {**WHEN_WRITING, "204": empty_response("It is removed.")},

@@ -46,7 +46,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         "/riak/{bucket}",
-        lambda on: on.buckets.keys,
+        lambda on: on.buckets.read_key_list,
         "readOldBucket",
         "Read the properties of a bucket, and list its keys if that is asked for.",
         _list_responses("KeyList"),
@@ -64,7 +64,7 @@ def _list_buckets(style: str, path: str) -> HttpRoute:
     return HttpRoute(
         "GET",
         path,
-        lambda on: on.buckets.buckets,
+        lambda on: on.buckets.read_bucket_list,
         f"list{style}Buckets",
         "List the buckets that hold keys; without `buckets` the list is empty.",
         _list_responses("BucketList"),
@@ -78,7 +78,7 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         f"{bucket}/keys",
-        lambda on: on.buckets.keys,
+        lambda on: on.buckets.read_key_list,
         f"list{style}Keys",
         "List the keys of a bucket; without `keys` the answer is an empty object.",
         _list_responses("KeyList"),

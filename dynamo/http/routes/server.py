@@ -104,7 +104,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         "/openapi.json",
-        lambda on: on.info.description,
+        lambda on: on.info.openapi_document,
         "readDescription",
         "Read this description.",
         {**WITH_FORMS, "200": json_response("An OpenAPI 3.1 document.", "Description")},

@@ -55,7 +55,7 @@ def routes() -> Iterator[HttpRoute]:
         yield HttpRoute(
             "GET",
             f"{bucket}/limits",
-            lambda on: on.transfers.limits,
+            lambda on: on.transfers.read_bucket_limits,
             f"readLimits{style}",
             "Read what a bucket takes; an import checks its file by that.",
             {
@@ -71,7 +71,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         f"{_BUCKET}/redis/{{key}}",
-        lambda on: on.transfers.read,
+        lambda on: on.transfers.read_redis_key,
         "readRedisKey",
         "Read a key of Redis clients, for an export.",
         {
@@ -89,7 +89,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "POST",
         f"{_BUCKET}/redis",
-        lambda on: on.transfers.store,
+        lambda on: on.transfers.store_redis_keys,
         "storeRedisKeys",
         "Store keys of Redis clients, for an import.",
         {
@@ -106,7 +106,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "POST",
         f"{_BUCKET}/redis/{{key}}",
-        lambda on: on.transfers.edit,
+        lambda on: on.transfers.edit_redis_key,
         "editRedisKey",
         "Change a key of Redis clients, for the console; it keeps its expiry.",
         {

@@ -34,7 +34,7 @@ def routes() -> Iterator[HttpRoute]:
     yield HttpRoute(
         "GET",
         "/admin/me",
-        lambda on: on.users.rights,
+        lambda on: on.users.read_caller_rights,
         "readRights",
         "Read what the caller may do.",
         report_responses("Rights"),

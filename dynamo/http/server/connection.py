@@ -177,7 +177,7 @@ class HttpConnection(asyncio.Protocol):
         """Under overload, refuse a simple request without parsing it. Returns whether it did."""
         if not self._is_idle or self._is_ending or self._clients.is_draining:
             return False
-        if (refusal := self._overload_replies.refusal_of(data)) is None:
+        if (refusal := self._overload_replies.refuse_if_simple_request(data)) is None:
             return False
         self._transport.write(refusal)
         self._deadline_s = self._loop.time() + IDLE_S_MAX
@@ -193,7 +193,7 @@ class HttpConnection(asyncio.Protocol):
                 self._transport.pause_reading()
 
     def _begin(self, request: HttpRequest) -> None:
-        refusal = self._dispatcher.admit(request)
+        refusal = self._dispatcher.admit_or_reply(request)
         if refusal is not None:
             self._sender.send(request.method, refusal, self._open_answer(request, closes=False))
             self._finish(request)
@@ -201,7 +201,7 @@ class HttpConnection(asyncio.Protocol):
         request.origin = self._origin
         self._admitted_request = request
         self._is_busy = True
-        self._pending_reply.append(handled := self._dispatcher.handle(request))
+        self._pending_reply.append(handled := self._dispatcher.call_handler(request))
         if type(handled) is PendingReply:
             handled.key_request.begin(self._on_done)
         else:
@@ -239,7 +239,9 @@ class HttpConnection(asyncio.Protocol):
         while (request := self._admitted_request) is not None:
             self._admitted_request = on_sent = None
             try:
-                reply, on_sent = await self._dispatcher.answer(request, self._pending_reply.pop())
+                reply, on_sent = await self._dispatcher.await_reply(
+                    request, self._pending_reply.pop()
+                )
                 if not isinstance(reply, HttpReply):
                     await self._send_stream(request, reply)
                 elif self._origin.is_encrypted and len(reply.body) > TLS_PIECE_BYTES:
@@ -342,7 +344,7 @@ class HttpConnection(asyncio.Protocol):
 
     def _end_with(self, reply: HttpReply) -> None:
         """Refuse the next request without handling it, and close."""
-        cors, (method, origin, target) = self._dispatcher.cors, self._reader.next_head()
+        cors, (method, origin, target) = self._dispatcher.cors, self._reader.next_request_head()
         lines = (
             self._dispatcher.common_header_lines(None) + cors.header_lines(origin, target) + _CLOSE
         )

@@ -197,7 +197,7 @@ def check_header_line_sizes(lines: list[Line]) -> None:
             )
 
 
-def require_http_1_0_length(method: bytes, fields: HeaderFields) -> None:
+def require_http_1_0_body_length(method: bytes, fields: HeaderFields) -> None:
     """Refuse an HTTP/1.0 write whose body has no declared length (RFC 1945, 7.2.2).
 
     The parser would treat such a body as empty. A request without `Content-Type` is allowed, since

@@ -26,7 +26,7 @@ from dynamo.http.server.heads import (
     check_target_length,
     decode_header_fields,
     decode_header_fields_cached,
-    require_http_1_0_length,
+    require_http_1_0_body_length,
     with_host_from_url,
 )
 
@@ -116,7 +116,7 @@ class RequestReader:
             at += size
         self.unparsed = b"" if at >= end or self._parser is None else data[at:]
 
-    def next_head(self) -> PartialRequestHead:
+    def next_request_head(self) -> PartialRequestHead:
         """The method, `Origin` and path of the next request, as far as they could be read."""
         return _head_of(self.requests[0]) if self.requests else self._failed_head
 
@@ -215,7 +215,7 @@ class RequestReader:
         if not fields.has_host and not is_http_1_0:
             raise UnreadableRequest("not a request: it has no Host")
         if is_http_1_0:
-            require_http_1_0_length(parser.get_method(), fields)
+            require_http_1_0_body_length(parser.get_method(), fields)
         body = NO_BODY
         if fields.has_body or fields.expects_continue:
             expects_continue = fields.expects_continue and not is_http_1_0

@@ -31,7 +31,7 @@ _HEAD: Final = re.compile(
 )
 
 
-def method_of_plain_request(data: bytes, epoch: int) -> str | None:
+def method_of_simple_request(data: bytes, epoch: int) -> str | None:
     """The HTTP method, if `data` is exactly one simple data request; else None.
 
     A request with an `Origin` header or an outdated `X-Dynamo-Epoch` is not simple: its refusal
@@ -53,12 +53,12 @@ class OverloadReplies:
         self._lines = ""
         self._encoded_replies: dict[tuple[str, bytes], bytes] = {}
 
-    def refusal_of(self, data: bytes) -> bytes | None:
+    def refuse_if_simple_request(self, data: bytes) -> bytes | None:
         """The encoded 503 for the request in `data`; None if the request needs the full parser."""
         dispatcher = self._dispatcher
-        if (method := method_of_plain_request(data, dispatcher.epoch)) is None:
+        if (method := method_of_simple_request(data, dispatcher.epoch)) is None:
             return None
-        reply, lines = dispatcher.refuse(method), dispatcher.common_header_lines(None)
+        reply, lines = dispatcher.refuse_for_overload(method), dispatcher.common_header_lines(None)
         if lines != self._lines:
             self._lines, self._encoded_replies = lines, {}
         if (refusal := self._encoded_replies.get((method, reply.body))) is None:

@@ -106,7 +106,7 @@ class AntiEntropy(Part):
         if self._is_serving():
             peer = self._next_peer()
             if peer is not None and (
-                await self.exchange(peer) or self._answers.catch_up_tracker.is_active
+                await self.compare_and_repair(peer) or self._answers.catch_up_tracker.is_active
             ):
                 self._due.append(peer)
         if not self._due or not self._is_serving():
@@ -138,7 +138,7 @@ class AntiEntropy(Part):
 
     # -- exchanges -------------------------------------------------------------------------------
 
-    async def exchange(self, peer: NodeId) -> bool:
+    async def compare_and_repair(self, peer: NodeId) -> bool:
         """Compare with a peer, and repair differences on both sides.
 
         Returns:
@@ -191,7 +191,7 @@ class AntiEntropy(Part):
 
     async def _ask_myself(self, request: ReadTrees | ListTreeKeys) -> Reply:
         if isinstance(request, ReadTrees):
-            return self._answers.digests(request)
+            return self._answers.tree_digests(request)
         return await self._objects.steps.run(self._answers.list_keys, request)
 
     def _request_functions(self, peer: NodeId) -> Ask:

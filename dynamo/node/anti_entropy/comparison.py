@@ -18,7 +18,7 @@ from dynamo.errors import BadRequest, NotReady, ProtocolError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
 from dynamo.node.stats import Counters
-from dynamo.node.stores.catch_up import CatchUpTracker
+from dynamo.node.stores.catch_up import BulkTransferTracker
 from dynamo.rpc.messages.anti_entropy import ListTreeKeys, ReadTrees, TreeDigests, TreeKeys
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.storage.tree_index import TreeEntry
@@ -56,7 +56,7 @@ class HashTreeRequestHandler(Part):
         view: ClusterView,
         trees: MerkleTrees,
         counters: Counters,
-        catch_up_tracker: CatchUpTracker,
+        catch_up_tracker: BulkTransferTracker,
     ) -> None:
         self.catch_up_tracker = catch_up_tracker
         self._view = view
@@ -73,7 +73,7 @@ class HashTreeRequestHandler(Part):
         trees include uncommitted writes. If their commit fails, the trees are unloaded, and the
         answer lists those partitions as absent.
         """
-        answer = self.read_digests(request)
+        answer = self.answer_digest_request(request)
         if request.epoch != ANY_EPOCH or not answer.digests:
             asked.respond(answer)
             return
@@ -86,20 +86,20 @@ class HashTreeRequestHandler(Part):
 
         self._trees.call_when_durable(respond)
 
-    def read_digests(self, request: ReadTrees) -> TreeDigests:
+    def answer_digest_request(self, request: ReadTrees) -> TreeDigests:
         """The hash tree digests that a peer asks for. They are counted in the metrics.
 
         Raises:
             BadRequest: the request is not valid.
         """
-        answer = self.digests(request)
+        answer = self.tree_digests(request)
         self._counters.exchange_hashes_out += len(answer.digests)
         return answer
 
-    def digests(self, request: ReadTrees) -> TreeDigests:
+    def tree_digests(self, request: ReadTrees) -> TreeDigests:
         """The requested digests of this node's hash trees.
 
-        Unlike `read_digests`, it updates no metric.
+        Unlike `answer_digest_request`, it updates no metric.
 
         Raises:
             BadRequest: the request is not valid.
@@ -164,7 +164,8 @@ class HashTreeRequestHandler(Part):
 
     def _tree(self, partitions: Sequence[int], n: int) -> CombinedHashTree:
         return CombinedHashTree(
-            self._trees.trees_for_n(partitions, n), leaf_count_of(self._view.ring.partitions)
+            self._trees.trees_for_replica_count(partitions, n),
+            leaf_count_of(self._view.ring.partitions),
         )
 
 
@@ -182,7 +183,7 @@ class _KeyPage:
         self.is_full = False
 
     def add(self, partition: int, first: int, last: int) -> None:
-        entries, more = self._trees.index.entries_in_span(
+        entries, more = self._trees.index.entries_between_positions(
             partition, first, last, self._after, self._keys_left
         )
         for entry in entries:

@@ -135,7 +135,7 @@ class DivergenceChecker:
         held = [p for p in range(in_all) if node in self._primaries(p, n)]
         for _ in range(_TRIES):
             tree = CombinedHashTree([None] * len(held), leaf_count_of(in_all))
-            nodes = [tree.partition_node(index) for index in range(len(held))]
+            nodes = [tree.partition_root_number(index) for index in range(len(held))]
             roots: list[int] = []
             absent: set[int] = set()
             for start in range(0, len(nodes), NODES_MAX):

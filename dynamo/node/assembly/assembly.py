@@ -15,10 +15,10 @@ from dynamo.core.reports.wording import list_nodes
 from dynamo.node.anti_entropy.divergence import DivergenceChecker
 from dynamo.node.assembly.lower_layers import LowerLayers
 from dynamo.node.assembly.maintenance import MaintenanceJobs
-from dynamo.node.assembly.rebalancing import Rebalancing
+from dynamo.node.assembly.rebalancing import RebalancingParts
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.blocking_pops.wait_queues import WaitQueues
-from dynamo.node.extensions.blocking_pops.waiters import WaiterRegistry
+from dynamo.node.extensions.blocking_pops.waiters import BlockedPopRegistry
 from dynamo.node.extensions.chunks.answers import ChunkRequestHandler
 from dynamo.node.extensions.chunks.dumps import ChunkDumper
 from dynamo.node.extensions.chunks.precopier import ChunkPrecopier
@@ -30,10 +30,10 @@ from dynamo.node.extensions.coverage.dump_restorer import DumpRestorer
 from dynamo.node.extensions.coverage.index_builder import IndexBuilder
 from dynamo.node.extensions.coverage.key_counter import KeyCounter
 from dynamo.node.extensions.coverage.key_lister import KeyLister
-from dynamo.node.extensions.coverage.query_answers import IndexQueryHandler
+from dynamo.node.extensions.coverage.query_answers import LocalRangeQueryHandler
 from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.flush.quorum import FlushQuorum
-from dynamo.node.extensions.flush.sweeper import GenerationSweeper
+from dynamo.node.extensions.flush.sweeper import FlushedKeySweeper
 from dynamo.node.extensions.pubsub.broker import Broker
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
@@ -54,12 +54,12 @@ from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.extensions.updates.writer import UpdateWriter
 from dynamo.node.membership.cluster_joiner import ClusterJoiner
 from dynamo.node.membership.lineage_tracker import LineageAnnouncer
-from dynamo.node.membership.restore import BackupCheck
+from dynamo.node.membership.restore import RestoredBackupCheck
 from dynamo.node.part import Part, merge_handlers
 from dynamo.node.peers.inbound import InboundRequestGate
 from dynamo.node.peers.large_states import LargeStateRequestHandler
 from dynamo.node.peers.senders import Senders
-from dynamo.node.placement.planner import PlacementPlanner
+from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.placement.voter import Voter
 from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
 from dynamo.node.replica.batches import BatchRequestHandler
@@ -76,7 +76,7 @@ from dynamo.node.requests.observers import RequestObservers
 from dynamo.node.requests.reads.get import Reader
 from dynamo.node.requests.reads.session_search import SessionSearch
 from dynamo.node.requests.writes.context_expansion import ContextExpander
-from dynamo.node.requests.writes.forwarded_writes import ForwardedWrites
+from dynamo.node.requests.writes.forwarded_writes import ForwardedWriteHandler
 from dynamo.node.requests.writes.put import PutSteps
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.writer import Writer
@@ -122,7 +122,7 @@ class NodeAssembly(LowerLayers, ABC):
         region_wire: RegionWire,
         level_max: int,
         backup: BackupInterval | None,
-        planner: PlacementPlanner,
+        planner: PlacementComputeRunner,
     ) -> None:
         super().__init__(ctx, engine, lineage, level_lock, wire, level_max)
         self._build_background_work(planner, backup)
@@ -149,7 +149,7 @@ class NodeAssembly(LowerLayers, ABC):
     # -- parts -----------------------------------------------------------------------------------
 
     def _build_background_work(
-        self, planner: PlacementPlanner, backup: BackupInterval | None
+        self, planner: PlacementComputeRunner, backup: BackupInterval | None
     ) -> None:
         ctx, view, time, stores = self.ctx, self.view, self.time, self.stores
         send, links = self._senders.send, self.links
@@ -157,8 +157,8 @@ class NodeAssembly(LowerLayers, ABC):
             ctx,
             time,
             stores,
-            settled_ms=lambda key: view.regions.expiry_settled_ms(
-                key, time.stable_lower_bound_ms()
+            settled_ms=lambda key: view.regions.expiries_final_until_ms(
+                key, time.lower_bound_if_all_up_ms()
             ),
         )
         self._versions.on_detached.append(stores.watch.record_key_removal)
@@ -170,7 +170,7 @@ class NodeAssembly(LowerLayers, ABC):
         )
         self.upgrade.on_prepared.append(self.tree_checkpointer.wake)
         self._report_requests = ReportCollector(view, send, ctx.clock_s)
-        self._ask_hints = partial(self._report_requests.ask, "hints", Hints)
+        self._ask_hints = partial(self._report_requests.collect_reports, "hints", Hints)
         self.maintenance = MaintenanceJobs(
             ctx,
             view,
@@ -184,7 +184,7 @@ class NodeAssembly(LowerLayers, ABC):
             self._ask_hints,
         )
         self._chunk_precopier = ChunkPrecopier(ctx, view, stores.objects, self.chunks)
-        self.rebalancing = Rebalancing(
+        self.rebalancing = RebalancingParts(
             ctx,
             view,
             stores,
@@ -201,7 +201,7 @@ class NodeAssembly(LowerLayers, ABC):
         )
         self._decommissioner = self.rebalancing.decommissioner
         self.plans = self.rebalancing.plans
-        self._restore = BackupCheck(
+        self._restore = RestoredBackupCheck(
             view,
             stores.refill,
             links.gossip,
@@ -229,8 +229,8 @@ class NodeAssembly(LowerLayers, ABC):
         self.script_runner = ScriptRunner(self.broker.cluster_subscriptions)
         self._build_coordinator(self._senders, self._workspaces)
         self.request_log = RequestLog(ctx, view, send, self.replica)
-        self.coordinator.on_notable.append(self.request_log.on_notable)
-        self.waiters = WaiterRegistry(view, self.time, send)
+        self.coordinator.on_notable.append(self.request_log.log_slow_or_failed)
+        self.waiters = BlockedPopRegistry(view, self.time, send)
 
     def _build_coordinator(self, senders: Senders, workspaces: ChunkWorkspaceProvider) -> None:
         ctx, view, time, replica = self.ctx, self.view, self.time, self.replica
@@ -247,7 +247,9 @@ class NodeAssembly(LowerLayers, ABC):
         contexts = ContextExpander(ctx.me, self.stores.merged_copy_and_hints, senders.send)
         self._hidden_writes = HiddenWriteLog(view, ctx.clock_s, time.now_ms)
         self.stores.objects.on_concurrent = self._hidden_writes.on_merge
-        puts = PutSteps(ctx, view, batcher, writer, contexts, self._hidden_writes.count)
+        puts = PutSteps(
+            ctx, view, batcher, writer, contexts, self._hidden_writes.count_hidden_writes
+        )
         groups = UpdateGrouper(ctx, view, batcher, observers)
         winners = LastConditionalWrites(ctx, self._session_search)
         objects = ObjectUpdater(self._versions, winners, ctx.config.siblings_bytes_max)
@@ -266,13 +268,13 @@ class NodeAssembly(LowerLayers, ABC):
             writer,
             UpdateWriter(ctx, writer, workspaces, chunks, self._space),
             winners,
-            self._hidden_writes.count,
+            self._hidden_writes.count_hidden_writes,
         )
         self.coordinator = DataTypeCoordinator(
             ctx, view, time, modes, batcher, writer, puts, updates, groups, observers
         )
         self.object_requests = ObjectRequests(ctx, view, self.coordinator, observers)
-        self.forwarded = ForwardedWrites(ctx, (puts, updates), self._is_serving)
+        self.forwarded = ForwardedWriteHandler(ctx, (puts, updates), self._is_serving)
 
     def _build_listings_and_dumps(self) -> None:
         ctx, view, time, send = self.ctx, self.view, self.time, self._senders.send
@@ -359,9 +361,9 @@ class NodeAssembly(LowerLayers, ABC):
             self.key_counter,
             self._guard,
             self.flusher,
-            GenerationSweeper(ctx, view, stores),
+            FlushedKeySweeper(ctx, view, stores),
             index_builder := IndexBuilder(ctx, view, stores, self._level_lock),
-            IndexQueryHandler(view, time, stores),
+            LocalRangeQueryHandler(view, time, stores),
             self.bucket_types,
             self.redis_addresses,
             self._lag_monitor,
@@ -369,7 +371,10 @@ class NodeAssembly(LowerLayers, ABC):
             *self.maintenance.parts,
             *self.regions.parts,
         ]
-        self.maintenance.scrubber.on_object += index_builder.check, emptied.queue_if_needed
+        self.maintenance.scrubber.on_object += (
+            index_builder.repair_entries_of_key,
+            emptied.queue_if_needed,
+        )
         return parts
 
     def _build_reports(self) -> None:
@@ -424,7 +429,7 @@ class NodeAssembly(LowerLayers, ABC):
             self._own,
             self._restore,
             for_peers,
-            delays_read=self.terms.acceptor.must_delay_read,
-            guard_reply=self._guard.guard_reply,
+            delays_read=self.terms.acceptor.delay_read_until_promised,
+            guard_reply=self._guard.delay_reply_if_flush_missed,
         )
         self.links.served |= dict.fromkeys(for_peers, inbound.handle)

@@ -8,7 +8,7 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.chunked_puts import ChunkSupplyingSender
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.extensions.flush.guard import GenerationGuard
+from dynamo.node.extensions.flush.guard import FlushAgreementGuard
 from dynamo.node.extensions.paxos.acceptor import Acceptor
 from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.extensions.paxos.terms import TermRegistry
@@ -163,7 +163,7 @@ class LowerLayers:
         acceptor = Acceptor(view, stores, self._level_lock, send)
         self.terms = TermRegistry(ctx, view, self.time, stores.objects, send, acceptor)
         self.replica = Replica(ctx, self.time, stores, acceptor)
-        self._guard = GenerationGuard(ctx, view, self._facts, stores.refill, self.links.gossip)
+        self._guard = FlushAgreementGuard(ctx, view, self._facts, stores.refill, self.links.gossip)
 
     def _build_membership(self, level_max: int) -> None:
         ctx, view, links = self.ctx, self.view, self.links

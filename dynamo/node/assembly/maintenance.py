@@ -25,7 +25,7 @@ from dynamo.node.extensions.space.replica_survey import AskHints, EvictionReplic
 from dynamo.node.extensions.space.victims import VictimSelector
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import MinimumRate
+from dynamo.node.pacing import EventDrivenMinimumRate
 from dynamo.node.part import Part
 from dynamo.node.peers.put_batches import ReplicaPutBatcher
 from dynamo.node.repair.handoff import Handoff
@@ -89,7 +89,7 @@ class MaintenanceJobs:
         self.pacer = ctx.pacer
         heads = PulledCollectionMerger(ctx, stores.objects, chunks, send)
         self.puller = StatePuller(ctx, stores.objects, send, heads.merge)
-        chunks.on_pulled = self.puller.count_chunks
+        chunks.on_pulled = self.puller.record_chunk_page
         head_hints = CollectionHints(ctx, view, stores, replica, chunks, send)
         self.handoff = Handoff(
             ctx,
@@ -114,7 +114,7 @@ class MaintenanceJobs:
         )
         upkeep = ChunkUpkeep(ctx, view, stores, send)
         drop_hidden = partial(drop_hidden_values, view, time, stores.objects)
-        self.scrubber.on_object += [upkeep.check, drop_hidden]
+        self.scrubber.on_object += [upkeep.check_chunks_of_key, drop_hidden]
         rounds = ClockPoller(
             ctx,
             view,
@@ -134,7 +134,7 @@ class MaintenanceJobs:
                 listed,
                 rounds,
                 partial(LocalTombstoneInquiry, view, send, call_timeout_s=config.replica_timeout_s),
-                MinimumRate(
+                EventDrivenMinimumRate(
                     ctx.clock_s, lambda: listed.stored, units_each=2.0, spread_s=3 * settle_s
                 ),
             )
@@ -146,7 +146,7 @@ class MaintenanceJobs:
             view,
             time,
             stores,
-            forget_detached=versions.forget,
+            forget_detached=versions.forget_detached_writes,
             has_detached=versions.has_writes_without_local_copy,
         )
         victims = VictimSelector(ctx, view, time, stores)

@@ -24,7 +24,7 @@ from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.part import Part
 from dynamo.node.placement.decommissioner import Decommissioner
 from dynamo.node.placement.move_driver import MoveDriver
-from dynamo.node.placement.planner import PlacementPlanner
+from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.placement.plans import MembershipPlanner
 from dynamo.node.placement.progress_poller import MoveProgressPoller
 from dynamo.node.placement.proposer import Proposer
@@ -33,7 +33,7 @@ from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.copy_budget import CopyBudget
 from dynamo.node.streaming.copy_rate import MoveMeter, RefillMeter
-from dynamo.node.streaming.new_replicas import IncomingMoves
+from dynamo.node.streaming.new_replicas import IncomingPartitionCopier
 from dynamo.node.streaming.orphans import OrphanCleaner
 from dynamo.node.streaming.partition_copier import FetchPromises, PartitionCopier
 from dynamo.node.streaming.partition_inventory import PartitionInventory
@@ -47,7 +47,7 @@ FOUNDING_TRIES: Final = 20
 """How often the node that founds a cluster polls unready nodes, before it goes on without them."""
 
 
-class Rebalancing:
+class RebalancingParts:
     """Builds the parts that add and remove nodes, and move partitions.
 
     Attributes:
@@ -74,7 +74,7 @@ class Rebalancing:
         fetch_promises: FetchPromises,
         chunk_progress: Callable[[], ChunkProgress],
         on_founding: Callable[[int, bool], Awaitable[None]],
-        planner: PlacementPlanner,
+        planner: PlacementComputeRunner,
     ) -> None:
         self._view = view
         self._engine = stores.engine
@@ -97,7 +97,7 @@ class Rebalancing:
         refiller = Refiller(ctx, view, stores, copier, meter)
         puller.on_chunks.append(refiller.note_chunk_progress)
         self._pace = MoveMeter(stores.engine, ctx.clock_s)
-        self.incoming_moves = IncomingMoves(view, copier, self._pace)
+        self.incoming_moves = IncomingPartitionCopier(view, copier, self._pace)
         self.decommissioner = Decommissioner(ctx, view, stores, send, replica)
         self.progress_poller = MoveProgressPoller(
             view, send, self._progress, {seed.node_id for seed in ctx.config.seeds}
@@ -141,7 +141,7 @@ class Rebalancing:
             failing=copying.failing_sources,
             is_empty=self.decommissioner.is_empty,
             is_undecided=self.voter.has_pending_proposal,
-            refills=self._refill.nodes_left > 0,
+            refills=self._refill.source_count_left > 0,
             facts=self._view.facts.hash,
             held_bytes=size.held_bytes,
             room_bytes=max(size.room_bytes, 0),
@@ -163,7 +163,7 @@ class Rebalancing:
         `membership/cluster_joiner.py` calls this. The placement is in use once it is on disk. If
         the disk refuses it now, it is stored later.
         """
-        view, told = self._view, await self.progress_poller.ask_progress()
+        view, told = self._view, await self.progress_poller.progress_by_node()
         if (
             view.ring.placement
             or view.facts.get(NAME)

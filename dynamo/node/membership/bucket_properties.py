@@ -7,7 +7,7 @@ from dynamo.core.buckets.property_rules import coerce_properties
 from dynamo.core.cluster.features import Feature
 from dynamo.core.expiry.ttl import lifetime_of
 from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket
-from dynamo.core.regions.changes import agreed_properties_of, prefix_of
+from dynamo.core.regions.changes import conflict_policy_and_datatype, key_prefix_of
 from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.errors import BadRequest
 from dynamo.node.membership.cluster_view import ClusterView
@@ -65,14 +65,14 @@ class BucketPropertyEditor:
 
     def _check_shared(self, bucket: Bucket, after: Properties) -> None:
         """Refuse to change the conflict policy or data type of a bucket that regions share."""
-        prefix = prefix_of(bucket)
+        prefix = key_prefix_of(bucket)
         for shared in self._view.regions.region_config.shares.values():
             overlaps = prefixes_overlap(prefix, shared.prefix)
             before = self._view.properties.properties_of(bucket)
             if (
                 overlaps
                 and before is not None
-                and agreed_properties_of(after) != agreed_properties_of(before)
+                and conflict_policy_and_datatype(after) != conflict_policy_and_datatype(before)
             ):
                 raise BadRequest(
                     f"{shared} is shared with other regions, so its conflict policy and data type"

@@ -71,13 +71,13 @@ class BucketTypeManager(Part):
     def handlers(self) -> Handlers:
         return {
             StoreBucketType: lambda request, asked: self._tasks.spawn(
-                self.confirm(request, asked.respond), f"type for {asked.node}"
+                self.store_and_confirm_type(request, asked.respond), f"type for {asked.node}"
             )
         }
 
     def activity_by_type(self) -> Mapping[bytes, bool]:
         """All types by name, and whether each is active. The default type is first."""
-        return self._view.properties.activity_by_type()
+        return self._view.properties.active_flag_by_type()
 
     async def create(self, name: bytes, given: Mapping[str, object]) -> None:
         """Create a type, or create one again that is not active yet.
@@ -91,8 +91,8 @@ class BucketTypeManager(Part):
                 version; or the type is not on this node's disk yet.
         """
         registry = self._view.properties
-        is_anew = registry.is_created_at_run_time(name)
-        fact = registry.creation_fact(name, {**self._type_defaults, **given}, self._view.me)
+        is_anew = registry.is_type_created_at_run_time(name)
+        fact = registry.type_creation_fact(name, {**self._type_defaults, **given}, self._view.me)
         if lifetime_of(given).ttl_s:
             self._view.require_feature(Feature.EXPIRY)
         if decode_type(fact).given.get("consistent"):
@@ -123,7 +123,7 @@ class BucketTypeManager(Part):
         registry = self._view.properties
         if self._is_active(name):
             return False
-        fact = registry.inactive_type_fact(name)
+        fact = registry.created_type_fact(name)
         await self._fact_store.save_durably(fact.name)
         unconfirmed = await self._unconfirmed(fact)
         if self._is_activated_meanwhile(fact):
@@ -136,7 +136,7 @@ class BucketTypeManager(Part):
             )
         # Store the activation before the type is used. Otherwise a crash could forget it, and a
         # type that already has keys could be created again with other properties.
-        activation = registry.activation_fact(name, self._view.me)
+        activation = registry.type_activation_fact(name, self._view.me)
         self._types_being_activated.add(fact.name)
         try:
             await self._fact_store.write(activation)
@@ -170,15 +170,15 @@ class BucketTypeManager(Part):
         """
         registry = self._view.properties
         unconfirmed: Mapping[NodeId, str] = {}
-        if not self._is_active(name) and registry.is_created_at_run_time(name):
-            unconfirmed = await self._unconfirmed(registry.inactive_type_fact(name))
-        properties = registry.known_properties_of(Bucket(name, b""))
+        if not self._is_active(name) and registry.is_type_created_at_run_time(name):
+            unconfirmed = await self._unconfirmed(registry.created_type_fact(name))
+        properties = registry.properties_even_if_inactive(Bucket(name, b""))
         if properties is None:
             return None
         return TypeStatus(
             name=name.decode("utf-8", "surrogateescape"),
             active=self._is_active(name),
-            created=registry.is_created_at_run_time(name),
+            created=registry.is_type_created_at_run_time(name),
             unaware=unconfirmed,
             props=properties.everything,
         )
@@ -223,7 +223,7 @@ class BucketTypeManager(Part):
     def _knows_members(self, members: list[bytes]) -> bool:
         return all(self._view.facts.get(name) is not None for name in members)
 
-    async def confirm(self, asked: StoreBucketType, respond: Respond) -> None:
+    async def store_and_confirm_type(self, asked: StoreBucketType, respond: Respond) -> None:
         """Store the bucket type that a peer has sent, and confirm it to that peer."""
         try:
             respond(await self._store_and_confirm(decode_fact(asked.fact)))

@@ -38,7 +38,7 @@ async def forget_original_starts(tracker: LineageTracker, fact_store: FactStore)
         # First store which buckets are blocked (fenced), then clear the region config naming them.
         for changed in (_fences(facts), _without_starts(facts)):
             await asyncio.gather(*map(fact_store.write, changed))
-        tracker.rewrite(replace(tracker.lineage, knows_originals=False))
+        tracker.replace_lineage(replace(tracker.lineage, knows_originals=False))
 
 
 def _fences(facts: Iterable[Fact]) -> list[Fact]:
@@ -60,7 +60,7 @@ def _without_starts(facts: Iterable[Fact]) -> Iterable[Fact]:
                 yield RegionConfig().to_fact()
 
 
-async def check_old_address(
+async def check_not_running_elsewhere(
     view: ClusterView,
     peers: Peers,
     clock_s: Callable[[], float],

@@ -149,7 +149,7 @@ class ClusterJoiner:
         await asyncio.sleep(CHECK_S)
 
     def _check_name(self) -> None:
-        self._own.check()
+        self._own.check_record_and_refusals()
         if self._own.removed:
             raise StartupError(
                 "it was removed from the cluster; to serve again, it needs a new [node] node_id and"
@@ -270,7 +270,9 @@ class ClusterJoiner:
             met = met or bool(connected)
             if not self._has_all_facts():
                 await self._ask_one_of(self._informed_peers())
-            tried = all(node in connected or self._peers.was_tried(node) for node in peers)
+            tried = all(
+                node in connected or self._peers.has_finished_a_dial(node) for node in peers
+            )
             if tried and (self._has_all_facts() or not met):
                 break
             await self._pause()

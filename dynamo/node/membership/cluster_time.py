@@ -112,7 +112,7 @@ class ClusterTime(Part):
             return self._wall_ms()
         return int(max(1000 * self._stopwatch_s() + self._agreement.passed_ms, 0))
 
-    def stable_lower_bound_ms(self) -> int:
+    def lower_bound_if_all_up_ms(self) -> int:
         """An instant that most machines' clocks have passed, or 0 while repairs may be pending.
 
         That is while a member is down, and for `REPAIR_S` after one has returned.

@@ -10,7 +10,7 @@ import hashlib
 import logging
 from collections.abc import Callable, Iterable
 
-from dynamo.core.buckets.bucket_changes import join_changes
+from dynamo.core.buckets.bucket_changes import merge_bucket_change_facts
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.cluster.facts import (
     GENERATION,
@@ -90,7 +90,11 @@ class ClusterView:
     def __init__(self, me: NodeId, partitions: int, properties: PropertyRegistry) -> None:
         self.me = me
         self.facts = FactRegistry(
-            joins={PROPERTIES: join_changes, USER: join_users, REGIONS: join_region_facts}
+            joins={
+                PROPERTIES: merge_bucket_change_facts,
+                USER: join_users,
+                REGIONS: join_region_facts,
+            }
         )
         self.membership = Membership()
         self.properties = properties
@@ -260,7 +264,7 @@ class ClusterView:
         for node in sorted(placement.departed_members):
             record = self.membership.get(node)
             if record is not None and record.state is not MemberState.REMOVED:
-                self.publish_own_record(record.as_removed())
+                self.publish_member_record(record.as_removed())
 
     @property
     def placement(self) -> Placement:
@@ -301,7 +305,7 @@ class ClusterView:
             for returned in self.on_return:
                 returned()
 
-    def publish_own_record(self, record: MemberRecord) -> None:
+    def publish_member_record(self, record: MemberRecord) -> None:
         """Apply a member record that this node has made. Gossip then spreads it."""
         self.merge_fact(record.to_fact())
 
@@ -367,7 +371,7 @@ class ClusterView:
         """The reachable nodes that hold partitions. This excludes gateways."""
         return self.reachable.intersection(self.ring.nodes)
 
-    def avoided_nodes(self) -> set[NodeId]:
+    def lagging_nodes_to_avoid(self) -> set[NodeId]:
         """The lagging (unusually slow) nodes that clients should avoid.
 
         Empty if most of the reachable storage nodes lag.

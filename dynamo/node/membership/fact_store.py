@@ -53,7 +53,7 @@ class FactStore(Part):
                 log.error("a stored fact does not decode", extra={"reason": str(error)})
         return facts
 
-    def save(self, name: bytes) -> None:
+    def save_in_background(self, name: bytes) -> None:
         """Start to store the newest fact with this name.
 
         If that fails, `retry_unsaved_facts` repeats it.
@@ -81,7 +81,7 @@ class FactStore(Part):
         self._failed.clear()
         unsaved, self._unsaved_names = self._unsaved_names, {}
         for name in unsaved:
-            self.save(name)
+            self.save_in_background(name)
 
     async def save_durably(self, name: bytes) -> None:
         """Store the newest fact with this name, and wait until it is on disk.

@@ -69,7 +69,7 @@ class MembershipGate(Part):
     Attributes:
         answers: what each peer stated in the last handshake in which it accepted this node.
         on_change: called after a new placement, a removal, or when `why_must_stop` is set.
-            `is_refused` says which connections must end then.
+            `must_disconnect` says which connections must end then.
     """
 
     def __init__(
@@ -105,7 +105,7 @@ class MembershipGate(Part):
             Gauge(
                 "stranger_nodes",
                 "members at whose address a node of another cluster answers",
-                lambda: len(self.foreign_nodes),
+                lambda: len(self.nodes_of_other_clusters),
             ),
             Gauge(
                 "rival_nodes",
@@ -120,7 +120,7 @@ class MembershipGate(Part):
         return self._tracker.lineage.shut_out
 
     @property
-    def foreign_nodes(self) -> list[NodeId]:
+    def nodes_of_other_clusters(self) -> list[NodeId]:
         """The members and seeds at whose address a node of another cluster answers."""
         return self._recent(self._strangers_s, STRANGER_SHOWN_S)
 
@@ -203,7 +203,7 @@ class MembershipGate(Part):
         if self.why_must_stop:
             return
         try:
-            self._tracker.rewrite(replace(self._tracker.lineage, shut_out=reason))
+            self._tracker.replace_lineage(replace(self._tracker.lineage, shut_out=reason))
         except StorageError as error:
             log.warning("the refusal of this directory is not noted", extra={"reason": str(error)})
         self._changed()
@@ -214,7 +214,7 @@ class MembershipGate(Part):
 
     # -- others ----------------------------------------------------------------------------------
 
-    def is_refused(self, peer: NodeId, theirs: MembershipStatement | None) -> bool:
+    def must_disconnect(self, peer: NodeId, theirs: MembershipStatement | None) -> bool:
         """Whether to close an open connection, given what the peer stated in its handshake.
 
         A node of release 0.1.0 sends no statement. It stays connected, because only gossip can tell
@@ -250,7 +250,7 @@ class MembershipGate(Part):
                 return self._refuse_rival(peer)
             case PeerRelation.REMOVED:
                 if is_answer and (record := self._view.my_record):
-                    self._view.publish_own_record(record.as_removed())
+                    self._view.publish_member_record(record.as_removed())
                 return f"{peer} knows that {me} was removed from the cluster"
             case PeerRelation.REMOVER:
                 return f"{me} knows that {peer} was removed from the cluster"
@@ -282,7 +282,9 @@ class MembershipGate(Part):
     def _refuse_stranger(self, peer: NodeId, *, is_believed: bool) -> str:
         refusal = f"{self._view.me} and {peer} are of two clusters that were founded apart"
         if is_believed and not self._view.is_removed(peer):
-            self._strangers_s = {node: self._strangers_s[node] for node in self.foreign_nodes}
+            self._strangers_s = {
+                node: self._strangers_s[node] for node in self.nodes_of_other_clusters
+            }
             self._strangers_s[peer] = self._clock_s()
         return refusal
 

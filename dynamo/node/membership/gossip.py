@@ -19,8 +19,8 @@ from dynamo.core.cluster.facts import (
     FactExchange,
     decode_fact,
     encode_fact,
-    encode_first_batch,
-    fits_one_batch,
+    encode_one_gossip_batch,
+    fits_one_gossip_batch,
 )
 from dynamo.core.cluster.membership import can_be_superseded, member_fact_name
 from dynamo.core.ids import NodeId
@@ -126,7 +126,7 @@ class Gossip(Part):
         overflow: Overloaded | None = None
         while any(piece := trade.next_batch()):
             reply = await self._ask(node, GossipExchange(*piece), PIECE_S_MAX, deadline_s)
-            if not fits_one_batch(reply.facts):
+            if not fits_one_gossip_batch(reply.facts):
                 raise _unexpected(node, reply)
             names, refused = self._learn(reply.facts, node)
             overflow = refused or overflow
@@ -160,14 +160,14 @@ class Gossip(Part):
         Raises:
             BadRequest: the message has too many facts or bytes.
         """
-        if not fits_one_batch(exchange.facts) or len(exchange.wanted) > PIECE_FACTS_MAX:
+        if not fits_one_gossip_batch(exchange.facts) or len(exchange.wanted) > PIECE_FACTS_MAX:
             raise BadRequest(
                 f"facts are exchanged in pieces of {PIECE_FACTS_MAX} and {PIECE_BYTES_MAX} bytes"
             )
         self._learn(exchange.facts, peer)
         facts = self._view.facts
         known = (facts.get(name) for name in exchange.wanted)
-        return GossipFacts(encode_first_batch(fact for fact in known if fact is not None))
+        return GossipFacts(encode_one_gossip_batch(fact for fact in known if fact is not None))
 
     def _learn(self, facts: list[bytes], peer: NodeId) -> tuple[list[bytes], Overloaded | None]:
         """Merge the valid gossiped facts that a peer has sent, unless that peer was removed.

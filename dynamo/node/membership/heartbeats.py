@@ -111,7 +111,7 @@ class Heartbeats(Part):
         owing = self._view.peers() - self._idle_peers
         return any(detector.phi(node, then_s) >= detector.suspect_phi for node in owing)
 
-    def round_trip_s(self) -> float:
+    def median_round_trip_s(self) -> float:
         """The median heartbeat round trip to the reachable peers: the time to reach a majority."""
         now_s, sent_at_s = self._clock_s(), self._sent_at_s
         times_s = [
@@ -142,7 +142,7 @@ class Heartbeats(Part):
             if node in self._peers.connected_peers:
                 self._update(node)
 
-    def on_lost(self, node: NodeId) -> None:
+    def on_disconnected(self, node: NodeId) -> None:
         """Tell the failure detector that the connection to `node` broke, and update its status."""
         self._idle_peers.discard(node)
         self._detector.on_connection_lost(node, self._clock_s())

@@ -87,7 +87,9 @@ class LagMonitor(Part):
         storing = sorted(view.reachable_storage_nodes() - {view.me})
         sample = storing[:: self._heartbeats.intervals_per_rotation]
         delays_s = [*map(self._delays_s.get, sample)]
-        detector.check(delay_s, delays_s, now_s, is_needed=view.me not in view.avoided_nodes())
+        detector.check(
+            delay_s, delays_s, now_s, is_needed=view.me not in view.lagging_nodes_to_avoid()
+        )
         self._note(view.me, is_lagging=detector.is_lagging)
         # This is sent before any write that this node forwards, so the peer already knows that this
         # node lags, and does not forward the write back.
@@ -96,7 +98,7 @@ class LagMonitor(Part):
         self._probe_disk()
 
     def _delay_s(self) -> float:
-        return self._heartbeats.round_trip_s() + self._engine.commit_delay_s
+        return self._heartbeats.median_round_trip_s() + self._engine.commit_delay_s
 
     def _probe_disk(self) -> None:
         """Commit a no-op if the disk is idle, so that its measured latency stays current."""

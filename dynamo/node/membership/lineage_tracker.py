@@ -17,7 +17,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.calls import DONE, Send
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.membership.restore import BackupCheck
+from dynamo.node.membership.restore import RestoredBackupCheck
 from dynamo.node.part import Handlers, IncomingCall, Job, Part
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.membership import ReportLineage
@@ -39,7 +39,7 @@ class LineageTracker(Part):
     Attributes:
         lineage: the directory's history of process starts, as it is on disk.
         seen: the latest point of its own directory's history that each peer has sent. It is on disk
-            after the next `save_history_points`.
+            after the next `save_lineage`.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class LineageTracker(Part):
     def handlers(self) -> Handlers:
         return {ReportLineage: self._remember}
 
-    def rewrite(self, lineage: Lineage) -> None:
+    def replace_lineage(self, lineage: Lineage) -> None:
         """Replace the data directory's history (lineage); it is on disk when this returns.
 
         Raises:
@@ -64,7 +64,7 @@ class LineageTracker(Part):
         self.lineage = lineage
         self._store.write(lineage)
 
-    async def save_history_points(self) -> None:
+    async def save_lineage(self) -> None:
         """Save the data directory's history, by which a rollback of a disk is detected.
 
         It includes the positions that peers have reported. This node's own counter is raised if
@@ -75,10 +75,12 @@ class LineageTracker(Part):
         """
         before, batches = self.lineage, self._engine.commit_counts.batches
         seen = {node: point for node, point in self.seen.items() if not self._view.is_removed(node)}
-        after = replace(before if batches == self._batches else before.after_tick(), seen=seen)
+        after = replace(
+            before if batches == self._batches else before.with_run_counter_raised(), seen=seen
+        )
         if after != before:
-            await self._store.save(after)
-            if self.lineage is before:  # otherwise `rewrite` has replaced it meanwhile
+            await self._store.write_async(after)
+            if self.lineage is before:  # otherwise `replace_lineage` has replaced it meanwhile
                 self.lineage, self._batches = after, batches
 
     def _remember(self, request: ReportLineage, asked: IncomingCall) -> None:
@@ -98,7 +100,7 @@ class LineageAnnouncer(Part):
     """
 
     def __init__(
-        self, view: ClusterView, send: Send, tracker: LineageTracker, restore: BackupCheck
+        self, view: ClusterView, send: Send, tracker: LineageTracker, restore: RestoredBackupCheck
     ) -> None:
         self._view = view
         self._send = send
@@ -109,13 +111,13 @@ class LineageAnnouncer(Part):
         view.on_return.append(self._shown.clear)
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"lineage": self.announce_last_point}
+        return {"lineage": self.announce_lineage}
 
-    async def announce_last_point(self) -> None:
+    async def announce_lineage(self) -> None:
         """Sleep, store the directory's history, and send its last point to peers that lack it."""
         await asyncio.sleep(TICK_S * (1 + len(self._view.peers()) // PEERS_PER_TICK))
         with contextlib.suppress(StorageError):  # on a full disk, announce the last saved point
-            await self._tracker.save_history_points()
+            await self._tracker.save_lineage()
         point = self._tracker.lineage.last_point
         for node in sorted(self._view.reachable - {self._view.me}):
             if self._shown.get(node) != point and self._restore.is_accepted:

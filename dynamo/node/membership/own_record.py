@@ -21,7 +21,7 @@ from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.membership import MemberRecord, MemberState, member_fact_name
 from dynamo.core.cluster.placement import PlacementMember, PlacementRole
 from dynamo.core.ids import NodeId
-from dynamo.core.support.backoff import next_pause_s
+from dynamo.core.support.backoff import next_backoff_s
 from dynamo.errors import HandshakeRefused, StartupError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.clone_check import explain_clone_refusal
@@ -111,7 +111,7 @@ class OwnMemberRecord(Part):
 
     async def _check_again(self) -> None:
         await asyncio.sleep(time_to_next_tick_s(CHECK_S))
-        self.check()
+        self.check_record_and_refusals()
 
     @property
     def why_node_refused(self) -> str:
@@ -148,7 +148,7 @@ class OwnMemberRecord(Part):
                 extra={"weight": seat.weight, "zone": seat.zone},
             )
 
-    def check(self) -> None:
+    def check_record_and_refusals(self) -> None:
         """Correct this node's gossiped member record, and decide if peers' refusals must stop it.
 
         Call it often.
@@ -156,13 +156,13 @@ class OwnMemberRecord(Part):
         self._correct()
         now_s = self._clock_s()
         placement = self._view.ring.placement
-        if placement and not placement.has_grown and (others := self._gate.foreign_nodes):
+        if placement and not placement.has_grown and (others := self._gate.nodes_of_other_clusters):
             self._stop_reason = (
                 f"{self._view.me} has founded a cluster of its own, and {others[0]} is of"
                 " another; to join that, start it with an empty data directory; to keep its own,"
                 " change [node] seeds"
             )
-        if outdated := self._peers.outdated_refusals():
+        if outdated := self._peers.outdated_disk_refusals():
             if self.has_joined and self._peers.connected_peers:
                 self._log_refusals("others know this node by other data", outdated, now_s)
             else:
@@ -240,7 +240,7 @@ class OwnMemberRecord(Part):
             http=self._http,
             start=self._start,
         )
-        self._view.publish_own_record(self._published_record)
+        self._view.publish_member_record(self._published_record)
 
     def _on_change(self, fact: Fact) -> None:
         """Override a member record under this node's name that this process has not published."""
@@ -271,7 +271,7 @@ class OwnMemberRecord(Part):
             return
         is_quiet = since_s >= 2 * CORRECTION_PAUSE_S_MAX
         last_s = 0 if is_quiet else self._correction_pause_s
-        self._correction_pause_s = next_pause_s(
+        self._correction_pause_s = next_backoff_s(
             last_s, CORRECTION_PAUSE_S_MIN, CORRECTION_PAUSE_S_MAX
         )
         self._corrected_s = self._clock_s()

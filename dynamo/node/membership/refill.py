@@ -78,14 +78,14 @@ class RefillTracker:
                 self._save()
 
     @property
-    def is_over(self) -> bool:
+    def has_all_data(self) -> bool:
         """Whether this node has all its data."""
         if not self._has_anti_entropy:
             return True
         return not self._sources_left and self._view.ring.placement is not None
 
     @property
-    def nodes_left(self) -> int:
+    def source_count_left(self) -> int:
         """How many nodes this one must still copy lost data from; 1 while they are not known."""
         return len(self._sources_left)
 
@@ -124,7 +124,7 @@ class RefillTracker:
             self._listed.clear()
         return sorted(map(NodeId, self._sources_left))
 
-    def partitions_of(self, source: NodeId) -> Sequence[int]:
+    def partitions_to_copy_from(self, source: NodeId) -> Sequence[int]:
         """The partitions to copy from a node."""
         view = self._view
         if view.is_removed(source):
@@ -148,12 +148,12 @@ class RefillTracker:
 
     def may_have_lost(self, key: bytes) -> bool:
         """Whether this node may have lost data of an encoded key."""
-        if self.is_over:
+        if self.has_all_data:
             return False
         if self._asks_all:
             return True
         bucket_type, bucket, _ = decode_key(key)
-        properties = self._view.properties.known_properties_of(Bucket(bucket_type, bucket))
+        properties = self._view.properties.properties_even_if_inactive(Bucket(bucket_type, bucket))
         if properties is None or _ALL_OTHERS in self._sources_left or not self._sources_left:
             return True
         primaries = self._view.preference_list(key, properties.n_val).primaries

@@ -16,7 +16,7 @@ from dynamo.node.membership.refill import RefillTracker
 from dynamo.storage.disk.backup_file import BACKUP_FILE
 
 
-class BackupCheck:
+class RestoredBackupCheck:
     """Compares this node's backup with those of the others; does nothing without one.
 
     Attributes:
@@ -45,7 +45,7 @@ class BackupCheck:
         self._copied = copied
         self._placement: Placement | None = None
 
-    def announce(self) -> None:
+    def announce_backup(self) -> None:
         """Gossip which backup this node was restored from, and start the checks.
 
         Call it after the stored facts are loaded.
@@ -76,7 +76,10 @@ class BackupCheck:
 
     def _check_age(self, backup: BackupInterval) -> None:
         newest = self._view.facts.get(NAME)
-        if newest is not None and (behind_s := backup.missed_writes_s(newest)) > self._window_s:
+        if (
+            newest is not None
+            and (behind_s := backup.gap_to_newest_backup_s(newest)) > self._window_s
+        ):
             self.is_accepted = False
             self.refusal = (
                 f"its backup is {behind_s:,.0f} s older than that of another node, and the most is"

@@ -19,7 +19,7 @@ In a cluster of three this takes both others. A node that will not return must b
 from collections.abc import Set
 from typing import Any
 
-from dynamo.core.cluster.peer_admission import has_caught_up
+from dynamo.core.cluster.peer_admission import knows_peer_epoch_and_removals
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import NotReady
@@ -66,11 +66,13 @@ class RollbackCheck:
             # Release 0.1.0 sends no membership statement. Such a peer still confirms this disk by
             # connecting, because it refuses a node whose last process start it does not know.
             met = (view.reachable | answers.keys()) - self._witnesses
-            self._witnesses |= {n for n in met if has_caught_up(mine, answers.get(n, mine))}
+            self._witnesses |= {
+                n for n in met if knows_peer_epoch_and_removals(mine, answers.get(n, mine))
+            }
         awaited = self.unconfirmed_voters
         self.are_enough = not awaited or 2 * (len(awaited) + 1) <= len(placement.voters)
 
-    def must_delay_request(self, request: Request[Any], *, is_taken: bool) -> bool:
+    def must_refuse_until_confirmed(self, request: Request[Any], *, is_taken: bool) -> bool:
         """Whether a request must be refused until enough peers have confirmed this node's disk.
 
         That holds for repair traffic while this node is refilled, as it may carry deleted values.
@@ -86,7 +88,9 @@ class RollbackCheck:
             and getattr(request, "epoch", None) == ANY_EPOCH
             and not getattr(request, "stands_in_for", "")
         )
-        return (is_repair or request.awaits is Precondition.WITNESSES) and not self._refill.is_over
+        return (
+            is_repair or request.awaits is Precondition.WITNESSES
+        ) and not self._refill.has_all_data
 
     def refusal_error(self) -> NotReady:
         """The error for a request that must wait until enough peers have confirmed this disk."""

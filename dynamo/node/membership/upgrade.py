@@ -131,7 +131,7 @@ class LevelUpgrader(Part):
                 found[node] = f"runs version {program.version}"
         return found
 
-    async def run(self) -> None:
+    async def raise_cluster_level(self) -> None:
         """Raise the cluster to the highest feature level, unless it is there already.
 
         Raises:
@@ -202,7 +202,7 @@ class LevelUpgrader(Part):
             self._founded_ms = 0  # some nodes run an older version, so the operator must decide
         elif self._seeds <= members:
             with suppress(LevelTooLow, OutcomeUnknown):  # `_step` tries again
-                await self.run()
+                await self.raise_cluster_level()
                 self._founded_ms = 0
 
     async def _step(self) -> None:

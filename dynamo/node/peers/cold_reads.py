@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from dynamo.core.encoding.codec import recorded_death_ms
+from dynamo.core.encoding.codec import latest_stored_expiry_ms
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.part import Handler, IncomingCall
 from dynamo.node.peers.large_states import BYTES_PER_S_MIN, LARGE_BYTES
@@ -119,7 +119,7 @@ def _stored_bytes(request: Request[Any]) -> int:
         return 0 if request.offset else max(request.size_bytes, 0)
     states = request.states if type(request) is ReplicaPuts else []
     states = [request.state] if type(request) is ReplicaPut else states
-    return sum(len(state) for state in states if recorded_death_ms(state) != 0)
+    return sum(len(state) for state in states if latest_stored_expiry_ms(state) != 0)
 
 
 def _resume(request: Request[Any], asked: IncomingCall, handle: Handler, is_in_time: bool) -> None:

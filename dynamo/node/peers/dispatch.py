@@ -54,7 +54,9 @@ class RequestDispatcher:
     ) -> None:
         """Send a request to a node. This node itself may answer reads before this returns."""
         witnesses, is_mine = self._witnesses, node == self._view.me
-        if not witnesses.are_enough and witnesses.must_delay_request(request, is_taken=is_mine):
+        if not witnesses.are_enough and witnesses.must_refuse_until_confirmed(
+            request, is_taken=is_mine
+        ):
             self._loop.call_soon(on_reply, node, witnesses.refusal_error())
             return
         if not is_mine:
@@ -77,5 +79,5 @@ class RequestDispatcher:
             self._answer_own(request, asked)
 
     def _answer_own(self, request: Request[Any], asked: IncomingCall) -> None:
-        self._epochs.check(request)
+        self._epochs.check_request_epoch(request)
         self._handlers[type(request)](request, asked)

@@ -99,7 +99,7 @@ class EpochSynchroniser(Part):
 
     # -- requests of others ----------------------------------------------------------------------
 
-    def check(self, request: Request[Any]) -> None:
+    def check_request_epoch(self, request: Request[Any]) -> None:
         """Check that a request's placement epoch allows this node to answer it.
 
         Raises:
@@ -178,7 +178,7 @@ class EpochSynchroniser(Part):
                 del self._epoch_waiters[changed]
         return self._view.ring.epoch > epoch
 
-    async def catch_up(self, refused: Route, until_s: float) -> None:
+    async def wait_for_newer_placement(self, refused: Route, until_s: float) -> None:
         """Wait until a request that was refused because of its epoch can be retried.
 
         Raises:

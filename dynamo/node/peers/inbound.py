@@ -6,7 +6,7 @@ from typing import Any, Final
 from dynamo.errors import NotReady
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.own_record import OwnMemberRecord
-from dynamo.node.membership.restore import BackupCheck
+from dynamo.node.membership.restore import RestoredBackupCheck
 from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.part import Handler, Handlers, IncomingCall
 from dynamo.node.peers.cold_reads import defer_if_space_short, handle_when_fetched
@@ -34,7 +34,7 @@ class InboundRequestGate:
         epochs: EpochSynchroniser,
         witnesses: RollbackCheck,
         own: OwnMemberRecord,
-        restore: BackupCheck,
+        restore: RestoredBackupCheck,
         handlers: Handlers,
         *,
         delays_read: Callable[[ReplicaGet, IncomingCall, Handler], bool],
@@ -79,9 +79,9 @@ class InboundRequestGate:
             raise NotReady(f"{self._view.me} was removed from the cluster")
         if not self._restore.is_accepted and request.fence is not EpochCheck.NONE:
             raise NotReady(f"the backup of {self._view.me} may not belong to those of the others")
-        if not self._witnesses.are_enough and self._witnesses.must_delay_request(
+        if not self._witnesses.are_enough and self._witnesses.must_refuse_until_confirmed(
             request, is_taken=True
         ):
             raise self._witnesses.refusal_error()
-        self._epochs.check(request)
+        self._epochs.check_request_epoch(request)
         self._handlers[type(request)](request, self._guard_reply(request, asked))

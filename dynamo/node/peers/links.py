@@ -84,7 +84,7 @@ class PeerLinks(Part):
         self.instances = PeerProcessRegistry(silence_s=self._silence_s(1))
         gate.on_change.append(
             lambda: self.instances.disconnect_unwanted(
-                lambda one: gate.is_refused(one.node, one.process.statement)
+                lambda one: gate.must_disconnect(one.node, one.process.statement)
             )
         )
         self.peers = Peers(
@@ -95,7 +95,7 @@ class PeerLinks(Part):
             rng=ctx.rng,
             on_outcome=self._on_outcome,
             on_connected=self._on_connected,
-            on_lost=lambda node: self.heartbeats.on_lost(node),
+            on_lost=lambda node: self.heartbeats.on_disconnected(node),
             limits=PeersLimits(
                 frame_bytes_max=ctx.frame_bytes_max,
                 dial_timeout_s=HANDSHAKE_S_MAX + (TLS_S_MAX if ctx.config.dials_with_tls else 0),

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
@@ -137,13 +137,15 @@ class Decommissioner(Part):
             if state is None or await read() != state:
                 return
             request: Request[Done] = ReplicaPut(key, state, "" if node == target else target)
-            if node != target and roots_of_encoded(state):
+            if node != target and root_chunk_ids_in_encoded(state):
                 request = StoreCollectionHint(key, state, target)
             with contextlib.suppress(DynamoError):  # the next node is asked
                 await call(self._send, node, request, self._call_timeout_s)
                 missing = 0 if node == target else missing - 1
             if not missing:
-                self._hints.drop(target, key, state, lambda _error: None)  # retried if it fails
+                self._hints.remove_delivered(
+                    target, key, state, lambda _error: None
+                )  # retried if it fails
                 return
         self._is_hint_refused = True
 

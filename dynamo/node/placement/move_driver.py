@@ -15,12 +15,12 @@ from typing import Final
 from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
-from dynamo.core.rebalancing.next_placement import due_placement
+from dynamo.core.rebalancing.next_placement import next_automatic_placement
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.placement.planner import PlacementPlanner
+from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.placement.progress_poller import MoveProgressPoller
 from dynamo.node.placement.proposer import Proposer
 from dynamo.node.tasks import wait_for_event
@@ -65,7 +65,7 @@ class MoveDriver(Part):
         view: ClusterView,
         progress_poller: MoveProgressPoller,
         proposer: Proposer,
-        planner: PlacementPlanner,
+        planner: PlacementComputeRunner,
     ) -> None:
         self.obstacle = ""
         self._view = view
@@ -118,7 +118,7 @@ class MoveDriver(Part):
 
         Returns whether to poll again soon.
         """
-        if not survey.can_decide:
+        if not survey.has_voter_quorum:
             return False
         now_s = self._clock_s()
         if not survey.non_members.keys() <= self._non_members:
@@ -126,7 +126,7 @@ class MoveDriver(Part):
         self._non_members = survey.non_members.keys()
         may_admit = now_s - self._non_member_seen_s >= QUIET_S
         compute = partial(
-            due_placement,
+            next_automatic_placement,
             survey,
             self._view.n_vals,
             may_admit=may_admit,
@@ -139,7 +139,7 @@ class MoveDriver(Part):
             self.obstacle = ""
             return not may_admit or _is_under_way(survey)
         try:
-            await self._proposer.decide(survey.placement, wanted)
+            await self._proposer.run_placement_vote(survey.placement, wanted)
         except DynamoError as error:
             log.info("the next placement is not decided", extra={"reason": str(error)})
             if survey.placement is self._view.placement:

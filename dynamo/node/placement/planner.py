@@ -1,7 +1,7 @@
 """Computes placements off the event loop, since rebalancing a large cluster takes seconds.
 
 The functions of `core/rebalancing/` read only their arguments, so a thread can run them. The
-cluster may change meanwhile; `Proposer.decide` then refuses the result.
+cluster may change meanwhile; `Proposer.run_placement_vote` then refuses the result.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ from typing import TypeVar
 _T = TypeVar("_T")
 
 
-class PlacementPlanner:
+class PlacementComputeRunner:
     """Computes placements."""
 
     def __init__(self, executor: Executor | None = None) -> None:

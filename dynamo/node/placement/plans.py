@@ -14,7 +14,7 @@ import msgspec
 from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.rebalancing import transitions
-from dynamo.core.rebalancing.changes import MembershipChanges, check_can_decide, planned_placement
+from dynamo.core.rebalancing.changes import MembershipChanges, check_voter_quorum, planned_placement
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress
 from dynamo.core.rebalancing.next_placement import lacks_replica_counts
 from dynamo.core.rebalancing.report import MoveStatus, PlanPreview, move_status_of, preview_of
@@ -23,7 +23,7 @@ from dynamo.errors import BadRequest, Overloaded, StaleEpoch
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, immediate_handler
-from dynamo.node.placement.planner import PlacementPlanner
+from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.placement.progress_poller import MoveProgressPoller
 from dynamo.node.placement.proposer import Proposer
 from dynamo.rpc.messages.placement import PlanReply, ReadPlan
@@ -53,7 +53,7 @@ class MembershipPlanner(Part):
         view: ClusterView,
         progress_poller: MoveProgressPoller,
         proposer: Proposer,
-        planner: PlacementPlanner,
+        planner: PlacementComputeRunner,
     ) -> None:
         self._view = view
         self._progress_poller = progress_poller
@@ -115,7 +115,7 @@ class MembershipPlanner(Part):
         survey = await self._progress_poller.poll_cluster()
         if not survey.placement.targets:
             raise BadRequest("nothing moves")
-        check_can_decide(survey)
+        check_voter_quorum(survey)
         await self._decide(survey.placement, transitions.abort_moves(survey.placement))
         return await self.status()
 
@@ -142,7 +142,9 @@ class MembershipPlanner(Part):
             self._planning_count -= 1
 
     async def _changes_of(self, plan: str) -> MembershipChanges:
-        for reply in (await self._progress_poller.call_all(ReadPlan(plan[:40]))).values():
+        for reply in (
+            await self._progress_poller.call_reachable_nodes(ReadPlan(plan[:40]))
+        ).values():
             if isinstance(reply, PlanReply) and len(reply.changes) <= CHANGES_BYTES_MAX:
                 with contextlib.suppress(msgspec.DecodeError, RecursionError, UnicodeError):
                     return msgspec.json.decode(reply.changes, type=MembershipChanges)
@@ -150,7 +152,7 @@ class MembershipPlanner(Part):
 
     async def _decide(self, now: Placement, wanted: Placement) -> None:
         try:
-            await self._proposer.decide(now, wanted)
+            await self._proposer.run_placement_vote(now, wanted)
         except StaleEpoch as error:
             raise BadRequest(f"{error}: look at the cluster's status, and try again") from error
 

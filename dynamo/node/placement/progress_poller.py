@@ -49,7 +49,7 @@ class MoveProgressPoller(Part):
         Raises:
             NotReady: it has no placement yet.
         """
-        told = await self.ask_progress()
+        told = await self.progress_by_node()
         placement = self._view.placement
         ours = {
             n: progress
@@ -72,10 +72,10 @@ class MoveProgressPoller(Part):
         """
         return bool(self._other_seeds) and self._other_seeds.isdisjoint(told)
 
-    async def ask_progress(self) -> dict[NodeId, MoveProgress]:
+    async def progress_by_node(self) -> dict[NodeId, MoveProgress]:
         """The progress of each node that answers in time."""
         told = {}
-        for node, reply in (await self.call_all(ReadProgress())).items():
+        for node, reply in (await self.call_reachable_nodes(ReadProgress())).items():
             try:
                 if isinstance(reply, ProgressReply) and not self._view.is_removed(node):
                     told[node] = decode_progress(reply.progress)
@@ -83,7 +83,7 @@ class MoveProgressPoller(Part):
                 log.error("an answer does not decode", extra={"peer": node, "reason": str(error)})
         return told
 
-    async def call_all(self, request: Request[R]) -> dict[NodeId, R | DynamoError]:
+    async def call_reachable_nodes(self, request: Request[R]) -> dict[NodeId, R | DynamoError]:
         """Send `request` to all reachable nodes, this one included, and return their replies."""
         requests = dict.fromkeys(sorted(self._view.reachable), request)
         return await call_all(self._send, requests, ANSWER_S_MAX)

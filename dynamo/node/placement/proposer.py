@@ -48,7 +48,7 @@ class Proposer:
         self._publisher = publisher
         self._rng = ctx.rng
 
-    async def decide(self, now: Placement, wanted: Placement) -> None:
+    async def run_placement_vote(self, now: Placement, wanted: Placement) -> None:
         """Run the vote on `wanted` as the placement after `now`, and tell all nodes.
 
         Raises:
@@ -100,7 +100,7 @@ class Proposer:
         """Run one Paxos phase: vote locally, then ask the others until the outcome is known."""
         request, me = proposal.request, self._view.me
         own = self._voter.vote(request)
-        await await_commit(self._voter.store)
+        await await_commit(self._voter.store_promises)
 
         def take(node: NodeId, reply: VoteReply | DynamoError) -> bool:
             if isinstance(reply, VoteReply) and node in now.voters:

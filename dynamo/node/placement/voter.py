@@ -65,7 +65,7 @@ class VoteRecord:
             self.disk_id, self.promises = b"", AcceptorState()
         self.born_ms = int.from_bytes(row[_ID_BYTES:_HEAD_BYTES], "big")
 
-    def store(self, disk_id: bytes, on_commit: OnCommit) -> None:
+    def store_promises(self, disk_id: bytes, on_commit: OnCommit) -> None:
         """Write the record to disk under `disk_id`, which is adopted once the commit succeeds."""
 
         def ended(error: StorageError | None) -> None:
@@ -121,7 +121,7 @@ class Voter(Part):
         """
         if not self.disk_id:
             with contextlib.suppress(Overloaded, StorageError):
-                self.store(lambda _error: None)
+                self.store_promises(lambda _error: None)
 
     def _check_seat(self) -> None:
         placement, me = self._view.placement, self._view.me
@@ -132,10 +132,12 @@ class Voter(Part):
         ballot = Ballot(request.number, NodeId(request.by))
         vote = self.vote(VoteRequest(request.epoch + 1, ballot, request.placement or None))
         given = VoteReply(self.disk_id_for_vote, *vote.promised, *vote.accepted, vote.value)
-        self.store(lambda error: asked.respond(given if error is None else error))
+        self.store_promises(lambda error: asked.respond(given if error is None else error))
 
     def vote(self, request: VoteRequest) -> Vote:
-        """Vote on a proposed placement. The vote counts only once `store` has made it durable.
+        """Vote on a proposed placement.
+
+        The vote counts only once `store_promises` has made it durable.
 
         Raises:
             StaleEpoch: the request is not about the next placement of this cluster.
@@ -157,10 +159,10 @@ class Voter(Part):
             raise CodecError(str(error)) from error
         return vote
 
-    def store(self, on_commit: OnCommit) -> None:
+    def store_promises(self, on_commit: OnCommit) -> None:
         """Store the newest Paxos promises, which include all that were made before.
 
         Raises:
             Overloaded: too much waits for the disk.
         """
-        self.record.store(self._drawn, on_commit)
+        self.record.store_promises(self._drawn, on_commit)

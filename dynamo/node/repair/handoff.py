@@ -28,7 +28,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from itertools import accumulate
 
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.local_copies import HandoffWaitResult
@@ -250,7 +250,7 @@ class Handoff(Part):
         if state is None or not receivers:
             end(_Outcome.SKIPPED)
             return
-        if roots_of_encoded(state):
+        if root_chunk_ids_in_encoded(state):
             self._begin_collection_hints(target)
             end(_Outcome.SKIPPED)
             return
@@ -266,7 +266,7 @@ class Handoff(Part):
                 return
             if (outcome := max(outcomes)) is _Outcome.DELIVERED:
                 self._counters.hints_rehomed += receivers != (target,)
-                self._hints.drop(target, key, state, on_dropped)
+                self._hints.remove_delivered(target, key, state, on_dropped)
             else:
                 end(outcome)
 
@@ -305,13 +305,13 @@ class Handoff(Part):
     async def _deliver_with_chunks(self, target: NodeId, key: bytes) -> None:
         state = await self._steps.run(self._hints.get, target, key)
         receivers = self._receivers(target, key)
-        if state is None or not receivers or not roots_of_encoded(state):
+        if state is None or not receivers or not root_chunk_ids_in_encoded(state):
             return
         for node in receivers:
             await self._pacer.admit()
             await self._deliver_collection_hint(node, target, key)
         self._counters.hints_rehomed += receivers != (target,)
-        self._hints.drop(target, key, state, _log_failed_drop)
+        self._hints.remove_delivered(target, key, state, _log_failed_drop)
 
     async def _drop_if_known(self, row: HintRow) -> None:
         """Drop a refused hint if all receivers have its write already."""
@@ -328,7 +328,7 @@ class Handoff(Part):
                     self._send, node, key, clock, self._replica_timeout_s
                 ):
                     return
-            self._hints.drop(target, key, state, _log_failed_drop)
+            self._hints.remove_delivered(target, key, state, _log_failed_drop)
 
     def _receivers(self, target: NodeId, key: bytes) -> tuple[NodeId, ...]:
         """The nodes that must get a hint: its target, or all primaries if the target is not one.

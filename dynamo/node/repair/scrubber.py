@@ -162,7 +162,7 @@ class Scrubber(Part):
         await self._pacer.admit(ROWS_AT_ONCE // 50, rate_min=LOAD_RATE_MIN / 50)
         await asyncio.sleep(0)  # an idle node's pacer admits faster than pages are read
 
-    async def check_trees(self, partition: int) -> None:
+    async def rebuild_and_compare_trees(self, partition: int) -> None:
         """Rebuild a partition's hash trees from the index; replace and store them if they differ.
 
         Raises:
@@ -195,7 +195,7 @@ class Scrubber(Part):
             due_s, rows_before = loop.time() + partition_s, self.rows
             try:
                 await self.scrub_partition(partition, rate_max=rate)
-                await self.check_trees(partition)
+                await self.rebuild_and_compare_trees(partition)
             except DynamoError as error:
                 log.warning(
                     "a partition was not scrubbed",
@@ -235,13 +235,13 @@ class Scrubber(Part):
             await self._pace(len(storage_keys), rate_max)
 
     def _unindexed(self, keys: Sequence[bytes]) -> list[bytes]:
-        self._objects.fetcher.require_index_cached(keys)
+        self._objects.fetcher.require_tree_index_cached(keys)
         return [key for key in keys if not self._trees.index.has_entry(key)]
 
     def _inspect(self, key: bytes) -> tuple[bytes | None, bool]:
         """The durable state of a key, and whether its index entry matches it."""
-        self._objects.fetcher.require_index_cached([key])
-        state = self._objects.get_and_repair_large_entry(key)
+        self._objects.fetcher.require_tree_index_cached([key])
+        state = self._objects.get_and_repair_size_and_clock(key)
         return state, self._trees.index.is_up_to_date(key, state)
 
     async def _fetch(self, keys: Sequence[bytes]) -> None:
@@ -262,7 +262,9 @@ class Scrubber(Part):
         ):
             # The key of the entry is damaged. If its object exists, it gets a new entry later.
             self.entries_repaired += 1
-            await await_commit(lambda on_commit: self._trees.remove(entry, on_commit))
+            await await_commit(
+                lambda on_commit: self._trees.remove_unreadable_entry(entry, on_commit)
+            )
         if entry.key is not None:
             await self._check(entry.key)
 
@@ -285,5 +287,7 @@ class Scrubber(Part):
             return
         self.entries_repaired += 1
         await await_commit(
-            lambda on_commit: self._trees.repair(key, self._objects.newest_state(key), on_commit)
+            lambda on_commit: self._trees.repair_index_entry(
+                key, self._objects.newest_state(key), on_commit
+            )
         )

@@ -32,12 +32,12 @@ from dynamo.storage.engine import Batch, DeleteRow, Engine, Operation, RemovalBa
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import next_storage_key
 from dynamo.storage.tables import Table
-from dynamo.storage.tree_journal import row_key
+from dynamo.storage.tree_journal import journal_row_key
 from dynamo.storage.tree_snapshots import (
     HEADER_KEY,
     TreeSnapshot,
-    put_operation_for,
     snapshot_key,
+    snapshot_put_operation,
     take_snapshot,
 )
 from dynamo.storage.trees import COMPLETE_MARK, MerkleTrees
@@ -163,7 +163,7 @@ class TreeCheckpointer(Part):
         number = journal.next_number
         snapshots = {one: take_snapshot(number, trees.trees_of(one)) for one in partitions}
         await await_commit(trees.call_when_durable)
-        storage_keys = [key for one in partitions for key in journal.storage_keys_in(one)]
+        storage_keys = [key for one in partitions for key in journal.storage_keys_in_partition(one)]
         for at in range(0, len(storage_keys), rows_max):
             await self._store_entries(
                 journal.index_write_operations(storage_keys[at : at + rows_max])
@@ -171,14 +171,16 @@ class TreeCheckpointer(Part):
         if number < journal.valid_from:
             snapshots = dict.fromkeys(partitions, TreeSnapshot(number))
         batch: list[Operation] = [
-            put_operation_for(snapshot_key(p), one) for p, one in snapshots.items()
+            snapshot_put_operation(snapshot_key(p), one) for p, one in snapshots.items()
         ]
-        if (header_row := put_operation_for(HEADER_KEY, trees.stored.header())) != self._header_row:
+        if (
+            header_row := snapshot_put_operation(HEADER_KEY, trees.stored.header())
+        ) != self._header_row:
             batch.append(header_row)
         await self._commit(batch + self._incompleteness())
         self._header_row = header_row
         trees.stored.note_snapshots_stored(snapshots)
-        stop = row_key(min(trees.stored.numbers))
+        stop = journal_row_key(min(trees.stored.numbers))
         while old := await self._first_rows(stop, 4 * rows_max, _PAGE_BYTES):
             await self._remove_rows(old)
 
@@ -189,10 +191,12 @@ class TreeCheckpointer(Part):
         """
         journal = self._journal
         journal.new_bytes = 0
-        rows = await self._first_rows(row_key(journal.next_number), ROWS_AT_ONCE, _SHORT_PAGE_BYTES)
+        rows = await self._first_rows(
+            journal_row_key(journal.next_number), ROWS_AT_ONCE, _SHORT_PAGE_BYTES
+        )
         if not rows:
             return False
-        entries = journal.index_write_operations(journal.storage_keys_of(rows))
+        entries = journal.index_write_operations(journal.storage_keys_changed_by(rows))
         stores = [
             self._store_entries(RemovalBatch(entries[at : at + _SHORT_ROWS_AT_ONCE]))
             for at in range(0, len(entries), _SHORT_ROWS_AT_ONCE)

@@ -41,7 +41,7 @@ class BatchRequestHandler(Part):
         """
         self._on_backlog = on_backlog
         self._replica = replica
-        self._outcome = replica.reply_after_commit
+        self._outcome = replica.record_commit_and_get_reply
         self._objects = objects
         self._counters = counters
         self._reply_bytes_max = min(state_bytes_max, LARGE_BYTES)

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Sequence
 from typing import Protocol
 
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.objects.conflicts import Liveness, liveness_of
@@ -119,7 +119,7 @@ class Replica(Part):
         """
 
         def stored(error: DynamoError | None) -> None:
-            respond(self.reply_after_commit(error))
+            respond(self.record_commit_and_get_reply(error))
 
         self.check_accepts_writes()
         self.check_ballot(request.key, request.stamp)
@@ -132,7 +132,7 @@ class Replica(Part):
         try:
             self._objects.merge(request.key, request.state, stored)
         except NoDiskSpace as error:
-            self.reply_after_commit(error)
+            self.record_commit_and_get_reply(error)
             raise
 
     def check_ballot(self, key: bytes, condition: bytes) -> None:
@@ -144,7 +144,7 @@ class Replica(Part):
         """Whether a read with this Paxos ballot may be answered; True if it has none."""
         return not condition or self._conditions.admits_read(key, condition)
 
-    def check_free_space(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
+    def check_space_for_hint(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
         """Check that there is space for a hint now.
 
         If the check would wait for the disk, it is skipped, and `put` refuses the hint later.
@@ -156,9 +156,9 @@ class Replica(Part):
         _check_has_no_chunks(state)
         hints = self._hints
         if not hints.totals_for(stands_in_for).hints or hints.is_cached(stands_in_for, key):
-            hints.growth_bytes(stands_in_for, key, state)
+            hints.require_room_for_merge(stands_in_for, key, state)
 
-    def reply_after_commit(self, error: DynamoError | None) -> Done | DynamoError:
+    def record_commit_and_get_reply(self, error: DynamoError | None) -> Done | DynamoError:
         """The answer to a write, after its commit. Failed commits are counted and logged."""
         if error is None:
             return DONE
@@ -221,10 +221,10 @@ class Replica(Part):
 
     def own_copies(self, keys: Sequence[bytes], version_only: Sequence[bool]) -> list[bytes | None]:
         """`own_copy` for each key. The conditions that all keys share are checked once."""
-        is_plain = self._refill.is_over and not self._unverified
+        is_plain = self._refill.has_all_data and not self._unverified
         if self.fetcher.is_cold and not self.fetcher.steps.may_restart:
             is_plain = is_plain and not self.fetcher.uncached_keys(keys, ())
-        if not is_plain or (states := self._objects.get_states_at_once(keys)) is None:
+        if not is_plain or (states := self._objects.try_get_states_in_bulk(keys)) is None:
             return [*map(self.own_copy, keys, version_only)]
         self._counters.vnode_gets += len(keys)
         return [
@@ -236,7 +236,9 @@ class Replica(Part):
         try:
             if hint_for is not None:
                 hint = self._hints.get(hint_for, key) or MISSING
-                if roots_of_encoded(hint):  # a large collection's hint lacks the chunks, so hide it
+                if root_chunk_ids_in_encoded(
+                    hint
+                ):  # a large collection's hint lacks the chunks, so hide it
                     return MISSING
                 return clock_of(hint) if version_only else hint
             data = self._objects.clock(key) if version_only else self._objects.get(key)
@@ -269,7 +271,7 @@ class Replica(Part):
             raise BadRequest(f"a page has 1 to {KEYS_PAGE_MAX} keys, got {request.limit}")
         if request.policy not in _POLICIES:
             raise BadRequest(f"{request.policy} is not a conflict policy")
-        if not (request.stands_in_for or self._refill.is_over):
+        if not (request.stands_in_for or self._refill.has_all_data):
             raise Corrupted("some keys may have been lost with the disk")
         policy, now_ms = Conflicts(request.policy), self._cluster_ms()
         try:
@@ -315,7 +317,7 @@ class Replica(Part):
 
 def _check_has_no_chunks(state: bytes) -> None:
     """Refuse to be a stand-in for a large collection, since this node lacks its older chunks."""
-    if roots_of_encoded(state):
+    if root_chunk_ids_in_encoded(state):
         refusal = StorageError("only its primaries can store a large collection")
         refusal.definite = True
         raise refusal

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.ids import Key, decode_key
-from dynamo.core.objects.hidden_writes import hidden_by_merge
+from dynamo.core.objects.hidden_writes import values_hidden_by_merge
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.reports.fields import key_as_text
 from dynamo.core.reports.hidden_writes import BUCKETS_MAX, KEPT_S, NodeHiddenWrites
@@ -51,9 +51,11 @@ class HiddenWriteLog(Part):
                 self._properties_if_hiding(decode_key(encoded)) is not None
                 and self._view.me in self._view.primaries(encoded)[:1]
             ):
-                self.count(encoded, hidden_by_merge(held, merged, self._cluster_ms()))
+                self.count_hidden_writes(
+                    encoded, values_hidden_by_merge(held, merged, self._cluster_ms())
+                )
 
-    def count(self, encoded: bytes, hidden: Sequence[Value]) -> None:
+    def count_hidden_writes(self, encoded: bytes, hidden: Sequence[Value]) -> None:
         """Count the values and tombstones of an encoded key that lost to last-write-wins."""
         key, now_s = decode_key(encoded), self._clock_s()
         if (properties := self._properties_if_hiding(key)) is None:

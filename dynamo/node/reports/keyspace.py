@@ -63,7 +63,7 @@ class KeySampler:
     def _take_samples(self) -> list[KeySample]:
         counted, hashed = cache(self._partitions_to_count), cache(self._first_by_hash)
         view, found = self._view, []
-        has_data = view.ring.placement is not None and not self._stores.refill.nodes_left
+        has_data = view.ring.placement is not None and not self._stores.refill.source_count_left
         for database in DATABASES:
             prefix = view.generations.add_generation_tag(encode_bucket(database))
             properties = view.properties.properties_of(database)

@@ -74,41 +74,46 @@ class LocalReports:
             uptime_s=int(self._clock_s() - self._started_s),
             unreached=sorted(self._view.peers() - self._view.reachable),
             recent=recorder.counts_within(60 * RECENT_MIN)[0],
-            current=recorder.current_counts(),
+            current=recorder.counts_of_last_seconds(),
             requests_s=round(minute.requests / minute_s, 2),
             latencies=recorder.latencies(),
             cpu_cores=recorder.cpu_cores(60),
-            memory_bytes=int(recorder.read("memory_own_bytes")) or None,
-            keys=keys and max(keys - int(recorder.read("tombstones_held")), 0),
-            held_bytes=int(recorder.read("store_bytes")),
-            room_bytes=int(recorder.read("store_free_bytes")),
+            memory_bytes=int(recorder.read_metric("memory_own_bytes")) or None,
+            keys=keys and max(keys - int(recorder.read_metric("tombstones_held")), 0),
+            held_bytes=int(recorder.read_metric("store_bytes")),
+            room_bytes=int(recorder.read_metric("store_free_bytes")),
             stalled_s=round(engine.commit_delay_s, 1) if engine.queued_bytes else 0,
             hints=self.hints().hints,
-            refills=self._stores.refill.nodes_left > 0,
-            refill_bytes_per_s=int(recorder.read("refill_bytes_per_second")),
-            refill_left_s=int(recorder.read("refill_left_seconds")) or None,
+            refills=self._stores.refill.source_count_left > 0,
+            refill_bytes_per_s=int(recorder.read_metric("refill_bytes_per_second")),
+            refill_left_s=int(recorder.read_metric("refill_left_seconds")) or None,
             is_empty=not (trees.n_vals() or trees.unloaded_partitions()),
             has_redis_use=self._has_redis_use(),
-            keys_repaired=int(sum(map(recorder.read, repairs))),
-            evicted_keys=int(recorder.read("evicted_keys")),
+            keys_repaired=int(sum(map(recorder.read_metric, repairs))),
+            evicted_keys=int(recorder.read_metric("evicted_keys")),
             hidden_writes=sum(one.writes for one in self.hidden_writes()),
-            pacing_rate=round(recorder.read("pacing_rate")),
+            pacing_rate=round(recorder.read_metric("pacing_rate")),
             serves=self._is_serving(),
-            is_level_due=bool(recorder.read("level_due")),
+            is_level_due=bool(recorder.read_metric("level_due")),
             duplicates=self.duplicate_node_ids(),
-            strangers=self._gate.foreign_nodes,
+            strangers=self._gate.nodes_of_other_clusters,
             rivals=self._gate.split_brain_nodes,
             awaited=sorted(self._witnesses.unconfirmed_voters),
             expired=self._expired.waiting,
-            clock_error_s=abs(recorder.read("clock_offset_seconds")),
-            is_unprotected=bool(recorder.read("unprotected")),
-            certificate_left_s=int(recorder.read(expiry)) if recorder.has(expiry) else None,
-            certificate_is_refused=recorder.has(refused) and bool(recorder.read(refused)),
+            clock_error_s=abs(recorder.read_metric("clock_offset_seconds")),
+            is_unprotected=bool(recorder.read_metric("unprotected")),
+            certificate_left_s=int(recorder.read_metric(expiry))
+            if recorder.has_metric(expiry)
+            else None,
+            certificate_is_refused=recorder.has_metric(refused)
+            and bool(recorder.read_metric(refused)),
             regions=self._regions(),
         )
 
     def _has_redis_use(self) -> bool | None:
-        if self.recorder.read("redis_connections") or self.recorder.read("redis_commands"):
+        if self.recorder.read_metric("redis_connections") or self.recorder.read_metric(
+            "redis_commands"
+        ):
             return True
         start = type_prefix(REDIS_TYPE)
         end = prefix_range_end(start) or b""

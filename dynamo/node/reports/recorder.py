@@ -17,7 +17,7 @@ _STEP_S_MIN: Final = 1.0
 """The shortest interval over which a rate is computed."""
 
 _MARK_S: Final = 2
-"""How often the counters are read between the half-minute samples, for `current_counts`."""
+"""How often the counters are read between the half-minute samples, for `counts_of_last_seconds`."""
 
 _LATENCIES_FRESH_S: Final = 5.0
 """How long latency percentiles are cached: they take 1 ms on a busy node, and all peers may ask."""
@@ -53,11 +53,11 @@ class MetricsRecorder(Part):
         """Register metrics, so that `read` finds them by name."""
         self._readers |= {one.name: one.read for one in metrics if not isinstance(one, Histogram)}
 
-    def read(self, name: str) -> float:
+    def read_metric(self, name: str) -> float:
         """A metric's value; 0 if it is not registered, like HTTP metrics without a server."""
         return self._readers.get(name, int)()
 
-    def has(self, name: str) -> bool:
+    def has_metric(self, name: str) -> bool:
         """Whether there is such a metric."""
         return name in self._readers
 
@@ -74,13 +74,15 @@ class MetricsRecorder(Part):
         self._samples.append(self._sample())
 
     def _mark(self) -> _Sample:
-        totals = {name: int(self.read(name)) for name in EventCounts.__struct_fields__}
+        totals = {name: int(self.read_metric(name)) for name in EventCounts.__struct_fields__}
         return _Sample(self._clock_s(), totals, Latencies())
 
     def _sample(self) -> _Sample:
-        return self._mark()._replace(latencies=self.latencies(), cpu_s=self.read("cpu_seconds"))
+        return self._mark()._replace(
+            latencies=self.latencies(), cpu_s=self.read_metric("cpu_seconds")
+        )
 
-    def current_counts(self) -> EventCounts:
+    def counts_of_last_seconds(self) -> EventCounts:
         """The event counts, such as of requests and failures, in about the last `CURRENT_S`."""
         return self._mark().since(self._marks[0])
 
@@ -108,11 +110,11 @@ class MetricsRecorder(Part):
 
     def cpu_cores(self, period_s: float) -> float | None:
         """The CPU cores used on average in about the last `period_s`; None without that metric."""
-        if not self.has("cpu_seconds"):
+        if not self.has_metric("cpu_seconds"):
             return None
         first = self._first_since(self._clock_s() - period_s)
         took_s = max(self._clock_s() - first.at_s, _STEP_S_MIN)
-        return round((self.read("cpu_seconds") - first.cpu_s) / took_s, 3)
+        return round((self.read_metric("cpu_seconds") - first.cpu_s) / took_s, 3)
 
     def _first_since(self, at_s: float) -> _Sample:
         return next((one for one in self._samples if one.at_s >= at_s), self._samples[-1])

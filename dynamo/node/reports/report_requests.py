@@ -60,7 +60,7 @@ class ReportCollector(Part):
             raise Overloaded(f"a report has at most {REPORT_BYTES_MAX} bytes, got {len(body)}")
         return ReportReply(body)
 
-    async def ask(
+    async def collect_reports(
         self, name: str, shape: type[_T], key: bytes = b"", timeout_s: float = ANSWER_S_MAX
     ) -> dict[NodeId, _T | None]:
         """Ask all members for the report `name`, and return their reports by node.

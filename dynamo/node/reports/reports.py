@@ -29,9 +29,9 @@ from dynamo.core.reports.partitions import (
     buckets_in_use,
     fewest_replicas_by_n_val,
     node_state_of,
+    partitions_per_replica_set,
     partitions_report_of,
     quorums_in_use,
-    replica_sets,
 )
 from dynamo.core.reports.traffic import NodeTraffic, Traffic, traffic_of
 from dynamo.core.reports.verdict import Health, judge_health
@@ -79,7 +79,7 @@ class ClusterReports(Part):
         heartbeats, recorder = own.links.heartbeats, own.recorder
         self.own = own
         self.recorder = recorder
-        self.moves = SingleFlight(move_status, MOVES_FRESH_S, self.cache_key)
+        self.moves = SingleFlight(move_status, MOVES_FRESH_S, self.cluster_state_cache_key)
         self._view = view
         self._heartbeats = heartbeats
         self._wall_ms = ctx.wall_ms
@@ -89,11 +89,11 @@ class ClusterReports(Part):
         own.links.gossip.on_learned.append(self.journal.on_gossip)
         traffic = TrafficLog(ctx.clock_s)
         coordinator.on_sample.append(traffic.on_sample)
-        coordinator.on_notable.append(traffic.on_notable)
+        coordinator.on_notable.append(traffic.record_slow_or_failed)
         self.report_requests = report_requests
         self.report_requests.offers |= {
             "vitals": lambda _: own.health_report(),
-            "gossip": lambda _: self.gossip(),
+            "gossip": lambda _: self.gossip_report(),
             "hints": lambda _: own.hints(),
             "tombstones": lambda _: own.tombstones(),
             "history": lambda _: recorder.interval_statistics(),
@@ -109,7 +109,7 @@ class ClusterReports(Part):
     def jobs(self) -> Mapping[str, Job]:
         return self.recorder.jobs()
 
-    def cache_key(self) -> object:
+    def cluster_state_cache_key(self) -> object:
         """A cache key that changes with the members, their reachability and the placement."""
         view = self._view
         return view.peers(), frozenset(view.reachable), view.ring.epoch, self._n_val()
@@ -126,7 +126,7 @@ class ClusterReports(Part):
     async def health(self) -> Health:
         """The cluster's overall health, and the state of each node."""
         vitals, moving = await asyncio.gather(
-            self.report_requests.ask("vitals", LocalHealthReport), self._current_move()
+            self.report_requests.collect_reports("vitals", LocalHealthReport), self._current_move()
         )
         view = self._view
         counts = fewest_replicas_by_n_val(view.ring, view.n_vals, view.replica_count_overrides)
@@ -135,7 +135,9 @@ class ClusterReports(Part):
             me=view.me,
             nodes=self._node_healths(vitals, programs),
             n_val=self._n_val(),
-            replica_sets={n: replica_sets(view.ring, n, count) for n, count in counts.items()},
+            replica_sets={
+                n: partitions_per_replica_set(view.ring, n, count) for n, count in counts.items()
+            },
             quorums=quorums_in_use(buckets_in_use(view.properties, vitals.values())),
             moving=moving,
         )
@@ -157,7 +159,7 @@ class ClusterReports(Part):
         programs: Mapping[NodeId, ReleaseInfo | None],
     ) -> list[NodeHealth]:
         ring = self._view.ring
-        sets = replica_sets(ring, self._n_val(), self._count())
+        sets = partitions_per_replica_set(ring, self._n_val(), self._count())
         duplicates = {n: at for one in vitals.values() if one for n, at in one.duplicates.items()}
         return [
             NodeHealth(
@@ -210,23 +212,27 @@ class ClusterReports(Part):
     async def history(self) -> History:
         """The cluster's request rates, latencies and events of the last half hour."""
         now_ms = self._wall_ms()
-        steps = await self.report_requests.ask("history", list[NodeIntervalStats])
+        steps = await self.report_requests.collect_reports("history", list[NodeIntervalStats])
         return history_of(steps, self.journal.events, now_ms)
 
     async def traffic(self) -> Traffic:
         """Hot keys, and slow and failed requests."""
         now_ms = self._wall_ms()
-        return traffic_of(await self.report_requests.ask("traffic", NodeTraffic), now_ms)
+        return traffic_of(
+            await self.report_requests.collect_reports("traffic", NodeTraffic), now_ms
+        )
 
     async def hidden_writes(self) -> HiddenWrites:
         """The concurrent writes that buckets without siblings have hidden."""
         now_ms = self._wall_ms()
-        reports = await self.report_requests.ask("hidden-writes", list[NodeHiddenWrites])
+        reports = await self.report_requests.collect_reports(
+            "hidden-writes", list[NodeHiddenWrites]
+        )
         return add_up_hidden_writes(reports, now_ms)
 
-    async def keyspace(self) -> dict[Bucket, KeyCount | None]:
+    async def redis_key_counts(self) -> dict[Bucket, KeyCount | None]:
         """The keys of each Redis database; None if no node has counted any part of it."""
-        reports = await self.report_requests.ask(
+        reports = await self.report_requests.collect_reports(
             "keyspace", list[KeySample], timeout_s=KEYSPACE_S_MAX
         )
         whole = [one for one in reports.values() if one and len(one) == len(DATABASES)]
@@ -235,10 +241,10 @@ class ClusterReports(Part):
             for at, database in enumerate(DATABASES)
         }
 
-    async def copies(self, key: bytes, properties: Properties) -> KeyCopies:
+    async def key_copies_report(self, key: bytes, properties: Properties) -> KeyCopies:
         """All copies of an encoded key. Unlike a read, this repairs nothing."""
         return compare_copies(
-            await self.report_requests.ask("copies", list[CopyExcerpt], key),
+            await self.report_requests.collect_reports("copies", list[CopyExcerpt], key),
             self._view.route(key, properties.n_val, sloppy=properties.read_quorum().sloppy),
             properties.conflicts,
             self.actor_owners(),
@@ -251,7 +257,7 @@ class ClusterReports(Part):
         members = [record.node_id for record in self._view.membership.all_members()]
         return ActorOwners(self._cluster_name, members, self._view.regions.region_config)
 
-    def gossip(self) -> GossipReport:
+    def gossip_report(self) -> GossipReport:
         """Each member's status as this node sees it, and the latest changes learned by gossip."""
         view, opinion, journal = self._view, self._heartbeats.peer_status, self.journal
         since_ms = journal.opinion_since_ms

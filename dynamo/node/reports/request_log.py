@@ -93,7 +93,7 @@ class RequestLog(Part):
                 log.info("request", extra={**fields, "took_ms": took_ms, **outcome})
                 self._tell_replicas(request_id, key)
 
-    def on_notable(self, request: SlowOrFailedRequest) -> None:
+    def log_slow_or_failed(self, request: SlowOrFailedRequest) -> None:
         """Log a slow or failed read or write."""
         message = "slow request" if request.error is None else "failed request"
         fields: dict[str, object] = {}

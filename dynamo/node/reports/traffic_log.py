@@ -10,7 +10,7 @@ from dynamo.core.reports.fields import key_as_text
 from dynamo.core.reports.traffic import (
     HOT_KEYS_MAX,
     REQUESTS_MAX,
-    FrequentKeys,
+    FrequentKeyCounter,
     NodeNotableRequest,
     NodeTraffic,
 )
@@ -28,7 +28,7 @@ class _Window:
     def __init__(self, began_s: float) -> None:
         self.began_s = began_s
         self.samples = 0
-        self.gets, self.puts = FrequentKeys(), FrequentKeys()
+        self.gets, self.puts = FrequentKeyCounter(), FrequentKeyCounter()
 
 
 class _LoggedRequest(NamedTuple):
@@ -64,7 +64,7 @@ class TrafficLog:
         window.samples += 1
         (window.gets if kind == "get" else window.puts).add(key)
 
-    def on_notable(self, request: SlowOrFailedRequest) -> None:
+    def record_slow_or_failed(self, request: SlowOrFailedRequest) -> None:
         """Keep a slow or failed request."""
         error = None if request.error is None else str(request.error)[:_ERROR_CHARS_MAX]
         if request.error is not None and request.kind != "get" and not request.error.definite:

@@ -30,7 +30,7 @@ def retry_flushed_requests(
         if (
             request.on_done
             and request.forwarded is None
-            and not generations.is_current(request.encoded)
+            and not generations.is_in_current_generation(request.encoded)
             and (
                 not isinstance(request, WriteRequest)
                 or request.steps.may_retry_after_flush(request)

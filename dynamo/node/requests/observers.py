@@ -130,7 +130,7 @@ class RequestObservers:
                 gets_s.append(took_s)
         if found:
             for request, size_bytes in zip(
-                found, stats.record_answered_states(map(_STATE, found)), strict=True
+                found, stats.record_read_sizes(map(_STATE, found)), strict=True
             ):
                 request.size_bytes = size_bytes
         if gets_s:
@@ -147,7 +147,7 @@ class RequestObservers:
             self._stats.counters.writes_unmet += isinstance(request, WriteRequest)
         if not (
             request.is_counted or (request.forwarded and request.reply_trace)
-        ) or not self.may_report(error):
+        ) or not self.count_and_check_report_limit(error):
             return
         receipt = Receipt()
         if request.reply_trace is not None:
@@ -168,7 +168,7 @@ class RequestObservers:
             )
         )
 
-    def may_report(self, error: DynamoError | None) -> bool:
+    def count_and_check_report_limit(self, error: DynamoError | None) -> bool:
         """Count a slow or failed request. Returns whether the rate limit allows reporting it."""
         if (second := int(self._clock_s())) != self._second:
             self._second, self._reported_counts = second, [0, 0]
@@ -176,7 +176,10 @@ class RequestObservers:
         return self._reported_counts[error is None] <= NOTABLE_PER_S_MAX
 
     def report(self, notable: SlowOrFailedRequest) -> None:
-        """Pass a slow or failed request to the `on_notable` callbacks. Check `may_report` first."""
+        """Pass a slow or failed request to the `on_notable` callbacks.
+
+        Check `count_and_check_report_limit` first.
+        """
         for noted in self.on_notable:
             noted(notable)
 

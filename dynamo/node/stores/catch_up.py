@@ -21,7 +21,7 @@ Without a limit it might never run: while a link is cut, hints may never stop ar
 """
 
 
-class CatchUpTracker:
+class BulkTransferTracker:
     """Tracks whether missing data is arriving in bulk, so that anti-entropy can wait."""
 
     def __init__(self, clock_s: Callable[[], float]) -> None:

@@ -113,7 +113,7 @@ class RemovalTracker:
         slots, since_s = self._slots, since.clock_ms // 1000
         return {one for one in storage_keys if slots[mmh3.hash(one) % SLOTS] >= since_s}
 
-    def is_partition_quiet(self, partition: int, since: ProcessTimestamp) -> bool:
+    def has_no_removal_since(self, partition: int, since: ProcessTimestamp) -> bool:
         """Whether no value in a partition was removed after the moment `since`."""
         return (
             since.process == self.process and self._partitions[partition] < since.clock_ms // 1000

@@ -21,7 +21,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.refill import RefillTracker
 from dynamo.node.part import Part
-from dynamo.node.stores.catch_up import CatchUpTracker
+from dynamo.node.stores.catch_up import BulkTransferTracker
 from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.storage.engine import Engine
 from dynamo.storage.hints.hints import HintStore
@@ -91,8 +91,8 @@ class Stores(Part):
             queued_bytes_max=ctx.config.queued_bytes_max // 2,  # leave half for ordinary writes
             on_change=self.watch.record_hint_change,
         )
-        self.objects.fetcher.hint_rows = self.hints.storage_keys_of
-        self.catch_up_tracker = CatchUpTracker(ctx.clock_s)
+        self.objects.fetcher.hint_rows = self.hints.possible_hint_storage_keys
+        self.catch_up_tracker = BulkTransferTracker(ctx.clock_s)
         self.refill = RefillTracker(
             engine,
             view,
@@ -138,7 +138,7 @@ class Stores(Part):
             Gauge(
                 "refill_nodes_left",
                 "nodes left to compare with after the disk was lost",
-                lambda: self.refill.nodes_left,
+                lambda: self.refill.source_count_left,
             ),
             Gauge("store_bytes", "size of the data in the store", lambda: engine.size.held_bytes),
             Gauge(
@@ -210,11 +210,13 @@ class Stores(Part):
 
     def _n_vals_hash(self) -> bytes:
         registry = self._view.properties
-        n_vals = sorted(registry.n_vals().now.items()), sorted(registry.activity_by_type())
+        n_vals = sorted(registry.n_vals().now.items()), sorted(registry.active_flag_by_type())
         return hashlib.blake2b(msgspec.msgpack.encode(n_vals), digest_size=16).digest()
 
     def _n_of(self, bucket: Bucket) -> int:
         """The number of replicas of a bucket's keys."""
         registry = self._view.properties
-        properties = registry.known_properties_of(bucket) or registry.properties_of(_DEFAULT_BUCKET)
+        properties = registry.properties_even_if_inactive(bucket) or registry.properties_of(
+            _DEFAULT_BUCKET
+        )
         return properties.n_val if properties is not None else 1

@@ -59,26 +59,26 @@ class CopyBudget:
         """The page size with which copies reach their minimum rate, at `round_trip_s` per page."""
         return _HEADROOM * self._refill_rate_min * UNIT_BYTES * round_trip_s / PARTITIONS_AT_ONCE
 
-    def charge_ms(self, partition: int, units: float) -> int:
+    def charge_and_get_pause_ms(self, partition: int, units: float) -> int:
         """Charge a copied page to the pacer. Returns how long to wait before the next page."""
-        return self._pacer.charge_copy_ms(units, self._rate_min(partition))
+        return self._pacer.charge_copy_get_pause_ms(units, self._rate_min(partition))
 
-    async def pause(self, partition: int, units: float, asked_ms: int) -> None:
+    async def charge_page_and_pause(self, partition: int, units: float, asked_ms: int) -> None:
         """Count a received page as background work, and sleep before the next one.
 
         The pause is what this node's pacer asks for, or the source's `asked_ms` if that is longer.
         """
-        if pause_ms := max(self.charge_ms(partition, units), asked_ms):
+        if pause_ms := max(self.charge_and_get_pause_ms(partition, units), asked_ms):
             await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
 
     def transfer_kind_of(self, partition: int) -> TransferKind:
         """Which rate limit applies to copying this partition: that of a refill, or of a move."""
-        return TransferKind.REFILL if self.lacks_replica(partition) else TransferKind.MOVE
+        return TransferKind.REFILL if self.restores_lost_replica(partition) else TransferKind.MOVE
 
     def _rate_min(self, partition: int) -> float:
-        return self._refill_rate_min if self.lacks_replica(partition) else 0.0
+        return self._refill_rate_min if self.restores_lost_replica(partition) else 0.0
 
-    def lacks_replica(self, partition: int) -> bool:
+    def restores_lost_replica(self, partition: int) -> bool:
         """Whether a copy of this partition restores a lost replica."""
         if not self._view.ring.is_moving(partition):
             return True

@@ -55,7 +55,7 @@ class _IncomingPartition:
     sources: dict[NodeId, CopyCursor]
 
 
-class IncomingMoves(Part):
+class IncomingPartitionCopier(Part):
     """Copies partitions to this node.
 
     Attributes:

@@ -38,7 +38,7 @@ from dynamo.storage.ranges import (
     DROP_KEYS_MAX,
     DroppedPage,
     StorageKeyRange,
-    drop_page,
+    drop_page_of_objects,
     range_with_prefix,
 )
 from dynamo.storage.records import partition_prefix
@@ -231,7 +231,7 @@ class OrphanCleaner(Part):
                 or partition_root_digest(trees, partition) != root
             ):
                 return None
-            return drop_page(self._objects, trees, storage_keys, lambda _error: None)
+            return drop_page_of_objects(self._objects, trees, storage_keys, lambda _error: None)
 
         rest: StorageKeyRange | None = range_with_prefix(partition_prefix(partition))
         while rest and root and (page := await self._objects.steps.run(drop, rest, root)):
@@ -296,7 +296,7 @@ class OrphanCleaner(Part):
             return 0
         rows = zip(keys, self._trees.index.digests(keys), strict=True)
         same = {key: digest for key, digest in rows if digest == confirmed[key]}
-        return self._objects.drop(same, lambda _error: None)
+        return self._objects.drop_unread_objects(same, lambda _error: None)
 
     async def _dropped(self, partition: int, keys: int) -> None:
         """Wait for the commit of a drop."""

@@ -115,7 +115,9 @@ class PartitionCopier:
             fetched, cursor.to_stream = await self._streamer.fetch_page(source, cursor.to_stream)
             return fetched
         page = await self._listed(partition, source, cursor.after)
-        await self._budget.pause(partition, len(page.keys) / PAGE_KEYS_MAX, page.pause_ms)
+        await self._budget.charge_page_and_pause(
+            partition, len(page.keys) / PAGE_KEYS_MAX, page.pause_ms
+        )
         if page.keys and not cursor.is_sampled and self._view.level >= ReadRange.level:
             cursor.to_stream = await self._objects.steps.run(self._to_stream, partition, page)
         cursor.is_sampled = True

@@ -36,8 +36,8 @@ class PartitionInventory(Part):
     def _on_list(self, request: ListPartition, asked: IncomingCall) -> None:
         """Answer with a page of a partition's keys and digests.
 
-        The request has passed `EpochSynchroniser.check`, so this node already refuses writes with
-        the placement from before the move.
+        The request has passed `EpochSynchroniser.check_request_epoch`, so this node already refuses
+        writes with the placement from before the move.
         """
         if not 0 <= request.partition < self._partitions:
             raise BadRequest(f"there is no partition {request.partition}")
@@ -73,7 +73,9 @@ class PartitionInventory(Part):
                 raise NotReady(f"the index of partition {request.partition} is being repaired")
             keys.append(key)
             digests.append(digest)
-        pause_ms = self._budget.charge_ms(request.partition, len(keys) / PAGE_KEYS_MAX)
+        pause_ms = self._budget.charge_and_get_pause_ms(
+            request.partition, len(keys) / PAGE_KEYS_MAX
+        )
         return PartitionPage(keys, digests, entries[-1].storage_key if more else b"", pause_ms)
 
 

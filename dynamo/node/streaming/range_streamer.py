@@ -124,7 +124,7 @@ class RangeStreamer(Part):
     def _page(
         self, partition: int, keys: list[bytes], states: list[bytes], rest: bytes
     ) -> RangePage:
-        pause_ms = self._budget.charge_ms(partition, state_cost_units(states))
+        pause_ms = self._budget.charge_and_get_pause_ms(partition, state_cost_units(states))
         if states and len(states[-1]) > self._page_bytes_max:
             states[-1] = MISSING  # too large for a page; the receiver fetches it separately
         return RangePage(keys, states, rest, pause_ms)
@@ -172,7 +172,7 @@ class RangeStreamer(Part):
                 rest = rest and max(rest, prefix_range_end(bucket) or b"")
             elif page.states[-1] == MISSING:
                 states.append(await self._puller.pull_large(source, last[0], pace))
-        await self._budget.pause(partition, state_cost_units(states), page.pause_ms)
+        await self._budget.charge_page_and_pause(partition, state_cost_units(states), page.pause_ms)
         # A damaged storage key at the source may point backwards. The stream then ends, and the
         # comparison that follows fetches the remaining keys.
         return len(states), StorageKeyRange(rest, wanted.stop) if rest > wanted.start else None

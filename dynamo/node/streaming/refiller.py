@@ -97,7 +97,7 @@ class Refiller(Part):
         left = await self._refill.wait_for_sources()
         ring, sources = self._view.ring, defaultdict[int, list[NodeId]](list)
         for source in left:
-            for partition in self._refill.partitions_of(source):
+            for partition in self._refill.partitions_to_copy_from(source):
                 sources[partition].append(source)
         if not self._partitions:
             self._meter.reset()
@@ -118,7 +118,7 @@ class Refiller(Part):
         for source in left:
             if source not in unheard and ring is self._view.ring:
                 self._refill.record_source_done(source)
-        if self._refill.is_over:
+        if self._refill.has_all_data:
             self._partitions.clear()
             self._meter.reset()
         await asyncio.sleep(RETRY_S)

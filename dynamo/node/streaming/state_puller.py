@@ -73,7 +73,7 @@ class StatePuller(Part):
     def handlers(self) -> Handlers:
         return {ReadStates: self._on_read}
 
-    def count_chunks(self, size_bytes: int) -> None:
+    def record_chunk_page(self, size_bytes: int) -> None:
         """Count a page of chunks that has arrived for a state."""
         self.pulled_bytes += size_bytes
         for listener in self.on_chunks:
@@ -208,11 +208,11 @@ def _states_in(keys: Sequence[bytes], held: StatesReply) -> _States:
 def charge_transfer_ms(ctx: NodeContext, pace: TransferKind, units: float) -> int:
     """Charge a page of states or chunks to the pacer. Returns how long to wait before the next."""
     if pace is TransferKind.REPAIR:
-        return ctx.pacer.charge_ms(units)
+        return ctx.pacer.charge_and_get_pause_ms(units)
     rate_min = (
         ctx.config.refill_bytes_per_s_min / UNIT_BYTES if pace is TransferKind.REFILL else 0.0
     )
-    return ctx.pacer.charge_copy_ms(units, rate_min) if pace else 0
+    return ctx.pacer.charge_copy_get_pause_ms(units, rate_min) if pace else 0
 
 
 def state_cost_units(states: Sequence[bytes]) -> float:

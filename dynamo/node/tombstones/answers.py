@@ -69,7 +69,7 @@ class TombstoneState(enum.IntEnum):
 _SETTLED = int(TombstoneState.SETTLED)
 
 
-def digest_of(state: bytes | None) -> bytes:
+def state_clock_digest(state: bytes | None) -> bytes:
     """A 16-byte hash of a state's vector clock, which identifies the state; b"" without a state."""
     if not state:
         return b""
@@ -151,7 +151,7 @@ class TombstoneRequestHandler(Part):
             if (
                 (n and self._view.me in self._view.ring.preference_list(partition, n).primaries)
                 or self._watch.may_have_hints(partition)
-                or not self._watch.is_partition_quiet(partition, since)
+                or not self._watch.has_no_removal_since(partition, since)
             ):
                 held.append(partition)
             else:
@@ -174,7 +174,7 @@ class TombstoneRequestHandler(Part):
         rows = zip(keys, request.digests, objects.newest_states_at(storage_keys), strict=True)
         states = [
             _SETTLED
-            if state and digest_of(state) == wanted and is_collectable(state, now_ms)
+            if state and state_clock_digest(state) == wanted and is_collectable(state, now_ms)
             else self._mismatch_state(key, wanted, state)
             for key, wanted, state in rows
         ]
@@ -186,7 +186,9 @@ class TombstoneRequestHandler(Part):
         prefixes = {storage_key[:PARTITION_BYTES] for storage_key in storage_keys}
         hinted = tuple(one for one in prefixes if self._watch.may_have_hints(int.from_bytes(one)))
         if hinted:
-            objects.steps.require_cached(Table.HINTS, [*self._hints.storage_keys_of(keys)])
+            objects.steps.require_cached(
+                Table.HINTS, [*self._hints.possible_hint_storage_keys(keys)]
+            )
         for at, storage_key in enumerate(storage_keys) if unquiet or hinted else ():
             if states[at] != _SETTLED:
                 continue
@@ -204,11 +206,11 @@ class TombstoneRequestHandler(Part):
         check_encoded_key(key)
         if not state:
             # A nearly full node may be unable to store the tombstone, so it confirms without one.
-            is_missing = wanted and not self._objects.space.is_short
+            is_missing = wanted and not self._objects.space.is_below_target
             return TombstoneState.MISSING if is_missing else TombstoneState.SETTLED
         if not wanted:
             return TombstoneState.SURPLUS
-        return TombstoneState.ALIVE if digest_of(state) == wanted else TombstoneState.OTHER
+        return TombstoneState.ALIVE if state_clock_digest(state) == wanted else TombstoneState.OTHER
 
     # -- collecting ------------------------------------------------------------------------------
 
@@ -235,7 +237,7 @@ class TombstoneRequestHandler(Part):
 
 
 def _is_agreed(digests: Mapping[bytes, bytes], now_ms: int, key: bytes, state: bytes) -> bool:
-    return digest_of(state) == digests[key] and is_collectable(state, now_ms)
+    return state_clock_digest(state) == digests[key] and is_collectable(state, now_ms)
 
 
 def _check_digests(request: TombstoneCheck | TombstoneCollect) -> None:

@@ -100,10 +100,10 @@ from dynamo.errors import DynamoError, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import MinimumRate
+from dynamo.node.pacing import EventDrivenMinimumRate
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
-from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, digest_of
+from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, state_clock_digest
 from dynamo.node.tombstones.questions import SETTLING, CollectableKey, LocalTombstoneInquiry
 from dynamo.node.tombstones.rounds import ClockPoll, ClockPoller
 from dynamo.storage.tables import Table
@@ -179,7 +179,7 @@ class TombstoneCollector(Part):
         store: DeadKeyList,
         rounds: ClockPoller,
         questions: Callable[[Sequence[int], ClockPoll], LocalTombstoneInquiry],
-        allowance: MinimumRate,
+        allowance: EventDrivenMinimumRate,
     ) -> None:
         """Prepare the collector; `scan_and_sleep` runs it.
 
@@ -240,7 +240,7 @@ class TombstoneCollector(Part):
         self._store.require_all_cached()
         return sum(
             len(self._store.page(partition, b"", COUNTED_MAX)[0])
-            for partition in self._store.partitions()
+            for partition in self._store.partitions_with_entries()
             if self._owns(partition)
         )
 
@@ -266,7 +266,11 @@ class TombstoneCollector(Part):
             StorageError: the disk cannot be read.
         """
         found, left = TombstoneTally(), Counter[SharedBucketCheck | None]()
-        owned = filter(self._owns, self._store.partitions()) if self._store.entry_count else None
+        owned = (
+            filter(self._owns, self._store.partitions_with_entries())
+            if self._store.entry_count
+            else None
+        )
         while owned and (partitions := await self._steps.read_items(owned, PARTITIONS_MAX)):
             await self._check(partitions, found, left)
         self._waiting, self.waiting_for = found, left
@@ -343,7 +347,11 @@ class TombstoneCollector(Part):
             after, more = b"", True
             while more:
                 page = await self._steps.run(
-                    self._store.due_page, partition, after, CHECKED_AT_ONCE, self._due_ms()
+                    self._store.page_of_due_entries,
+                    partition,
+                    after,
+                    CHECKED_AT_ONCE,
+                    self._due_ms(),
                 )
                 after, more = page.end, page.end != b""
                 yield partition, page
@@ -383,7 +391,7 @@ class TombstoneCollector(Part):
         for storage_key, state in zip(quiet, self._objects.newest_states_at(quiet), strict=True):
             key, at_ms = keys[storage_key], death_ms(state) if state else None
             # The key is alive, or belongs in the other list (of deleted or of expiring keys).
-            if at_ms is None or not self._store.is_list_for_death_time(at_ms):
+            if at_ms is None or not self._store.is_list_for_expiry_time(at_ms):
                 found.owned -= 1
                 if state == (self._objects.get(key) or b""):
                     self._store.remove_wrong_entry(key, _removed)
@@ -392,7 +400,7 @@ class TombstoneCollector(Part):
             elif obstacle := check.questions.why_not_collectable(state):
                 found.add_waiting([key], obstacle)
             else:
-                yield CollectableKey(key, partition, digest_of(state))
+                yield CollectableKey(key, partition, state_clock_digest(state))
 
     async def _collect_all(
         self,

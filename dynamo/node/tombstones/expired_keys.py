@@ -67,7 +67,9 @@ class ExpiredKeyCollector(TombstoneCollector):
 
     async def _count_waiting(self) -> ExpiredKeys:
         partitions = (
-            await self._steps.read_items(self._store.partitions()) if self.tombstone_count else []
+            await self._steps.read_items(self._store.partitions_with_entries())
+            if self.tombstone_count
+            else []
         )
         sample = partitions[:: 1 + self.tombstone_count // COUNTED_ENTRIES]
         keys = size_bytes = 0

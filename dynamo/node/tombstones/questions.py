@@ -101,10 +101,14 @@ class LocalTombstoneInquiry:
 
     async def collect(self, collectable: Sequence[CollectableKey]) -> dict[bytes, str]:
         """Collect the keys that all nodes confirm. Returns the others, each with its reason."""
-        waits = await self.check(collectable)
-        return waits | await self.drop([one for one in collectable if one.key not in waits])
+        waits = await self.find_keys_that_must_wait(collectable)
+        return waits | await self.purge_on_all_primaries(
+            [one for one in collectable if one.key not in waits]
+        )
 
-    async def check(self, collectable: Sequence[CollectableKey]) -> dict[bytes, str]:
+    async def find_keys_that_must_wait(
+        self, collectable: Sequence[CollectableKey]
+    ) -> dict[bytes, str]:
         """Ask the nodes about dead keys. Returns those that must stay for now, with the reasons."""
         if self._holders is None:
             self._holders = await self._find_holders()
@@ -157,7 +161,7 @@ class LocalTombstoneInquiry:
             waits |= _obstacles(node, questions[node].keys, reply)
         return waits
 
-    async def drop(self, settled: Sequence[CollectableKey]) -> dict[bytes, str]:
+    async def purge_on_all_primaries(self, settled: Sequence[CollectableKey]) -> dict[bytes, str]:
         """Let the other primaries collect these keys, then this node. Returns those that remain."""
         me = self._view.me
         asked: dict[NodeId, TombstoneCollect] = {}

@@ -4,7 +4,13 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any, Final
 
-from dynamo.core.commands.command import SYNTAX, CommandPlan, CommandSpec, Words, constant_plan
+from dynamo.core.commands.command import (
+    SYNTAX,
+    CommandPlan,
+    CommandSpec,
+    Words,
+    constant_reply_plan,
+)
 from dynamo.core.commands.patterns import GlobPattern
 from dynamo.core.commands.replies import Failure, Reply, StatusReply, unsupported_error
 from dynamo.core.datatypes.content import parse_number
@@ -49,13 +55,13 @@ class CommandCatalogue:
 
     def info(self, _: RedisClient, words: Words) -> CommandPlan:
         """COMMAND, and COMMAND INFO [name ...]."""
-        return constant_plan(
+        return constant_reply_plan(
             [self._descriptions.get(name.lower()) for name in words[2:]] or self._commands
         )
 
     def count(self, _: RedisClient, __: Words) -> CommandPlan:
         """COMMAND COUNT."""
-        return constant_plan(len(self._commands))
+        return constant_reply_plan(len(self._commands))
 
     def names(self, client: RedisClient, words: Words) -> CommandPlan:
         """COMMAND LIST [FILTERBY PATTERN pattern]."""
@@ -83,10 +89,10 @@ class CommandCatalogue:
             row.require_arity(words)
         except Failure:
             raise Failure("ERR Invalid number of arguments specified for command") from None
-        return constant_plan(keys_in(row, words))
+        return constant_reply_plan(key_arguments_of(row, words))
 
 
-def keys_in(row: CommandSpec[Any], words: Words) -> Words:
+def key_arguments_of(row: CommandSpec[Any], words: Words) -> Words:
     """The words of a command that are keys."""
     if at := _numkeys_index(row):
         count = max(parse_number(words[at]) or 0, 0)

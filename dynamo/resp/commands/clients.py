@@ -8,7 +8,13 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from dynamo.core.commands.command import SYNTAX, CommandPlan, Words, constant_plan, parse_integer
+from dynamo.core.commands.command import (
+    SYNTAX,
+    CommandPlan,
+    Words,
+    constant_reply_plan,
+    parse_integer,
+)
 from dynamo.core.commands.replies import OK, Failure, Reply, VerbatimString, quote_argument
 from dynamo.core.users.permissions import Permission
 from dynamo.resp.commands.command import ConnectionBacklog, RedisClient
@@ -31,14 +37,14 @@ def set_info(client: RedisClient, words: Words) -> CommandPlan:
     if (attribute := words[2].lower()) not in (b"lib-name", b"lib-ver"):
         raise Failure(f"ERR Unrecognized option '{quote_argument(words[2])}'")
     client.library[attribute] = words[3][:_LIBRARY_BYTES_MAX]
-    return constant_plan(OK)
+    return constant_reply_plan(OK)
 
 
 def info(client: RedisClient, _: Words) -> CommandPlan:
     """CLIENT INFO."""
     client.work_counter.steps += _LINE_STEPS
     connected = client.totals.clients.get(client.number)
-    return constant_plan(
+    return constant_reply_plan(
         VerbatimString(_client_line(client, connected[1]() if connected else _NO_BACKLOG))
     )
 

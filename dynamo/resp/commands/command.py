@@ -5,11 +5,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
-from dynamo.api.answer_memory import AnswerMemory
+from dynamo.api.answer_memory import AnswerMemoryReservation
 from dynamo.api.api import Api
 from dynamo.api.databases import DATABASES
 from dynamo.api.logins import LOG_PAUSE_S, ConnectionOrigin, LoginCredentials
-from dynamo.api.pops import Waiter
+from dynamo.api.pops import BlockedPop
 from dynamo.api.work_budget import WorkBudget
 from dynamo.core.commands.channels import Topic
 from dynamo.core.commands.command import Words
@@ -99,7 +99,7 @@ class RedisClient:
 
     api: Api
     origin: ConnectionOrigin
-    memory: AnswerMemory
+    memory: AnswerMemoryReservation
     number: int
     totals: ConnectionTotals = field(default_factory=ConnectionTotals)
     socket: SocketInfo = field(default_factory=SocketInfo)
@@ -113,7 +113,7 @@ class RedisClient:
     watched: WatchedKey | None = None
     is_closing: bool = False
     is_node_stopping: bool = False
-    waiter: Waiter | None = None
+    waiter: BlockedPop | None = None
     on_wait: Callable[[], None] = lambda: None
     work_counter: WorkBudget = field(default_factory=WorkBudget)
     subscriptions: dict[Topic, None] = field(default_factory=dict)
@@ -128,7 +128,7 @@ class RedisClient:
         """Whether the client has subscribed in RESP2, where messages look like replies."""
         return bool(self.subscriptions) and self.protocol == 2
 
-    def open_mailbox(self) -> SubscriberBuffer:
+    def ensure_subscriber_buffer(self) -> SubscriberBuffer:
         """The buffer for the client's pub/sub messages, which is created on first use."""
         assert self.outlet is not None, "only a connection subscribes"
         self.mailbox = self.mailbox or SubscriberBuffer(self.outlet, self.totals.mailboxes)

@@ -9,7 +9,7 @@ from dynamo.core.commands.command import (
     SYNTAX,
     CommandPlan,
     Words,
-    constant_plan,
+    constant_reply_plan,
     parse_integer,
     wrong_arity_error,
 )
@@ -134,8 +134,8 @@ def ping(client: RedisClient, words: Words) -> CommandPlan:
     if len(words) > 2:
         raise wrong_arity_error("ping")
     if client.is_in_subscriber_mode:
-        return constant_plan([b"pong", b"".join(words[1:])])
-    return constant_plan(words[1] if len(words) == 2 else StatusReply(b"PONG"))
+        return constant_reply_plan([b"pong", b"".join(words[1:])])
+    return constant_reply_plan(words[1] if len(words) == 2 else StatusReply(b"PONG"))
 
 
 def config_get(client: RedisClient, words: Words) -> CommandPlan:
@@ -152,7 +152,7 @@ def config_get(client: RedisClient, words: Words) -> CommandPlan:
 def set_name(client: RedisClient, words: Words) -> CommandPlan:
     """CLIENT SETNAME name."""
     client.name = _checked_name(words[2])
-    return constant_plan(OK)
+    return constant_reply_plan(OK)
 
 
 def _checked_name(name: bytes) -> bytes | None:

@@ -95,7 +95,7 @@ def _memory_section(client: RedisClient) -> _Fields:
 
 def _stats_section(client: RedisClient) -> _Fields:
     totals = client.totals
-    expired, evicted = client.api.databases.removal_counts()
+    expired, evicted = client.api.databases.expired_and_evicted_counts()
     kinds = Counter(topic.is_pattern for topic in client.api.pubsub.topics())
     return {
         "total_connections_received": totals.accepted,

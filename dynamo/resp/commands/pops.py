@@ -2,7 +2,7 @@
 
 from functools import partial
 
-from dynamo.api.pops import PopClient, Waiter
+from dynamo.api.pops import BlockedPop, PopClient
 from dynamo.core.commands.command import CommandCaller, CommandSpec, Words
 from dynamo.core.commands.pops import PARSERS, PopParser
 from dynamo.core.commands.replies import NO_ARRAY, Reply
@@ -18,7 +18,7 @@ def pop_runner_for(row: CommandSpec[CommandCaller]) -> Runner | None:
 async def _run(
     row: CommandSpec[CommandCaller], parse: PopParser, client: RedisClient, words: Words
 ) -> Reply:
-    request, logins, waiter = parse(client, words), client.api.logins, Waiter()
+    request, logins, waiter = parse(client, words), client.api.logins, BlockedPop()
     login = client.credentials, client.origin
     # The first key is already charged to the rate limit.
     logins.charge_for_keys(*login, len(request.keys) - 1)

@@ -42,7 +42,7 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
     on_keys = client.api.logins.granted_permissions(
         client.credentials, _KEY_PERMISSIONS, client.database
     )
-    granted = (*on_keys, *client.api.pubsub.grants_for_script(client.credentials).entries)
+    granted = (*on_keys, *client.api.pubsub.channel_grants_for_script(client.credentials).entries)
     script = Script(source, keys, arguments, granted, name.endswith(b"_ro"), client.protocol)
 
     def render(outcomes: Sequence[Outcome]) -> Reply:
@@ -56,7 +56,7 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
         if result.messages and client.has_failed_write and not keys:
             return error_reply_for(earlier_write_failed_error())
         for channel, message in result.messages:  # the script's write is acknowledged by now
-            client.api.logins.charge_after_work(client.credentials)
+            client.api.logins.charge_finished_request(client.credentials)
             client.publish(channel, message)
         return EncodedReply(result.packed)
 
@@ -79,7 +79,7 @@ def prefetch_script(
         client.api.logins.charge_for_keys(
             client.credentials, client.origin, 1
         )  # the fetch reads one key
-        await scripts.fetch([sha], TIMEOUT_S / 4)
+        await scripts.fetch_into_cache([sha], TIMEOUT_S / 4)
 
     return fetch() if scripts.cached_source(sha) is None else check
 
@@ -96,7 +96,7 @@ async def exists(client: RedisClient, words: Words) -> Reply:
     """SCRIPT EXISTS sha [sha ...]."""
     scripts, shas = client.api.scripts, [word.lower() for word in words[2:]]
     scripts.require_usable()
-    await scripts.fetch(shas, TIMEOUT_S)
+    await scripts.fetch_into_cache(shas, TIMEOUT_S)
     return [scripts.cached_source(sha) is not None for sha in shas]
 
 

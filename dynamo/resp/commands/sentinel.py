@@ -127,13 +127,13 @@ async def get_master_address(client: RedisClient, words: Words) -> Reply:
         return await _address(client, words)
     except Failure:
         api, asked = client.api, words[2][:128].decode(errors="replace")
-        if not client.totals.log_rates.try_acquire("master", 1, api.stopwatch_s()):
+        if not client.totals.log_rates.acquire_or_get_wait_s("master", 1, api.stopwatch_s()):
             fields = {"client": client.origin.host, "asked": asked, "master": api.cluster_name}
             log.warning("a Redis client asks Sentinel for an unknown master", extra=fields)
         return EncodedReply(b"*-1\r\n") if client.protocol == 2 else None
 
 
-def send_events(
+def send_failover_events(
     client: RedisClient, before: Mapping[NodeId, Address], now: Mapping[NodeId, Address]
 ) -> None:
     """Send a subscriber the Sentinel events for the nodes that went down or came up.

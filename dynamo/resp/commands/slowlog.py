@@ -12,7 +12,7 @@ from dynamo.core.commands.command import CommandPlan, Words, parse_integer
 from dynamo.core.commands.replies import OK, Failure, LazyArray, Reply
 from dynamo.core.users.permissions import Permission
 from dynamo.resp.activity import Call, SlowCommand
-from dynamo.resp.commands.catalogue import keys_in
+from dynamo.resp.commands.catalogue import key_arguments_of
 from dynamo.resp.commands.command import RedisClient
 
 KEYS_MAX: Final = 8
@@ -46,7 +46,7 @@ def _keys_of(call: Call) -> Sequence[bytes]:
     if plan is not None:  # an EXEC's plan has all its keys; a queued command's plan has none
         return [*dict.fromkeys(key.key for key, _ in plan.steps[:KEYS_MAX])]
     lists_keys = Permission.LIST_KEYS in (command.needs or ())
-    return (words[1:] if lists_keys else keys_in(command, words))[:KEYS_MAX]
+    return (words[1:] if lists_keys else key_arguments_of(command, words))[:KEYS_MAX]
 
 
 def _truncate_key(key: bytes) -> bytes:

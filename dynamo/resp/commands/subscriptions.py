@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Final
 
 from dynamo.api.pipeline_order import earlier_write_failed_error
-from dynamo.api.pubsub import Delivery, Recipient
+from dynamo.api.pubsub import Delivery, SubscriberCallbacks
 from dynamo.core.commands import channels
 from dynamo.core.commands.channels import SENTINEL_CHANNELS, SENTINEL_EVENTS, Topic
 from dynamo.core.commands.command import CommandPlan, Words
@@ -124,7 +124,7 @@ def subscribe(*, is_pattern: bool) -> Runner:
             client.subscriptions[topic] = None
             confirmed.append(Push([words[0].lower(), topic.name, len(client.subscriptions)]))
         if of_cluster:
-            client.open_mailbox().hold_messages()
+            client.ensure_subscriber_buffer().hold_messages()
             await api.pubsub.confirmed()
         return ReplySequence(confirmed)
 
@@ -189,9 +189,9 @@ def _end(client: RedisClient, topics: Sequence[Topic]) -> bool:
     return client.mailbox is not None and client.api.pubsub.unsubscribe(_recipient(client), topics)
 
 
-def _recipient(client: RedisClient) -> Recipient:
+def _recipient(client: RedisClient) -> SubscriberCallbacks:
     assert client.outlet is not None, "only a connection subscribes"
-    return Recipient(client.open_mailbox().receive, client.outlet.abort)
+    return SubscriberCallbacks(client.ensure_subscriber_buffer().receive, client.outlet.abort)
 
 
 def require_allowed_for_subscriber(client: RedisClient, command: str) -> None:
@@ -216,4 +216,4 @@ def send_sentinel_event(client: RedisClient, channel: bytes, *words: bytes) -> N
     patterns = (channel, b"[-+]" + channel[1:], b"*")
     for topic in (Topic(channel, False), *(Topic(one, True) for one in patterns)):
         if topic in client.subscriptions:
-            client.open_mailbox().receive(Delivery(topic, channel, b" ".join(words)))
+            client.ensure_subscriber_buffer().receive(Delivery(topic, channel, b" ".join(words)))

@@ -5,7 +5,7 @@ from typing import Final, TypeAlias
 
 from msgspec.structs import astuple, replace
 
-from dynamo.core.commands.command import CommandSpec, Words, constant_plan, wrong_arity_error
+from dynamo.core.commands.command import CommandSpec, Words, constant_reply_plan, wrong_arity_error
 from dynamo.core.commands.keys import memory_usage
 from dynamo.core.commands.replies import Failure, quote_argument, unsupported_error
 from dynamo.core.commands.table import ON_KEYS
@@ -70,8 +70,8 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("echo", 2, _LOGIN, handshake.ping),
     Command("client|setinfo", 4, _LOGIN, clients.set_info),
     Command("client|setname", 3, _LOGIN, handshake.set_name),
-    Command("client|getname", 2, _LOGIN, lambda client, _: constant_plan(client.name)),
-    Command("client|id", 2, _LOGIN, lambda client, _: constant_plan(client.number)),
+    Command("client|getname", 2, _LOGIN, lambda client, _: constant_reply_plan(client.name)),
+    Command("client|id", 2, _LOGIN, lambda client, _: constant_reply_plan(client.number)),
     Command("config|get", -3, _LOGIN, handshake.config_get),
     Command("multi", 1, _LOGIN, changes_connection=True),
     Command("exec", -1, _LOGIN),  # any arity, since a malformed EXEC must also end the MULTI
@@ -90,7 +90,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("command|count", 2, _LOGIN, _CATALOGUE.count),
     Command("command|list", -2, _LOGIN, _CATALOGUE.names),
     Command("command|getkeys", -4, _LOGIN, _CATALOGUE.keys),
-    Command("command|docs", -2, _LOGIN, lambda _, __: constant_plan({})),
+    Command("command|docs", -2, _LOGIN, lambda _, __: constant_reply_plan({})),
     # as a Sentinel
     Command("sentinel|get-master-addr-by-name", 3, _LOGIN, run=sentinel.get_master_address),
     Command("sentinel|master", 3, _LOGIN, run=sentinel.master),
@@ -98,7 +98,7 @@ COMMANDS: Final[tuple[Command, ...]] = (
     Command("sentinel|sentinels", 3, _LOGIN, run=sentinel.sentinels),
     Command("sentinel|replicas", 3, _LOGIN, run=sentinel.replicas),
     Command("sentinel|slaves", 3, _LOGIN, run=sentinel.replicas),
-    Command("role", 1, _LOGIN, lambda _, __: constant_plan([b"master", 0, []])),
+    Command("role", 1, _LOGIN, lambda _, __: constant_reply_plan([b"master", 0, []])),
     # publish and subscribe; these commands check their channel grants themselves
     Command("publish", 3, _LOGIN, subscriptions.publish, waits_for=subscriptions.admit_publish),
     Command("pubsub|channels", -2, _LOGIN, subscriptions.pubsub),

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from dynamo.core.commands.command import CommandPlan, Words, constant_plan
+from dynamo.core.commands.command import CommandPlan, Words, constant_reply_plan
 from dynamo.core.commands.replies import (
     NO_ARRAY,
     OK,
@@ -45,7 +45,7 @@ async def watch(client: RedisClient, words: Words) -> Reply:
 def unwatch(client: RedisClient, _: Words) -> CommandPlan:
     """UNWATCH."""
     client.watched = None
-    return constant_plan(OK)
+    return constant_reply_plan(OK)
 
 
 def with_ordered_reads(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
@@ -61,7 +61,7 @@ def with_ordered_reads(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
     )
 
 
-def plan_if_unchanged(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
+def plan_watched_exec(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
     """The plan of an EXEC after a WATCH: it takes effect only if the watched key is unchanged.
 
     Raises a `Failure` if the WATCH has failed, or if the plan writes another key.

@@ -18,7 +18,7 @@ from dynamo.core.regions.facts import RegionFacts
 from dynamo.core.regions.region_config import Name, RegionId
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.frames import Body, encode_frame
-from dynamo.rpc.handshake import HelloVerdict, PeerProcess, split_first_frame
+from dynamo.rpc.handshake import HelloVerdict, PeerProcess, split_handshake_frame
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
 
 # A dialler recognises a permanent refusal by these exact texts, which release 0.3.0 sends too.
@@ -177,7 +177,7 @@ class RegionHandshakeParty:
             HandshakeRefused: one end refuses the other.
             ProtocolError: it is no answer.
         """
-        _, rest = split_first_frame(body, "answer to a hello")
+        _, rest = split_handshake_frame(body, "answer to a hello")
         if len(rest) > 1 and rest[0] is False:
             raise self._refusal_error(
                 wanted, proven, "".join(filter(str.isprintable, str(rest[1])[:500]))
@@ -220,7 +220,7 @@ class RegionHandshakeParty:
         Raises:
             ProtocolError: the frame is not a region's hello.
         """
-        version, rest = split_first_frame(body, "hello")
+        version, rest = split_handshake_frame(body, "hello")
         if version != PROTOCOL_VERSION:
             return HelloVerdict(None, f"{self.node_id} speaks protocol version {PROTOCOL_VERSION}")
         theirs = _greeting_in(rest, "region")

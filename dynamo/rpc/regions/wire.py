@@ -15,7 +15,7 @@ from dynamo.core.regions.region_config import Card
 from dynamo.errors import ConfigError
 from dynamo.rpc.wire import ListeningPort, ProtocolFactory, TcpWire, Wire
 from dynamo.settings.schema import NodeConfig, is_loopback
-from dynamo.tls.certificates import Certificates
+from dynamo.tls.certificates import NodeCertificates
 from dynamo.tls.regions import RegionTrust, authority_expires_at_s, renewed_authority
 
 
@@ -83,7 +83,7 @@ class TlsRegionWire(TcpWire):
 
     has_tls = True
 
-    def __init__(self, certificates: Certificates) -> None:
+    def __init__(self, certificates: NodeCertificates) -> None:
         super().__init__(certificates, dials_tls=True)
         self._trust = RegionTrust(certificates)
 
@@ -106,7 +106,7 @@ class TlsRegionWire(TcpWire):
         return self._trust.context(is_server=is_server)
 
 
-def region_wire(config: NodeConfig, certificates: Certificates | None) -> RegionWire:
+def region_wire(config: NodeConfig, certificates: NodeCertificates | None) -> RegionWire:
     """The wire of a real node.
 
     Raises:

@@ -10,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Final
 
-from dynamo.core.chunks.chunk import ChunkId, InnerChunk, TrieChunk, decode_chunk, id_of
+from dynamo.core.chunks.chunk import ChunkId, InnerChunk, TrieChunk, chunk_id_of, decode_chunk
 
 CACHE_BYTES_MAX: Final = 16 * 2**20
 DECODED_BYTES_MAX: Final = 2 * 2**20
@@ -66,7 +66,7 @@ class ChunkCache:
             CodecError: a new one does not decode.
         """
         for data in chunks:
-            self.put(chunk_id := id_of(data), data)
+            self.put(chunk_id := chunk_id_of(data), data)
             if passes_on_from is not None:
                 self.decode(chunk_id, data)
                 self.receivers[chunk_id] = (passes_on_from,)

@@ -25,10 +25,10 @@ from functools import partial
 from itertools import islice
 from typing import Final, TypeAlias
 
-from dynamo.core.chunks.chunk import ChunkId, InnerChunk, TrieChunk, path_of
+from dynamo.core.chunks.chunk import ChunkId, InnerChunk, TrieChunk, trie_path_of
 from dynamo.errors import ChunksMissing, DynamoError, StorageError
 from dynamo.storage.chunks.cache import ChunkCache
-from dynamo.storage.chunks.rows import chunk_in, row_of, row_prefix
+from dynamo.storage.chunks.rows import chunk_in, chunk_put_operation, chunk_row_prefix
 from dynamo.storage.chunks.walks import TrieSet, TrieWalk
 from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, RemovalBatch
 from dynamo.storage.free_space import FreeSpaceTracker
@@ -125,7 +125,7 @@ class KeyChunks:
 
     def __init__(self, table: ChunkStoreContext, storage_key: bytes) -> None:
         self.storage_key = storage_key
-        self.prefix = row_prefix(storage_key)
+        self.prefix = chunk_row_prefix(storage_key)
         self.pins: dict[tuple[ChunkId, ...], ChunkPin] = {}
         self.garbage = TrieWalk()
         self.last_copy: ChunkPin | None = None
@@ -140,7 +140,7 @@ class KeyChunks:
         return not (self._pending or self.pins or self.garbage.waiting)
 
     @property
-    def is_freeing(self) -> bool:
+    def has_chunks_to_delete(self) -> bool:
         """Whether chunks of a replaced version of the collection still wait to be deleted."""
         is_deleting = any(batch.deletes and batch.roots is None for batch in self._pending)
         return is_deleting or bool(self.garbage.waiting)
@@ -193,7 +193,7 @@ class KeyChunks:
         """Like `require_cached`, for the trie paths to the first `SLICE_CHUNKS` of these keys."""
         if not self._table.engine.steps.may_restart:
             return
-        level = {root: [*map(path_of, islice(keys, SLICE_CHUNKS))]}
+        level = {root: [*map(trie_path_of, islice(keys, SLICE_CHUNKS))]}
         while level:
             self.require_cached([one for one in level if self._cache.get_decoded(one) is None])
             above, level = level, {}
@@ -293,7 +293,8 @@ class KeyChunks:
     def pin(self, roots: Roots, for_s: float, *, awaits_head: bool) -> ChunkPin:
         """Protect the chunks below `roots` from deletion for `for_s` seconds, and return the pin.
 
-        An existing pin is renewed. `store_pinned_slice` stores the chunks that the disk lacks.
+        An existing pin is renewed. `store_next_pinned_chunks` stores the chunks that the disk
+        lacks.
         """
         if (pin := self.pins.get(name := tuple(roots))) is None:
             if len(self.pins) >= PINS_MAX:
@@ -304,7 +305,7 @@ class KeyChunks:
         pin.awaits_head &= awaits_head
         return pin
 
-    def store_pinned_slice(self, roots: Roots, on_done: OnCommit) -> None:
+    def store_next_pinned_chunks(self, roots: Roots, on_done: OnCommit) -> None:
         """Store up to `SLICE_CHUNKS` more of the chunks below pinned `roots`, as far as available.
 
         `on_done` is called when they are on the disk, perhaps at once. Any error removes the pin.
@@ -362,7 +363,7 @@ class KeyChunks:
             self.garbage.waiting |= dict.fromkeys(ids, "")
         self._table.on_change(self)
 
-    def free_garbage_slice(self, on_done: OnCommit) -> None:
+    def delete_next_garbage_chunks(self, on_done: OnCommit) -> None:
         """Delete up to `SLICE_CHUNKS` garbage chunks. After an error `sweep.py` deletes the rest.
 
         `on_done` is called when they are gone, perhaps at once.
@@ -390,7 +391,10 @@ class KeyChunks:
         """The engine operations that store and delete the chunks of a batch."""
         storage_key, prefix = self.storage_key, self.prefix
         deletes = [DeleteRow(Table.CHUNKS, prefix + chunk_id) for chunk_id in batch.deletes]
-        return [*deletes, *[row_of(storage_key, prefix, *chunk) for chunk in batch.puts.items()]]
+        return [
+            *deletes,
+            *[chunk_put_operation(storage_key, prefix, *chunk) for chunk in batch.puts.items()],
+        ]
 
     def commit(self, batch: ChunkBatch, on_done: OnCommit) -> None:
         """Commit a batch that changes only chunks, not the key's record. Raises `Overloaded`."""

@@ -9,20 +9,22 @@ one key's record decides whether a row is needed. A chunk's id is its checksum.
 
 from typing import Final
 
-from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, ChunkId, id_of
+from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, ChunkId, chunk_id_of
 from dynamo.storage.engine import KEY_BYTES_MAX, PutRow
 from dynamo.storage.tables import Table
 
 _STORAGE_KEY_BYTES_MAX: Final = KEY_BYTES_MAX - 2 * CHUNK_ID_BYTES
 
 
-def row_prefix(storage_key: bytes) -> bytes:
+def chunk_row_prefix(storage_key: bytes) -> bytes:
     """The common prefix of all chunk rows of one object."""
-    return storage_key[:_STORAGE_KEY_BYTES_MAX] + id_of(storage_key)
+    return storage_key[:_STORAGE_KEY_BYTES_MAX] + chunk_id_of(storage_key)
 
 
-def row_of(storage_key: bytes, prefix: bytes, chunk_id: ChunkId, data: bytes) -> PutRow:
-    """The row of a chunk. `prefix` is the `row_prefix` of the storage key."""
+def chunk_put_operation(
+    storage_key: bytes, prefix: bytes, chunk_id: ChunkId, data: bytes
+) -> PutRow:
+    """The row of a chunk. `prefix` is the `chunk_row_prefix` of the storage key."""
     cut = storage_key[_STORAGE_KEY_BYTES_MAX:]
     return PutRow(Table.CHUNKS, prefix + chunk_id, len(cut).to_bytes() + cut + data)
 
@@ -30,7 +32,7 @@ def row_of(storage_key: bytes, prefix: bytes, chunk_id: ChunkId, data: bytes) ->
 def chunk_in(chunk_id: ChunkId, value: bytes) -> bytes | None:
     """The encoded chunk in the value of a row; None if it is damaged."""
     data = value[1 + int.from_bytes(value[:1]) :]
-    return data if id_of(data) == chunk_id else None
+    return data if chunk_id_of(data) == chunk_id else None
 
 
 def storage_key_in(row_key: bytes, value: bytes) -> bytes | None:
@@ -38,4 +40,4 @@ def storage_key_in(row_key: bytes, value: bytes) -> bytes | None:
     storage_key = row_key[: -2 * CHUNK_ID_BYTES]
     if len(storage_key) == _STORAGE_KEY_BYTES_MAX:
         storage_key += value[1 : 1 + int.from_bytes(value[:1])]
-    return storage_key if row_prefix(storage_key) == row_key[:-CHUNK_ID_BYTES] else None
+    return storage_key if chunk_row_prefix(storage_key) == row_key[:-CHUNK_ID_BYTES] else None

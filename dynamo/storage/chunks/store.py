@@ -6,11 +6,11 @@ from functools import partial
 from typing import Final
 from weakref import WeakValueDictionary
 
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.errors import StorageError
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.chunks.key_chunks import ChunkBatch, ChunkStoreContext, KeyChunks, Roots
-from dynamo.storage.chunks.rows import row_prefix
+from dynamo.storage.chunks.rows import chunk_row_prefix
 from dynamo.storage.derived_tables import UNREAD, ObjectChange, OnQueued
 from dynamo.storage.engine import Engine, Operation, RemovalBatch
 from dynamo.storage.free_space import FreeSpaceTracker
@@ -77,14 +77,14 @@ class ChunkStore:
             )
             self.has_work.set()
 
-    async def wait_until_freed(self, evicted: Iterable[bytes], timeout_s: float) -> None:
+    async def unpin_and_await_deletion(self, evicted: Iterable[bytes], timeout_s: float) -> None:
         """Unpin the chunks of evicted keys (encoded), and wait until they are deleted."""
         keys = [*filter(None, map(self.busy.get, map(self._storage_key_of, evicted)))]
         for chunks in keys:
             for roots in () if chunks.newest_roots() else [*chunks.pins]:
                 chunks.unpin(roots)
         for _ in range(int(timeout_s / _POLL_S)):
-            if not (keys := [chunks for chunks in keys if chunks.is_freeing]):
+            if not (keys := [chunks for chunks in keys if chunks.has_chunks_to_delete]):
                 return
             await asyncio.sleep(_POLL_S)
 
@@ -93,7 +93,7 @@ class ChunkStore:
         return (
             ()
             if record is None
-            else roots_of_encoded(unseal(storage_key, PARTITION_BYTES, record)[1])
+            else root_chunk_ids_in_encoded(unseal(storage_key, PARTITION_BYTES, record)[1])
         )
 
     def _note(self, chunks: KeyChunks) -> None:
@@ -121,7 +121,7 @@ class ChunkStore:
             CodecError: a chunk is malformed.
         """
         if self.exist and self.engine.steps.may_restart:
-            unread = [row_prefix(one.storage_key) for one in changes if one.before is UNREAD]
+            unread = [chunk_row_prefix(one.storage_key) for one in changes if one.before is UNREAD]
             self.engine.steps.require_ranges_cached(
                 *[
                     KeyRange(Table.CHUNKS, one, prefix_range_end(one), 1, values=False)
@@ -130,10 +130,14 @@ class ChunkStore:
             )
         planned: _Planned = []
         for change in changes:
-            after = roots_of_encoded(change.after) if change.after and not change.is_plain else []
+            after = (
+                root_chunk_ids_in_encoded(change.after)
+                if change.after and not change.is_plain
+                else []
+            )
             if not (after or self.exist):
                 continue
-            before = roots_of_encoded(change.before)
+            before = root_chunk_ids_in_encoded(change.before)
             is_unknown = change.before is UNREAD and self._has_rows(change.storage_key)
             if after or before or is_unknown or change.storage_key in self.busy:
                 chunks = self.chunks_at(change.storage_key)
@@ -145,7 +149,7 @@ class ChunkStore:
         return partial(self._on_queued, id(changes), planned) if planned else None
 
     def _has_rows(self, storage_key: bytes) -> bool:
-        prefix = row_prefix(storage_key)
+        prefix = chunk_row_prefix(storage_key)
         return bool(self.engine.keys(Table.CHUNKS, prefix, prefix_range_end(prefix), 1))
 
     def _on_queued(self, name: int, planned: _Planned) -> None:

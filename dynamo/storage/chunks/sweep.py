@@ -10,7 +10,13 @@ from contextlib import suppress
 from itertools import groupby
 from typing import NamedTuple
 
-from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, ChunkId, InnerChunk, children_of, decode_chunk
+from dynamo.core.chunks.chunk import (
+    CHUNK_ID_BYTES,
+    ChunkId,
+    InnerChunk,
+    child_chunk_ids,
+    decode_chunk,
+)
 from dynamo.errors import ChunksMissing, Corrupted
 from dynamo.storage.chunks.key_chunks import ChunkBatch, KeyChunks
 from dynamo.storage.chunks.rows import chunk_in, storage_key_in
@@ -60,7 +66,7 @@ def sweep_rows(
                 for data in (
                     () if chunks.is_idle else filter(None, map(chunks.stored_chunk, garbage))
                 ):
-                    batch.retired += children_of(data)
+                    batch.retired += child_chunk_ids(data)
                 batches.append((chunks, batch))
     # All reads come before the first commit, after which a `PageMiss` could not restart this.
     for own in [own for name, own in by_key if name is None]:

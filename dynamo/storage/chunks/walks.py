@@ -45,9 +45,9 @@ class TrieSet:
 
     def has(self, chunk_id: ChunkId, path: str) -> bool:
         """Whether one of the tries has this chunk at this path. May raise `ChunksMissing`."""
-        return self.descend(self.roots, chunk_id, path) is None
+        return self.search_below(self.roots, chunk_id, path) is None
 
-    def descend(
+    def search_below(
         self, starts: _Subtries, chunk_id: ChunkId, path: str
     ) -> tuple[_Subtries, list[InnerChunk]] | None:
         """Search for a chunk below the chunks in `starts`. Returns None if it is found.
@@ -103,7 +103,7 @@ class TrieWalk:
         """Whether all chunks were visited."""
         return not (self.waiting or self.lacking)
 
-    def retry(self, ids: Iterable[ChunkId]) -> None:
+    def requeue_missing_chunks(self, ids: Iterable[ChunkId]) -> None:
         """Queue these chunks again, if an earlier visit did not find them."""
         for chunk_id in ids:
             if chunk_id in self.lacking:
@@ -142,7 +142,7 @@ class TrieWalk:
         have. So it may yield nothing although the walk is not over.
 
         Raises:
-            ChunksMissing: as `TrieSet.descend`.
+            ChunksMissing: as `TrieSet.search_below`.
             CodecError: a chunk does not decode, or does not belong where it is referred to.
             PageMiss: the walk can be continued.
         """
@@ -161,7 +161,10 @@ class TrieWalk:
                 if not (path := chunk.path).startswith(start):
                     raise CodecError("a chunk of a large collection is out of place")
                 starts = near.pop(chunk_id, others.roots)
-                if chunk_id in visited or (found := others.descend(starts, chunk_id, path)) is None:
+                if (
+                    chunk_id in visited
+                    or (found := others.search_below(starts, chunk_id, path)) is None
+                ):
                     continue
             except PageMiss:
                 waiting[chunk_id] = start

@@ -41,4 +41,4 @@ class CachedKeys:
         """Forget which keys were cached, since their pages may have been evicted."""
         for cached in self._cached.values():
             cached.clear()
-        self._pages.forget_branches()
+        self._pages.forget_parsed_branch_pages()

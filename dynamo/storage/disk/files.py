@@ -15,7 +15,7 @@ FULL_FSYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 _UNSUPPORTED_CODES: Final = frozenset({errno.ENOTSUP, errno.EINVAL, errno.ENOTTY})
 
 
-def fsync_path(descriptor: int) -> None:
+def fsync_descriptor(descriptor: int) -> None:
     """Return when what was written to a file or directory survives a power cut."""
     if FULL_FSYNC is not None:
         try:
@@ -35,7 +35,7 @@ def write_durably(path: Path, content: bytes) -> None:
         with new.open("wb") as file:
             file.write(content)
             file.flush()
-            fsync_path(file.fileno())
+            fsync_descriptor(file.fileno())
         new.replace(path)
     except OSError:
         new.unlink(missing_ok=True)
@@ -47,6 +47,6 @@ def sync_directory(path: Path) -> None:
     """Make the names in a directory durable, which the fsync of a file does not do."""
     directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        fsync_path(directory)
+        fsync_descriptor(directory)
     finally:
         os.close(directory)

@@ -34,7 +34,7 @@ class LineageStore(Protocol):
             StorageError: it could not be written.
         """
 
-    async def save(self, lineage: Lineage) -> None:
+    async def write_async(self, lineage: Lineage) -> None:
         """Like `write`, but does not block the event loop. It never overwrites a later `write`."""
 
 
@@ -52,7 +52,7 @@ def record_process_start(store: LineageStore, drawn: bytes) -> Lineage:
     before = store.read() or Lineage(directory=drawn[ID_BYTES:])
     if before.shut_out:
         return before
-    now = before.after_start(drawn)
+    now = before.with_new_process_start(drawn)
     try:
         store.write(now)
     except StorageError as error:
@@ -87,7 +87,7 @@ class MemoryLineageStore:
     def write(self, lineage: Lineage) -> None:
         self._lineage = lineage
 
-    async def save(self, lineage: Lineage) -> None:
+    async def write_async(self, lineage: Lineage) -> None:
         self.write(lineage)
 
 
@@ -115,7 +115,7 @@ class LineageFile:
         self._newest = lineage
         self._write_newest()
 
-    async def save(self, lineage: Lineage) -> None:
+    async def write_async(self, lineage: Lineage) -> None:
         self._newest = lineage
         written = asyncio.get_running_loop().run_in_executor(None, self._write_newest)
         try:

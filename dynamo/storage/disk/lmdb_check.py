@@ -84,7 +84,7 @@ def require_intact(store: Path) -> None:
     Raises:
         StartupError: it is damaged.
     """
-    suspicion = why_suspect(store)
+    suspicion = reason_to_suspect_damage(store)
     if suspicion is None:
         return
     data = store / DATA_FILE
@@ -100,7 +100,7 @@ def require_intact(store: Path) -> None:
     mark_unused(store)
 
 
-def why_suspect(store: Path) -> str | None:
+def reason_to_suspect_damage(store: Path) -> str | None:
     """Why the store may be damaged; None if there is no reason."""
     if not (store / DATA_FILE).exists():
         return None

@@ -19,7 +19,7 @@ import lmdb
 from rich.filesize import decimal
 
 from dynamo.errors import StorageError
-from dynamo.storage.disk.files import fsync_path, sync_directory
+from dynamo.storage.disk.files import fsync_descriptor, sync_directory
 from dynamo.storage.disk.lmdb_check import (
     DATA_FILE,
     TABLES_MAX,
@@ -83,7 +83,7 @@ def _copy(store: Path, new: Path) -> None:
                 str(new), 2 * needed_bytes, subdir=False, max_dbs=TABLES_MAX, lock=False, sync=False
             ) as copy:
                 _append_tables(env, copy)
-            fsync_path(file.fileno())
+            fsync_descriptor(file.fileno())
     except lmdb.Error as error:
         raise StorageError(f"cannot compact {store}: {error}") from error
 

@@ -26,8 +26,8 @@ import lmdb
 from dynamo.errors import Corrupted, StorageError
 from dynamo.storage.disk.lmdb_check import DATA_FILE, TABLES_MAX
 from dynamo.storage.disk.lmdb_files import preallocate_lock_file
-from dynamo.storage.disk.lmdb_space import pages_bytes
-from dynamo.storage.disk.lmdb_store import read_position
+from dynamo.storage.disk.lmdb_space import table_pages_bytes
+from dynamo.storage.disk.lmdb_store import read_checkpoint_position
 from dynamo.storage.disk.log.frames import BLOCK_BYTES
 from dynamo.storage.disk.log.log_files import LOG_FILES, read_log
 
@@ -41,10 +41,10 @@ def compacted_size_bytes(env: lmdb.Environment) -> int:
     with env.begin() as reading:
         names = [*reading.cursor().iternext(values=False)]
         tables = [env.open_db(name, reading, create=False) for name in names]
-        return pages_bytes(reading, tables) + _OTHER_BYTES
+        return table_pages_bytes(reading, tables) + _OTHER_BYTES
 
 
-class Snapshot:
+class LmdbSnapshot:
     """A point-in-time view of a store, valid for the length of a `with` block.
 
     Attributes:
@@ -98,11 +98,11 @@ class Snapshot:
         """
         damage = None
         for _ in range(_ATTEMPTS_MAX):
-            position = read_position(self._env)
+            position = read_checkpoint_position(self._env)
             with ExitStack() as copying:
                 self._start_copier(copying, compact=compact)
                 try:
-                    files = read_log(self._store, position) if position.is_open else ()
+                    files = read_log(self._store, position) if position.has_log else ()
                 except Corrupted as error:
                     # A frame that is read while it is being written looks damaged. So the damage is
                     # real only if the next attempt finds the same.
@@ -110,7 +110,7 @@ class Snapshot:
                         raise
                     damage = (position, str(error))
                     continue
-                if read_position(self._env) == position:
+                if read_checkpoint_position(self._env) == position:
                     for path, content, frames in files:
                         self.log[path.name] = content[: frames.end] + bytes(BLOCK_BYTES)
                     return copying.pop_all()
@@ -137,7 +137,7 @@ class Snapshot:
     ) -> None:
         self._exit_stack.close()
 
-    def chunks(self) -> Iterator[bytes]:
+    def read_data_file_pieces(self) -> Iterator[bytes]:
         """The content of the copy's data file, in order; to be called once.
 
         Raises:

@@ -115,7 +115,9 @@ class LmdbEngine:
         self._groups: queue.SimpleQueue[list[QueuedCommit] | None] = queue.SimpleQueue()
         self._writer = threading.Thread(target=self._write_groups, name="commit", daemon=True)
         self._writer.start()
-        self._readers = ReaderThreads(path / DATA_FILE, self._set_cold, self._lmdb.pages.miss_count)
+        self._readers = ReaderThreads(
+            path / DATA_FILE, self._set_cold, self._lmdb.pages.pages_read_count
+        )
 
     @property
     def failure(self) -> StorageError | None:
@@ -237,7 +239,9 @@ class LmdbEngine:
         """Have the log written to LMDB if nothing was committed since the last call."""
         groups = self._queue.counts.groups
         self._idle_timer = self._loop.call_later(self._idle_s, self._checkpoint_if_idle, groups)
-        if groups == groups_before and not (self._is_group_under_way or self._store.is_settled):
+        if groups == groups_before and not (
+            self._is_group_under_way or self._store.needs_no_idle_checkpoint
+        ):
             self._is_group_under_way = True
             self._groups.put([])
 

@@ -58,7 +58,7 @@ class PageLoader:
         self._pages_read = 0
         self._walkers: dict[Table, tuple[int, TreeWalker]] = {}
 
-    def miss_count(self) -> int:
+    def pages_read_count(self) -> int:
         """About how many pages this loader has read from the disk."""
         return self._pages_read
 
@@ -96,7 +96,7 @@ class PageLoader:
                     return
                 self._read({*chain.from_iterable(found)})
 
-    def forget_branches(self) -> None:
+    def forget_parsed_branch_pages(self) -> None:
         """Forget the parsed branch pages, since they may have been evicted from the page cache."""
         self._walkers = {}
 

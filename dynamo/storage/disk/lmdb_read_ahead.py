@@ -41,7 +41,7 @@ def address_of(view: memoryview) -> int:
     return address
 
 
-def extent_of(key: memoryview, page_bytes: int) -> range:
+def file_range_of_value(key: memoryview, page_bytes: int) -> range:
     """The byte range of the file that holds a key's value; empty if it is in the key's own page.
 
     Args:

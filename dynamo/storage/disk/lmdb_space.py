@@ -65,7 +65,7 @@ def choose_map_size_bytes(store: Path, bytes_max: int) -> int:
     return MAP_BYTES_MIN_UNLIMITED
 
 
-def pages_bytes(transaction: lmdb.Transaction, tables: Iterable["lmdb._Database"]) -> int:
+def table_pages_bytes(transaction: lmdb.Transaction, tables: Iterable["lmdb._Database"]) -> int:
     """The size of the pages that some tables take."""
     return sum(
         stat["psize"] * (stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"])
@@ -135,7 +135,7 @@ class LmdbSpace:
         return min(self._end_in_map, on_disk_bytes - reserve.reserved_disk_bytes(self.partitions))
 
     @property
-    def keys_at_once_max(self) -> int:
+    def keys_per_transaction_max(self) -> int:
         """How many keys one transaction may change while the pages that LMDB copies still fit.
 
         Each key copies a leaf and a branch page, which LMDB reuses only after three transactions.

@@ -26,8 +26,8 @@ from dynamo.storage.disk.lmdb_files import (
     preallocate_lock_file,
 )
 from dynamo.storage.disk.lmdb_pages import PageLoader
-from dynamo.storage.disk.lmdb_read_ahead import extent_of, read_ahead, read_all_ahead
-from dynamo.storage.disk.lmdb_space import LmdbSpace, choose_map_size_bytes, pages_bytes
+from dynamo.storage.disk.lmdb_read_ahead import file_range_of_value, read_ahead, read_all_ahead
+from dynamo.storage.disk.lmdb_space import LmdbSpace, choose_map_size_bytes, table_pages_bytes
 from dynamo.storage.free_space import is_nearly_full, target_free_bytes
 from dynamo.storage.records import seal, unseal
 from dynamo.storage.tables import KeyRange, Table, TableKeys
@@ -60,12 +60,12 @@ class CheckpointPosition(NamedTuple):
     salt: bytes = b""
 
     @property
-    def is_open(self) -> bool:
+    def has_log(self) -> bool:
         """Whether there is a log."""
         return bool(self.salt)
 
 
-def read_position(env: lmdb.Environment) -> CheckpointPosition:
+def read_checkpoint_position(env: lmdb.Environment) -> CheckpointPosition:
     """The checkpoint position of a store now.
 
     Raises:
@@ -127,7 +127,7 @@ class LmdbStore:
             opened.callback(self._env.close)
             self._tables = {table: self._env.open_db(table.value.encode()) for table in Table}
             self._positions = self._env.open_db(POSITION_TABLE)
-            self.position = read_position(self._env)
+            self.position = read_checkpoint_position(self._env)
             # A killed process may have left the checkpoint position only in the page cache.
             if sync:
                 self._env.sync(True)
@@ -209,7 +209,7 @@ class LmdbStore:
             for _ in islice(_keys_between(cursor, rows.start, rows.stop), rows.limit):
                 if not rows.values:
                     continue
-                if extent := extent_of(cursor.key(), self._page_bytes):
+                if extent := file_range_of_value(cursor.key(), self._page_bytes):
                     extents.append(extent)
                 if (left_bytes := left_bytes - len(extent or cursor.value())) < 0:
                     break
@@ -217,7 +217,7 @@ class LmdbStore:
             read_all_ahead(self._file, extents, self._page_bytes)
 
     def _value_at(self, cursor: _Cursor) -> memoryview:
-        extent = extent_of(cursor.key(), self._page_bytes)
+        extent = file_range_of_value(cursor.key(), self._page_bytes)
         if len(extent) >= _READ_AHEAD_BYTES_MIN:
             with suppress(OSError):  # reading through the map will report the error
                 read_ahead(self._file, extent)
@@ -319,7 +319,7 @@ class LmdbStore:
         self.space.measure(used_bytes)
 
     def _used_bytes(self, transaction: lmdb.Transaction) -> int:
-        return pages_bytes(transaction, self._tables.values())
+        return table_pages_bytes(transaction, self._tables.values())
 
     def _is_out_of_space(self, error: Exception) -> bool:
         """Whether an error only means a full disk: nothing was lost, and a smaller batch may fit.

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.core.users.registry import LOCAL_ADMIN
-from dynamo.credentials import write_login
+from dynamo.credentials import write_login_file
 
 LOCAL_ADMIN_FILE: Final = LOCAL_ADMIN
 
@@ -19,4 +19,4 @@ def write_local_admin(directory: Path, password: str) -> None:
     Raises:
         OSError: it cannot be written.
     """
-    write_login(directory / LOCAL_ADMIN_FILE, LOCAL_ADMIN, password, may_replace=True)
+    write_login_file(directory / LOCAL_ADMIN_FILE, LOCAL_ADMIN, password, may_replace=True)

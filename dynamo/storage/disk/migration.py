@@ -18,7 +18,7 @@ from dynamo.errors import Corrupted
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_in_use, mark_unused
 from dynamo.storage.disk.lmdb_files import preallocate_lock_file
 from dynamo.storage.disk.lmdb_space import choose_map_size_bytes
-from dynamo.storage.hints.hint_format import hint_storage_key, target_prefix, unseal_row
+from dynamo.storage.hints.hint_format import hint_storage_key, target_prefix, unseal_order_row
 from dynamo.storage.records import seal, storage_key_of, unseal
 from dynamo.storage.tables import Table
 
@@ -117,7 +117,7 @@ class _HintMigration:
             is_there = cursor.set_range(prefix)
             while is_there and cursor.key().startswith(prefix):
                 try:
-                    key = unseal_row(*cursor.item()).key
+                    key = unseal_order_row(*cursor.item()).key
                     if storage_key_of(prefix, key) == storage_key:
                         return key
                 except Corrupted:

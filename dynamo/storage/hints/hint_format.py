@@ -94,7 +94,7 @@ def hint_storage_key(target: NodeId, partition: int, key: bytes) -> bytes:
     return storage_key_of(hint_prefix(target, partition), key)
 
 
-def row_storage_key(target: NodeId, sequence: int) -> bytes:
+def order_row_storage_key(target: NodeId, sequence: int) -> bytes:
     """The storage key of a hint's row in the delivery order (`Table.HINT_ORDER`)."""
     return target_prefix(target) + sequence.to_bytes(_SEQUENCE_BYTES, "big")
 
@@ -120,13 +120,13 @@ def unseal_hint(storage_key: bytes, record: bytes) -> tuple[HintRow, bytes]:
     return HintRow(target, sequence, since, hinted_at_ms, size_bytes, key), state
 
 
-def seal_row(row: HintRow) -> bytes:
+def seal_order_row(row: HintRow) -> bytes:
     """Encode a hint's row in the delivery order (`Table.HINT_ORDER`), with a checksum."""
     payload = _ROW.pack(row.since, row.hinted_at_ms, row.size_bytes) + row.key
-    return seal(row_storage_key(row.target, row.sequence), b"", payload)
+    return seal(order_row_storage_key(row.target, row.sequence), b"", payload)
 
 
-def unseal_row(storage_key: bytes, sealed: bytes) -> HintRow:
+def unseal_order_row(storage_key: bytes, sealed: bytes) -> HintRow:
     """A hint without its state, from the row found at `storage_key`.
 
     Raises:
@@ -134,11 +134,11 @@ def unseal_row(storage_key: bytes, sealed: bytes) -> HintRow:
     """
     _, payload = unseal(storage_key, len(storage_key), sealed)
     since, hinted_at_ms, size_bytes = _ROW.unpack_from(payload)
-    target, sequence = split_row_storage_key(storage_key)
+    target, sequence = split_order_row_key(storage_key)
     return HintRow(target, sequence, since, hinted_at_ms, size_bytes, payload[_ROW.size :])
 
 
-def split_row_storage_key(storage_key: bytes) -> tuple[NodeId, int]:
+def split_order_row_key(storage_key: bytes) -> tuple[NodeId, int]:
     """Target and sequence of the row at `storage_key`."""
     target = NodeId(storage_key[1:-_SEQUENCE_BYTES].decode())
     return target, int.from_bytes(storage_key[-_SEQUENCE_BYTES:], "big")
@@ -151,25 +151,25 @@ def replace_hint_operations(
     operations: list[Operation] = []
     if before is not None:
         operations.append(
-            DeleteRow(Table.HINT_ORDER, row_storage_key(before.target, before.sequence))
+            DeleteRow(Table.HINT_ORDER, order_row_storage_key(before.target, before.sequence))
         )
     if after is None:
         operations.append(DeleteRow(Table.HINTS, storage_key))
     else:
         operations.append(PutRow(Table.HINTS, storage_key, seal_hint(storage_key, after, state)))
-        row = seal_row(after)
+        row = seal_order_row(after)
         operations.append(
-            PutRow(Table.HINT_ORDER, row_storage_key(after.target, after.sequence), row)
+            PutRow(Table.HINT_ORDER, order_row_storage_key(after.target, after.sequence), row)
         )
     return operations
 
 
-def seal_ledger(counts: HintCounts) -> bytes:
+def seal_hint_counts(counts: HintCounts) -> bytes:
     """Encode the hint counts for the disk, with a checksum."""
     return seal(LEDGER_STORAGE_KEY, b"", _LEDGER.pack(*counts))
 
 
-def unseal_ledger(sealed: bytes | None, *, held: int) -> HintCounts:
+def unseal_hint_counts(sealed: bytes | None, *, held: int) -> HintCounts:
     """Decode the stored hint counts.
 
     If they are missing or damaged, returns new counts in which `held` hints are stored.

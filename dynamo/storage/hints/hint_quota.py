@@ -53,7 +53,7 @@ class HintQuota:
         """Whether a hint of an encoded key is on its way to the disk."""
         return any(key in keys for keys in self._pending_keys.values())
 
-    def growth_bytes(
+    def require_room_for_merge(
         self, target: NodeId, key: bytes, state: bytes, held: Callable[[], bytes | None]
     ) -> int:
         """How many bytes to reserve for a state that is joined to its hint.

@@ -10,11 +10,11 @@ from dynamo.storage.hints.hint_format import (
     HintRow,
     hint_prefix,
     hint_storage_key,
-    row_storage_key,
-    split_row_storage_key,
+    order_row_storage_key,
+    split_order_row_key,
     target_prefix,
     unseal_hint,
-    unseal_row,
+    unseal_order_row,
 )
 from dynamo.storage.hints.hint_totals import HintBacklog, HintChange, HintTotals, TargetTotals
 from dynamo.storage.pages import Page, read_page
@@ -66,10 +66,10 @@ class HintReader:
         start = b""
         while found := self._engine.scan(Table.HINT_ORDER, start, None, _OPENING_ROWS):
             for storage_key, sealed in found:
-                target, sequence = split_row_storage_key(storage_key)
+                target, sequence = split_order_row_key(storage_key)
                 self._sequence = max(self._sequence, sequence)
                 try:
-                    row = unseal_row(storage_key, sealed)
+                    row = unseal_order_row(storage_key, sealed)
                 except Corrupted:
                     row = HintRow(target, sequence, sequence, 0, 0, b"")
                 self._totals.record_change(HintChange(None, row))
@@ -127,7 +127,7 @@ class HintReader:
             self._on_unreadable(target, key)
             return None
 
-    def storage_keys_of(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+    def possible_hint_storage_keys(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """The storage keys of these keys' possible hints for all nodes, each mapped to its key."""
         targets = self.counts_by_target() if self._totals else ()
         return {self._storage_key(target, key): key for target in targets for key in keys}
@@ -160,16 +160,16 @@ class HintReader:
         stop = prefix_range_end(target_prefix(target))
         while not rows:
             found = self._engine.scan(
-                Table.HINT_ORDER, row_storage_key(target, after + 1), stop, limit
+                Table.HINT_ORDER, order_row_storage_key(target, after + 1), stop, limit
             )
             if not found:
                 break
             for storage_key, sealed in found:
                 try:
-                    rows.append(unseal_row(storage_key, sealed))
+                    rows.append(unseal_order_row(storage_key, sealed))
                 except Corrupted:
-                    self._on_unreadable(*split_row_storage_key(storage_key))
-            _, after = split_row_storage_key(found[-1][0])
+                    self._on_unreadable(*split_order_row_key(storage_key))
+            _, after = split_order_row_key(found[-1][0])
         return rows
 
     def oldest_rows(self) -> Iterator[HintRow]:

@@ -13,12 +13,12 @@ from dynamo.errors import Corrupted
 from dynamo.storage.engine import DeleteRow, Engine, Operation, PutRow
 from dynamo.storage.hints.hint_format import (
     HintRow,
-    row_storage_key,
-    seal_row,
-    split_row_storage_key,
+    order_row_storage_key,
+    seal_order_row,
+    split_order_row_key,
     target_prefix,
     unseal_hint,
-    unseal_row,
+    unseal_order_row,
 )
 from dynamo.storage.pages import PAGE_BYTES_MAX, rows_after
 from dynamo.storage.records import prefix_range_end
@@ -41,7 +41,7 @@ class RepairedHints(NamedTuple):
     corrupted: int
 
 
-def repair(
+def plan_hint_repair(
     engine: Engine,
     storage_key_of: Callable[[NodeId, bytes], bytes],
     target: NodeId,
@@ -81,21 +81,23 @@ def repair(
     corrupted = len(lost)
     for storage_key, sealed in _all(engine, Table.HINT_ORDER, target):
         try:
-            row = unseal_row(storage_key, sealed)
+            row = unseal_order_row(storage_key, sealed)
         except Corrupted:
-            _, sequence = split_row_storage_key(storage_key)
+            _, sequence = split_order_row_key(storage_key)
             if sequence not in sequences:
                 continue
             corrupted += 1
             if sequence in found:
-                operations.append(PutRow(Table.HINT_ORDER, storage_key, seal_row(found[sequence])))
+                operations.append(
+                    PutRow(Table.HINT_ORDER, storage_key, seal_order_row(found[sequence]))
+                )
                 continue
             row = HintRow(target, sequence, sequence, 0, 0, b"")
         else:
             if storage_key_of(target, row.key) not in lost:
                 continue
         gone.append(row)
-        operations.append(DeleteRow(Table.HINT_ORDER, row_storage_key(target, row.sequence)))
+        operations.append(DeleteRow(Table.HINT_ORDER, order_row_storage_key(target, row.sequence)))
     return RepairedHints(operations, gone, corrupted)
 
 

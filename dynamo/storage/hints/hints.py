@@ -29,14 +29,14 @@ from dynamo.storage.hints.hint_format import (
     HintCounts,
     HintRow,
     replace_hint_operations,
-    seal_ledger,
+    seal_hint_counts,
     unseal_hint,
-    unseal_ledger,
+    unseal_hint_counts,
 )
 from dynamo.storage.hints.hint_limits import HintLimits
 from dynamo.storage.hints.hint_quota import HintQuota
 from dynamo.storage.hints.hint_reader import HintReader
-from dynamo.storage.hints.hint_repair import repair
+from dynamo.storage.hints.hint_repair import plan_hint_repair
 from dynamo.storage.hints.hint_totals import HintChange, HintTotals
 from dynamo.storage.tables import Table
 
@@ -156,7 +156,7 @@ class HintStore(HintReader):
         super().__init__(engine, partition_of, HintTotals(on_change), self._repair_soon)
         self._count_all()
         self.quota = HintQuota(self._totals, bytes_max)
-        self.counts = unseal_ledger(
+        self.counts = unseal_hint_counts(
             engine.get(Table.META, LEDGER_STORAGE_KEY), held=self.hint_count
         )
         self.corrupted = 0
@@ -218,7 +218,7 @@ class HintStore(HintReader):
                 f"{queued_bytes} bytes wait for the disk, the most for hints is"
                 f" {self._queued_bytes_max}"
             )
-        reserved_bytes = self.growth_bytes(target, key, incoming)
+        reserved_bytes = self.require_room_for_merge(target, key, incoming)
         merge = _Merge((target, key), incoming, hinted_at_ms, reserved_bytes, on_done)
         self.quota.reserve(target, key, reserved_bytes)
         self._on_change(key, 1)
@@ -226,21 +226,23 @@ class HintStore(HintReader):
         self._merges.setdefault(merge.name, []).append(merge)
         self._begin_soon()
 
-    def growth_bytes(self, target: NodeId, key: bytes, incoming: bytes) -> int:
+    def require_room_for_merge(self, target: NodeId, key: bytes, incoming: bytes) -> int:
         """By how many bytes the hints would grow if `incoming` were merged into this hint now.
 
         Raises:
             HintsFull: there is no free space for that.
             StorageError: the disk cannot be read.
         """
-        return self.quota.growth_bytes(
+        return self.quota.require_room_for_merge(
             target,
             key,
             incoming,
             lambda: self.get(target, key) if self.totals_for(target).hints else None,
         )
 
-    def drop(self, target: NodeId, key: bytes, delivered: bytes, on_done: OnDone) -> None:
+    def remove_delivered(
+        self, target: NodeId, key: bytes, delivered: bytes, on_done: OnDone
+    ) -> None:
         """Remove a delivered hint, unless another write was merged into it since.
 
         `on_done` is called once the hint is durably gone, or soon if it stays.
@@ -250,7 +252,7 @@ class HintStore(HintReader):
     def expire(self, target: NodeId, key: bytes, clock: bytes, on_done: OnDone) -> None:
         """Remove an undelivered hint, unless its clock has changed.
 
-        Other replicas must hold its state durably. `on_done` is called as by `drop`.
+        Other replicas must hold its state durably. `on_done` is called as by `remove_delivered`.
         """
         self._remove((target, key), _Removal(clock, "expired", on_done))
 
@@ -300,7 +302,9 @@ class HintStore(HintReader):
             fill(batch)
             counts = self.counts.plus(batch.counted)
             if counts != self.counts:
-                batch.operations.append(PutRow(Table.META, LEDGER_STORAGE_KEY, seal_ledger(counts)))
+                batch.operations.append(
+                    PutRow(Table.META, LEDGER_STORAGE_KEY, seal_hint_counts(counts))
+                )
             for before, _ in batch.changes:
                 if before is not None:
                     self._on_change(before.key, 0)
@@ -320,7 +324,7 @@ class HintStore(HintReader):
         batch.repaired = {one for one in self._unreadable if one[0] == target}
         keys = [what for _, what in batch.repaired if isinstance(what, bytes)]
         sequences = {what for _, what in batch.repaired if isinstance(what, int)}
-        repaired = repair(self._engine, self._storage_key, target, keys, sequences)
+        repaired = plan_hint_repair(self._engine, self._storage_key, target, keys, sequences)
         batch.operations += repaired.operations
         batch.changes += [HintChange(row, None) for row in repaired.gone]
         batch.counted["expired"] = len(repaired.gone)

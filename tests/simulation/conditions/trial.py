@@ -98,7 +98,7 @@ class ConditionsTrial(OrderingTrial):
     async def _upgrade(self):
         """The type is asked for all along, so that it exists as early as it can."""
         world, node = self.world, self._rng.choice(self.world.names)
-        upgrade = asyncio.create_task(world.call(node, lambda it: it.upgrade.run()))
+        upgrade = asyncio.create_task(world.call(node, lambda it: it.upgrade.raise_cluster_level()))
         async with asyncio.timeout(60):
             while not any(one.properties.properties_of(BUCKET) for one in world.running_nodes()):
                 await self._try_to_create_type()

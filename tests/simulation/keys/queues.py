@@ -7,7 +7,7 @@ asleep          a blocking pop does not time out beside a job, wherever service 
 gone            no job is popped for a client that had gone well before the push
 """
 
-from dynamo.api.pops import PopClient, Waiter
+from dynamo.api.pops import BlockedPop, PopClient
 from dynamo.core.commands.pops import PopRequest, popped_items
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Pop
@@ -85,7 +85,7 @@ class QueueClients:
         request = PopRequest([queue.key], Kind.LIST, Pop(Kind.LIST, 1, one.kind == "rpop"), None, 5)
 
         async def wait(api):
-            client = PopClient(Waiter(), api.answer_memory(), 2.0, lambda: None)
+            client = PopClient(BlockedPop(), api.new_answer_memory(), 2.0, lambda: None)
             self._world.loop.call_later(stays_s, client.waiter.end)
             popped = await api.pops.pop(request, client)
             return popped and [text.decode() for (text,) in popped_items(popped.outcome)]

@@ -76,7 +76,8 @@ class ClusterEvents:
     async def _refilled(self):
         def is_over():
             return all(
-                one.is_serving and one.stores.refill.is_over for one in self._world.running_nodes()
+                one.is_serving and one.stores.refill.has_all_data
+                for one in self._world.running_nodes()
             )
 
         await until(is_over, within_s=120, every_s=0.05)
@@ -90,4 +91,4 @@ class ClusterEvents:
                 await changed(
                     world, MembershipChanges(weight={n: rng.randint(1, 5) for n in world.names})
                 )
-        await until(lambda: not world.disagreements(), within_s=120, every_s=0.05)
+        await until(lambda: not world.describe_disagreements(), within_s=120, every_s=0.05)

@@ -49,7 +49,9 @@ class KeyPasts:
         await world.start_all()
         await self._trial.round()
         node = self._rng.choice(world.names)
-        await self._trial.round(lambda: world.call(node, lambda it: it.upgrade.run()))
+        await self._trial.round(
+            lambda: world.call(node, lambda it: it.upgrade.raise_cluster_level())
+        )
 
     async def loosen(self):
         for properties in (LOOSE, STRICT) * self._rng.choice([1, 1, 2]):

@@ -248,7 +248,7 @@ class SchedulePlayer:
             await asyncio.sleep(STUCK_AFTER_S)
             return
         await world.start_all()
-        await until(lambda: world.node(name).stores.refill.is_over, within_s=60)
+        await until(lambda: world.node(name).stores.refill.has_all_data, within_s=60)
 
     async def _wipe(self, letter):
         await self._restart(letter, wipes=True)

@@ -166,7 +166,9 @@ class OrderingTrial:
         world.network.heal_all()
         await asyncio.sleep(0.5)  # for slow messages
         await until(
-            lambda: not unsettled(world, keys) + world.disagreements(), within_s=120, every_s=0.25
+            lambda: not unsettled(world, keys) + world.describe_disagreements(),
+            within_s=120,
+            every_s=0.25,
         )
 
     def _note_reply(self, invocation, _began_s, error):

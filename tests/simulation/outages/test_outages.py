@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.node.extensions.regions.quorums import Quorum
+from dynamo.node.extensions.regions.quorums import KeyWriteQuorum
 from dynamo.node.extensions.space.reclaimer import SpaceReclaimer
 from tests.planted import datatype_bugs
 from tests.planted.replacing import replaced
@@ -44,11 +44,13 @@ REGIONS = replace(CLUSTER, nodes={"eu": 3, "us": 3}, skews_ms={"eu": 0, "us": 0}
 
 
 def never_frees_space():
-    return replaced(SpaceReclaimer, "step", lambda _: lambda _self: asyncio.sleep(1))
+    return replaced(
+        SpaceReclaimer, "free_space_and_sleep", lambda _: lambda _self: asyncio.sleep(1)
+    )
 
 
 def one_disk_is_a_quorum():
-    return replaced(Quorum, "is_met_by", lambda _: lambda _self, holders: bool(holders))
+    return replaced(KeyWriteQuorum, "is_met_by", lambda _: lambda _self, holders: bool(holders))
 
 
 FOUND_BY = {

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import permutations, product
 
-from chaos.simulation.links import Bottleneck, Cut, LatencyProfile
+from chaos.simulation.links import BandwidthLimit, Cut, LatencyProfile
 from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.operations import Update
@@ -184,7 +184,7 @@ class Globe:
 
     def narrow(self, one, other, bytes_per_s):
         """Let all that one region sends to another share a line of this rate."""
-        bottleneck = Bottleneck(self.loop, bytes_per_s)
+        bottleneck = BandwidthLimit(self.loop, bytes_per_s)
         for source, target in self._pairs(one, other):
             self.network.link(source, target).bottleneck = bottleneck
 

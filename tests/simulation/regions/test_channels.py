@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from chaos.simulation.links import Cut
-from dynamo.commands.region_status import problems_in
+from dynamo.commands.region_status import region_problem_messages
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.errors import BadRequest
 from tests.simulation.regions.globe import on_globe
@@ -53,10 +53,10 @@ def test_a_share_needs_both_regions_and_the_status_names_the_one_that_lacks_it()
                 await share(globe, "eu", **mistake)
         await share(globe, "eu")
         await publish(eu, "eu2", "one-sided")
-        assert "us does not share" in problems_in(await globe.status("eu"))[0]
+        assert "us does not share" in region_problem_messages(await globe.status("eu"))[0]
         await share(globe, "us")
         await publish(eu, "eu2", "shared")
-        assert not problems_in(await globe.status("eu"))
+        assert not region_problem_messages(await globe.status("eu"))
         await share(globe, "eu", among=())
         await publish(eu, "eu2", "ended")
         await asyncio.sleep(1)

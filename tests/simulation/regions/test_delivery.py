@@ -10,7 +10,7 @@ from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.regions.region_config import ShareStage
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.extensions.regions.sending import anti_entropy
-from dynamo.node.streaming.new_replicas import IncomingMoves
+from dynamo.node.streaming.new_replicas import IncomingPartitionCopier
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of
 
 pytestmark = pytest.mark.simulation
@@ -80,7 +80,7 @@ def test_a_partition_that_moves_needs_a_quorum_of_its_old_and_its_new_replicas(m
     async def never(*_):
         await asyncio.Event().wait()
 
-    monkeypatch.setattr(IncomingMoves, "copy_pending_partitions", never)
+    monkeypatch.setattr(IncomingPartitionCopier, "copy_pending_partitions", never)
 
     async def story(globe):
         await in_step(globe)

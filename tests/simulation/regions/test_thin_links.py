@@ -145,7 +145,7 @@ def test_pieces_that_do_not_fit_together_are_refused_and_store_nothing():
         await narrowed(globe)
         us1, key = globe.worlds["us"].node("us1"), encode_key(LARGE)
         [origin] = us1.view.regions.region_config.shares
-        first = pieces.first_piece(origin, key, b"state", sender=1)
+        first = pieces.make_opening_piece(origin, key, b"state", sender=1)
         link, eu = link_of(globe, "us1"), globe.cards["eu"].identity
         for why, changed in (
             ("earlier pieces", {"offset": 2, "data": b"ate"}),

@@ -257,7 +257,7 @@ async def _calm(globe, troubles):
         for _ in range(120):  # a node that leaves is switched off meanwhile
             await asyncio.sleep(0.5)
             await world.restart_exited_nodes()
-            if not world.disagreements():
+            if not world.describe_disagreements():
                 break
         await world.wait_until_healthy()
     await troubles.remove_lost()

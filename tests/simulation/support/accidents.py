@@ -116,7 +116,9 @@ class Accidents:
     async def _replace_refused_disk(self):
         """Also that of a founder that was cut off without its disk, and founded a cluster anew."""
         world, loser = self._world, self._loser
-        is_stranger = any(loser.name in node.gate.foreign_nodes for node in world.running_nodes())
+        is_stranger = any(
+            loser.name in node.gate.nodes_of_other_clusters for node in world.running_nodes()
+        )
         has_own = is_stranger and loser.node and loser.node.ring.placement
         if loser.process and (shut_out(loser) or (has_own and not has_own.has_grown)):
             self.counts["disks refused"] += 1

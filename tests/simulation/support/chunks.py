@@ -6,14 +6,14 @@ from unittest.mock import patch
 
 from chaos.simulation.world import until
 from dynamo.core.chunks import workspace
-from dynamo.core.chunks.chunk import children_of
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.chunk import child_chunk_ids
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.datatypes import bulk
 from dynamo.core.datatypes.members import rewrite
 from dynamo.errors import Corrupted
 from dynamo.node.extensions.chunks.answers import PIN_S_MAX
 from dynamo.storage.chunks import cache, key_chunks
-from dynamo.storage.chunks.rows import chunk_in, row_prefix
+from dynamo.storage.chunks.rows import chunk_in, chunk_row_prefix
 from dynamo.storage.records import PARTITION_BYTES, unseal
 from dynamo.storage.tables import Table
 from tests.simulation.support.checks import Violation
@@ -25,15 +25,15 @@ def missing_and_left_over(engine):
     """The keys of the rows that heads need in vain, and of those that no head needs."""
     rows, needed, missing = dict(engine.scan(Table.CHUNKS, *ALL)), set(), set()
     for place, record in engine.scan(Table.OBJECTS, *ALL):
-        prefix, waiting = row_prefix(place), None
+        prefix, waiting = chunk_row_prefix(place), None
         with suppress(Corrupted):
-            waiting = roots_of_encoded(unseal(place, PARTITION_BYTES, record)[1])
+            waiting = root_chunk_ids_in_encoded(unseal(place, PARTITION_BYTES, record)[1])
         if waiting is None:  # they stay until the lost head is replaced
             needed.update(row for row in rows if row.startswith(prefix))
         while waiting:
             needed.add(row := prefix + (chunk_id := waiting.pop()))
             if data := chunk_in(chunk_id, rows.get(row, b"")):
-                waiting += children_of(data)
+                waiting += child_chunk_ids(data)
             else:
                 missing.add(row)
     return missing, rows.keys() - needed

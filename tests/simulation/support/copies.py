@@ -88,7 +88,7 @@ def unswept(world):
         node.view.me
         for node in world.running_nodes()
         if not all(
-            node.view.generations.is_current(place[PARTITION_BYTES:])
+            node.view.generations.is_in_current_generation(place[PARTITION_BYTES:])
             for place in node.stores.engine.keys(Table.OBJECTS, b"", None, 10**6)
         )
     ]

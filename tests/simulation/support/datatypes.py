@@ -16,7 +16,7 @@ from chaos.simulation.process import ProcessDied
 from dynamo.core.chunks.chunk import decode_chunk
 from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.join import content_of, decoded_siblings_of
 from dynamo.core.datatypes.operations import Add, AddInteger, Remove, SetText, Update
 from dynamo.core.ids import encode_key
 from dynamo.core.quorums.quorum import Conflicts
@@ -45,7 +45,7 @@ async def update(world, at, key, read, write, *operations, context=None, needs_f
 
 def value_in(state, workspace=None):
     """What a client is shown of a state in which nothing expires."""
-    content = content_of(values_of(state), 0, workspace)
+    content = content_of(decoded_siblings_of(state), 0, workspace)
     return content and content.value
 
 

@@ -236,7 +236,7 @@ class Nemesis:
     async def _restart(self, rng: random.Random, lasts_s: float) -> bool:
         """As in a rolling restart: only while all is well, and after the requests under way."""
         world = self._world
-        if world.disagreements() or not all(
+        if world.describe_disagreements() or not all(
             world.machines[name].is_serving for name in world.names
         ):
             return False

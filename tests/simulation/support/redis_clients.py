@@ -122,7 +122,7 @@ class RedisConnection:
         async def ask(api):
             if self._session is None:
                 origin = ConnectionOrigin("127.0.0.1", True, False)
-                self._session = RedisSession(RedisClient(api, origin, api.answer_memory(), 1))
+                self._session = RedisSession(RedisClient(api, origin, api.new_answer_memory(), 1))
             self._session.feed("".join(map(_framed, commands)).encode())
             answers = b""
             while self._session.has_input:

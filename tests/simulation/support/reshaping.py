@@ -114,7 +114,7 @@ class Reshaper:
                 status = await self._ask("status", lambda node: node.plans.status())
                 if status and status.waiting:
                     await self._change(MembershipChanges(join=status.waiting))
-                elif status and not world.disagreements() and not self._is_unburied():
+                elif status and not world.describe_disagreements() and not self._is_unburied():
                     return
                 await asyncio.sleep(1)
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from chaos.simulation.links import Cut
 from dynamo.api import scripts
 from dynamo.api.databases import DATABASES
-from dynamo.core.commands.scripts import sha_of
+from dynamo.core.commands.scripts import script_sha1
 from dynamo.core.ids import Key
 from tests.simulation.support.checks import Outcome
 from tests.simulation.support.redis_clients import CHANGES_MAX, Error, RedisClients, _Key
@@ -90,7 +90,7 @@ class ScriptClients(RedisClients):
         names = [key.name for key in (*self._keys, *self._registers)] + ["lock"]
         keys = [Key(*DATABASES[0], name.encode()) for name in names]
         keys += [
-            scripts.script_storage_key(sha_of(one.encode())) for one in (SWAP, EXTEND, RELEASE)
+            scripts.script_storage_key(script_sha1(one.encode())) for one in (SWAP, EXTEND, RELEASE)
         ]
         return keys if self._are_at_work else []
 
@@ -116,7 +116,7 @@ class ScriptClients(RedisClients):
         if source not in self._loaded:
             [reply] = await self._send(f'SCRIPT LOAD "{source}"')
             self._loaded |= set() if isinstance(reply, Error) else {source}
-        line = " ".join(map(str, (sha_of(source.encode()).decode(), 1, key, *arguments)))
+        line = " ".join(map(str, (script_sha1(source.encode()).decode(), 1, key, *arguments)))
         change, was_loaded = Change(line, began_s=self._world.true_time_s()), source in self._loaded
         owners = self._primaries(Key(*DATABASES[0], key.encode()))
         node = self._rng.choice([*owners[:2], *owners[:2], None])

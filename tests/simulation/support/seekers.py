@@ -24,7 +24,7 @@ from dynamo.core.expiry.expiry_times import values_with_expiry
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.queries.query import prefix_query, term_query
-from dynamo.core.queries.rows import key_name_in, term_in
+from dynamo.core.queries.rows import decode_row_term, key_name_in_row
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from tests.simulation.support.asking import key_of
@@ -155,7 +155,10 @@ class Seekers:
                 break
             rest = query.resume_after(query.continuation(some[-1]))
         kind = int if field.endswith("_int") else bytes.decode
-        return [(kind(term_in(query.field, r)), key_name_in(query.field, r).decode()) for r in rows]
+        return [
+            (kind(decode_row_term(query.field, r)), key_name_in_row(query.field, r).decode())
+            for r in rows
+        ]
 
     async def _seek(self, rng):
         field = rng.choice([*TERMS, ""])

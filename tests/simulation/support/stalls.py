@@ -9,7 +9,7 @@ from contextvars import copy_context
 from pathlib import Path
 
 import dynamo
-from chaos.simulation.process import process_in
+from chaos.simulation.process import process_of_context
 from tests.simulation.support.checks import Violation
 
 PACKAGE = Path(dynamo.__file__).parent
@@ -26,7 +26,7 @@ class Stalls:
         process = machine.process
 
         def note(table):
-            if process_in(copy_context()) is process:  # the judge reads stores too
+            if process_of_context(copy_context()) is process:  # the judge reads stores too
                 self._counts[table.value, _calls()] += 1
 
         machine.engine.on_stall = note

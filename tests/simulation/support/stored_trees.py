@@ -11,7 +11,7 @@ from dataclasses import replace
 from unittest.mock import patch
 
 from dynamo.core.encoding.codec import clock_of
-from dynamo.core.merkle import HashTree, digest_of, leaf_count_of, position_of
+from dynamo.core.merkle import HashTree, digest_of, key_position_in_tree, leaf_count_of
 from dynamo.errors import Corrupted
 from dynamo.node.repair import tree_checkpointer
 from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
@@ -44,7 +44,7 @@ def small_journal(journal_bytes, rows_at_once=tree_checkpointer.ROWS_AT_ONCE):
 def restored(engine, partitions, partition_of, n_of, n_vals_hash=bytes):
     """The trees that a start on this disk has before it reads the index. Nothing is written."""
     trees = MerkleTrees(engine, partitions, partition_of, n_of, n_vals_hash)
-    trees.restore()
+    trees.restore_from_snapshots()
     return trees
 
 
@@ -70,7 +70,7 @@ def _are_right(held, digests, trees, leaves):
     built = defaultdict(lambda: HashTree(leaves))
     for key, digest in digests.items():
         for name in trees.n_of(key), *filter(key.startswith, trees.stored.shared):
-            built[name].toggle_digest(position_of(key), digest)
+            built[name].toggle_digest(key_position_in_tree(key), digest)
     return held.key_count == len(digests) and _leaves(held | held.shares) == _leaves(built)
 
 

@@ -255,7 +255,7 @@ def _unquiet(world: World, keys: Sequence[Key], plan: Plan) -> list[str]:
     for key in keys:
         by_n.setdefault(_n_of(world, plan, key), []).append(key)
     return (
-        world.disagreements()
+        world.describe_disagreements()
         + [
             text
             for look in (unsettled, misplaced, wrong_trees)
@@ -266,7 +266,7 @@ def _unquiet(world: World, keys: Sequence[Key], plan: Plan) -> list[str]:
         + [
             f"{node.view.me} has no vote yet"
             for node in world.running_nodes()
-            if not node.stores.refill.is_over
+            if not node.stores.refill.has_all_data
         ]
     )
 

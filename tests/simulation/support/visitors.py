@@ -130,7 +130,7 @@ class Visitors:
 
         async def request(api):
             objects, step = api.objects, change.step
-            session = objects.session(token) if self._visits.with_token else None
+            session = objects.decode_session_token(token) if self._visits.with_token else None
             how = (asked, TIMEOUT_S, None, session)
             if step == "put":
                 value = Value(body=change.value.encode(), modified_at_ms=api.wall_ms())

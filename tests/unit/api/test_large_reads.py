@@ -10,7 +10,7 @@ from dynamo.api import large_reads
 from dynamo.api.large_reads import decode_view_in_steps
 from dynamo.core.encoding import codec
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
-from dynamo.core.objects.views import view_of
+from dynamo.core.objects.views import object_view_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
@@ -39,13 +39,13 @@ def encoded_state(writes):
 )
 def test_an_object_shown_in_steps_is_the_same_as_one_shown_at_once(writes, conflicts):
     encoded = encoded_state(writes)
-    at_once = view_of(decode_siblings(encoded), conflicts, lambda: NOW_MS)
+    at_once = object_view_of(decode_siblings(encoded), conflicts, lambda: NOW_MS)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(codec, "VIEWED_BYTES_MIN", 0)
         patch.setattr(large_reads, "_STEP_BYTES", 3)
         viewed = decode_siblings(encoded)
         in_steps = asyncio.run(decode_view_in_steps(viewed, conflicts, lambda: NOW_MS, False))
-    assert in_steps == at_once == view_of(viewed, conflicts, lambda: NOW_MS)
+    assert in_steps == at_once == object_view_of(viewed, conflicts, lambda: NOW_MS)
     assert all(type(value.body) is bytes for _, value in in_steps.values)
     assert encode_siblings(viewed) == encoded
 

@@ -7,8 +7,8 @@ import pytest
 
 from dynamo.bench.connection import BenchConnection, ContextConnection, PhaseState
 from dynamo.bench.plan import BenchPlan, NodeAddress
-from dynamo.bench.requests import BenchRequests
-from dynamo.bench.schedule import ClosedLoop, NextRequest, OpenLoop, RequestSchedule
+from dynamo.bench.requests import BenchRequestEncoder
+from dynamo.bench.schedule import ClosedLoop, OpenLoop, PlannedRequest, RequestSchedule
 from dynamo.bench.tally import BenchResults
 
 NODE = NodeAddress(host="a", port=1)
@@ -31,7 +31,7 @@ PLAN = BenchPlan(
     preload=False,
     seed=1,
 )
-REQUESTS = BenchRequests(PLAN, NODE)
+REQUESTS = BenchRequestEncoder(PLAN, NODE)
 STORED = b"HTTP/1.1 204 No Content\r\n\r\n"
 SHOWN = b"HTTP/1.1 200 OK\r\nX-Riak-Vclock: AQI=\r\nContent-Length: 2\r\n\r\nhi"
 MISSING = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n"
@@ -58,14 +58,14 @@ class Wire:
 class Script:
     """Given requests, and a record of those that failed."""
 
-    def __init__(self, *choices: NextRequest) -> None:
-        self.failures: list[NextRequest] = []
+    def __init__(self, *choices: PlannedRequest) -> None:
+        self.failures: list[PlannedRequest] = []
         self._choices = list(choices)
 
-    def next(self) -> NextRequest | None:
+    def next(self) -> PlannedRequest | None:
         return self._choices.pop(0) if self._choices else None
 
-    def record_failure(self, choice: NextRequest) -> None:
+    def record_failure(self, choice: PlannedRequest) -> None:
         self.failures.append(choice)
 
 
@@ -94,16 +94,16 @@ class Rig:
                 dict(tally.failures),
                 tally.latency_counts(),
             )
-            for operation, tally in self.tally.operations()
+            for operation, tally in self.tally.tallies_by_request_kind()
         }
 
 
-READ_0, READ_1 = NextRequest(False, 0), NextRequest(False, 1)
-WRITE_0, WRITE_2 = NextRequest(True, 0), NextRequest(True, 2)
+READ_0, READ_1 = PlannedRequest(False, 0), PlannedRequest(False, 1)
+WRITE_0, WRITE_2 = PlannedRequest(True, 0), PlannedRequest(True, 2)
 
 
 def rig(
-    *choices: NextRequest,
+    *choices: PlannedRequest,
     kind: type[BenchConnection] = BenchConnection,
     pace: RequestSchedule | None = None,
 ) -> Rig:
@@ -242,8 +242,8 @@ async def test_a_write_whose_read_failed_is_not_made() -> None:
 
 def test_nothing_is_written_to_a_connection_that_has_just_ended() -> None:
     pace = OpenLoop(rate=1.0, start_s=20.0, end_s=30.0)
-    rig = Rig(Script(NextRequest(True, 0)), BenchConnection, pace)
+    rig = Rig(Script(PlannedRequest(True, 0)), BenchConnection, pace)
     rig.wire.abort()
-    rig.connection.begin(20.0, 20.0)
+    rig.connection.send_next_request(20.0, 20.0)
     rig.connection.connection_lost(None)
-    assert (rig.wire.written, rig.work.failures) == ([], [NextRequest(True, 0)])
+    assert (rig.wire.written, rig.work.failures) == ([], [PlannedRequest(True, 0)])

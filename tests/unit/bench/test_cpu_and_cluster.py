@@ -5,19 +5,19 @@ import os
 import pytest
 
 from dynamo.bench.cluster import parse_members
-from dynamo.bench.cpu import cpu_s, parse_stat, rss_bytes
+from dynamo.bench.cpu import cpu_s, parse_proc_stat_cpu_s, rss_bytes
 from dynamo.bench.plan import NodeAddress
 
 STAT = "4242 (a (b) c) S 1 4242 4242 0 -1 4194304 9 8 7 6 150 50 1000 2000 20 0 3 0 12345 1 2 3"
 
 
 def test_user_and_system_time_are_added_and_children_are_not() -> None:
-    assert parse_stat(STAT, 100) == 2.0
+    assert parse_proc_stat_cpu_s(STAT, 100) == 2.0
 
 
 def test_a_malformed_stat_line_is_refused() -> None:
     with pytest.raises(ValueError):
-        parse_stat("cpu 1 2 3", 100)
+        parse_proc_stat_cpu_s("cpu 1 2 3", 100)
 
 
 def test_the_time_of_processes_is_added_up_and_unknown_if_one_is_gone() -> None:

@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from dynamo.bench.plan import BenchPlan, NodeAddress
-from dynamo.bench.requests import BenchRequests, key_names
+from dynamo.bench.requests import BenchRequestEncoder, key_names
 
 NODE = NodeAddress(host="127.0.0.1", port=8098)
 
@@ -55,14 +55,14 @@ def test_a_malformed_node_url_is_refused(url: str) -> None:
 
 def test_a_read_is_a_get_with_the_parameters_of_reads() -> None:
     plan = a_plan(quorums=(("r", "2"), ("w", "3"), ("node_confirms", "1")))
-    assert BenchRequests(plan, NODE).read(b"k") == (
+    assert BenchRequestEncoder(plan, NODE).read(b"k") == (
         b"GET /buckets/bench/keys/k?r=2&node_confirms=1 HTTP/1.1\r\nHost: 127.0.0.1:8098\r\n\r\n"
     )
 
 
 def test_a_write_is_a_put_with_the_parameters_of_writes_and_the_value() -> None:
     plan = a_plan(quorums=(("r", "2"), ("w", "3"), ("dw", "one")))
-    head, _, body = BenchRequests(plan, NODE).write(b"k").partition(b"\r\n\r\n")
+    head, _, body = BenchRequestEncoder(plan, NODE).write(b"k").partition(b"\r\n\r\n")
     assert head.split(b"\r\n") == [
         b"PUT /buckets/bench/keys/k?w=3&dw=one HTTP/1.1",
         b"Host: 127.0.0.1:8098",
@@ -73,7 +73,7 @@ def test_a_write_is_a_put_with_the_parameters_of_writes_and_the_value() -> None:
 
 
 def test_a_write_after_a_read_carries_its_context() -> None:
-    requests = BenchRequests(a_plan(value_bytes=0), NODE)
+    requests = BenchRequestEncoder(a_plan(value_bytes=0), NODE)
     head = requests.write_with_context(b"k", b"AQI=").split(b"\r\n")
     assert b"X-Riak-Vclock: AQI=" in head
     assert [line for line in head if not line.startswith(b"X-Riak")] == (
@@ -84,7 +84,7 @@ def test_a_write_after_a_read_carries_its_context() -> None:
 def test_types_and_odd_names_stand_in_the_path() -> None:
     plan = a_plan(bucket_type="multi", bucket="a/b")
     assert (
-        BenchRequests(plan, NODE)
+        BenchRequestEncoder(plan, NODE)
         .read(b"k")
         .startswith(b"GET /types/multi/buckets/a%2Fb/keys/k HTTP")
     )

@@ -41,6 +41,6 @@ def test_the_pause_grows_to_a_limit_and_is_reset_by_success() -> None:
 def test_a_connection_returns_to_its_first_choice_after_the_pause() -> None:
     route = NodeSelector(nodes=2, home=0)
     route.record_failure(0, 100.0)
-    assert not route.should_return_home(1, 100.0)
-    assert route.should_return_home(1, 100.0 + REST_S_MIN)
-    assert not route.should_return_home(0, 200.0)
+    assert not route.should_return_to_first_choice(1, 100.0)
+    assert route.should_return_to_first_choice(1, 100.0 + REST_S_MIN)
+    assert not route.should_return_to_first_choice(0, 200.0)

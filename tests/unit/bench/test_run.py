@@ -17,11 +17,11 @@ from aiohttp.test_utils import TestServer, unused_port
 from click.testing import CliRunner
 
 from dynamo.bench import command
-from dynamo.bench.cluster import find_processes
+from dynamo.bench.cluster import find_node_processes
 from dynamo.bench.command import bench
 from dynamo.bench.plan import BenchPlan, NodeAddress
 from dynamo.bench.report import describe_optimisations
-from dynamo.bench.run import BenchEnvironment, BenchFailed, run
+from dynamo.bench.run import BenchEnvironment, BenchFailed, run_benchmark
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ConfigError
@@ -95,7 +95,7 @@ class Store:
 async def test_a_run_writes_the_keys_then_mixes_reads_and_writes() -> None:
     store, phases = Store(), set[str]()
     async with server(store) as node:
-        summary = await run(replace(a_plan(node), preload=True), environment(phases), ())
+        summary = await run_benchmark(replace(a_plan(node), preload=True), environment(phases), ())
     assert {f"/buckets/b/keys/key{number:08d}" for number in range(10)} == store.held
     assert summary.failed == 0
     assert summary.operations["read"].statuses.keys() == {200}
@@ -106,7 +106,7 @@ async def test_a_run_writes_the_keys_then_mixes_reads_and_writes() -> None:
 
 async def test_an_open_loop_sends_no_more_than_its_rate() -> None:
     async with server(Store()) as node:
-        summary = await run(replace(a_plan(node), rate=100.0), environment(), ())
+        summary = await run_benchmark(replace(a_plan(node), rate=100.0), environment(), ())
     assert summary.ok > 8  # more than each connection sends by itself
     assert summary.ok + summary.never_sent == 30
 
@@ -120,7 +120,9 @@ async def test_a_preload_goes_on_after_failures() -> None:
         return store(request)
 
     async with server(balky) as node:
-        await run(replace(a_plan(node), preload=True, read_fraction=1.0), environment(), ())
+        await run_benchmark(
+            replace(a_plan(node), preload=True, read_fraction=1.0), environment(), ()
+        )
     assert len(store.held) == 10
 
 
@@ -131,7 +133,7 @@ async def test_a_preload_that_is_refused_stops_at_once_with_what_the_server_says
     async with server(refuse) as node:
         plan = replace(a_plan(node), preload=True, timeout_s=600.0)
         with pytest.raises(BenchFailed) as caught:
-            await run(plan, environment(), ())
+            await run_benchmark(plan, environment(), ())
     assert "404: Unknown bucket type: nope" in str(caught.value)
 
 
@@ -148,7 +150,7 @@ async def test_a_preload_of_which_the_nodes_go_away_ends() -> None:
     async with server(going_away) as node:
         plan = replace(a_plan(node), preload=True, timeout_s=0.5)
         with pytest.raises(BenchFailed):
-            await run(plan, environment(), ())
+            await run_benchmark(plan, environment(), ())
 
 
 async def test_nodes_that_are_silent_are_not_asked_for_their_processes_for_long(
@@ -166,7 +168,7 @@ async def test_nodes_that_are_silent_are_not_asked_for_their_processes_for_long(
     silent = await asyncio.start_server(swallow, "127.0.0.1", 0)
     node = NodeAddress(host="127.0.0.1", port=silent.sockets[0].getsockname()[1])
     async with silent:
-        found = await find_processes(a_plan(node))
+        found = await find_node_processes(a_plan(node))
         await hung_up.wait()
     assert found.pids == ()
     assert found.unknown
@@ -178,7 +180,7 @@ async def test_a_connection_whose_end_is_never_reported_does_not_keep_the_load(
     monkeypatch.setattr("dynamo.bench.load.CLOSE_S", 0.05)
     monkeypatch.setattr("dynamo.bench.connection.BenchConnection.connection_lost", lambda *_: None)
     async with server(Store()) as node, asyncio.timeout(30):
-        summary = await run(a_plan(node), environment(), (os.getpid(),))
+        summary = await run_benchmark(a_plan(node), environment(), (os.getpid(),))
     assert summary.ok > 0
 
 
@@ -187,13 +189,13 @@ async def test_a_preload_that_gets_nowhere_says_why() -> None:
         a_plan(NodeAddress(host="127.0.0.1", port=unused_port())), preload=True, timeout_s=0.1
     )
     with pytest.raises(BenchFailed, match=rf"0 of {plan.keys} keys.*refused"):
-        await run(plan, environment(), ())
+        await run_benchmark(plan, environment(), ())
 
 
 async def test_a_dead_node_costs_dials_and_no_requests() -> None:
     async with server(Store()) as node:
         dead = NodeAddress(host="127.0.0.1", port=unused_port())
-        summary = await run(a_plan(dead, node), environment(), ())
+        summary = await run_benchmark(a_plan(dead, node), environment(), ())
     assert summary.failed == 0
     assert summary.ok > 0
     assert summary.dials_failed["refused"] > 0
@@ -203,7 +205,9 @@ async def test_a_silent_node_costs_timeouts() -> None:
     silent = await asyncio.start_server(_swallow, "127.0.0.1", 0)
     node = NodeAddress(host="127.0.0.1", port=silent.sockets[0].getsockname()[1])
     async with silent:
-        summary = await run(replace(a_plan(node), timeout_s=0.05), environment(), (os.getpid(),))
+        summary = await run_benchmark(
+            replace(a_plan(node), timeout_s=0.05), environment(), (os.getpid(),)
+        )
     failures = [operation.failures for operation in summary.operations.values()]
     assert {reason for failure in failures for reason in failure} == {"timeout"}
     assert summary.ok == 0
@@ -216,7 +220,7 @@ async def test_a_node_that_hangs_up_is_left_alone_for_a_while() -> None:
         return web.Response()
 
     async with server(hang_up) as node:
-        summary = await run(a_plan(node), environment(), (os.getpid(),))
+        summary = await run_benchmark(a_plan(node), environment(), (os.getpid(),))
     failed = sum(each.failures["connection lost"] for each in summary.operations.values())
     assert 0 < failed < 40
 
@@ -229,7 +233,7 @@ async def _swallow(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -
 async def test_n_val_is_set_before_anything_else() -> None:
     store = Store()
     async with server(store) as node:
-        await run(replace(a_plan(node), n_val=5), environment(), ())
+        await run_benchmark(replace(a_plan(node), n_val=5), environment(), ())
     assert store.requests[0] == ("PUT", "/buckets/b/props")
 
 
@@ -240,7 +244,7 @@ async def test_an_n_val_that_cannot_be_set_is_an_error() -> None:
     async with server(refuse) as node:
         dead = NodeAddress(host="127.0.0.1", port=unused_port())
         with pytest.raises(ConfigError):
-            await run(replace(a_plan(dead, node), n_val=5), environment(), ())
+            await run_benchmark(replace(a_plan(dead, node), n_val=5), environment(), ())
 
 
 async def test_processes_are_found_only_if_all_members_tell_theirs(
@@ -260,25 +264,25 @@ async def test_processes_are_found_only_if_all_members_tell_theirs(
 
     async with server(node_named("one")) as one, server(node_named("two")) as two:
         members.extend({"http": str(node)} for node in (one, two))
-        assert (await find_processes(a_plan(one))).pids == (100, 200)
+        assert (await find_node_processes(a_plan(one))).pids == (100, 200)
 
         members.append({"http": f"127.0.0.1:{unused_port()}"})
-        assert (await find_processes(a_plan(one))).pids == (100, 200)
+        assert (await find_node_processes(a_plan(one))).pids == (100, 200)
 
         pids.pop("two")
-        found = await find_processes(a_plan(one))
+        found = await find_node_processes(a_plan(one))
         assert found.pids == ()
         assert str(two) in found.unknown
 
         members.insert(0, {"http": "192.0.2.1:8098"})
-        found = await find_processes(a_plan(one))
+        found = await find_node_processes(a_plan(one))
         assert found.pids == ()
         assert "192.0.2.1:8098" in found.unknown
 
 
 async def test_a_server_without_members_has_no_processes() -> None:
     async with server(Store()) as node:
-        found = await find_processes(a_plan(node))
+        found = await find_node_processes(a_plan(node))
     assert found.pids == ()
     assert found.unknown
 
@@ -411,9 +415,9 @@ async def test_a_direct_run_sends_each_key_to_its_first_primary(rate):
     ):
         table["members"] = {"a": str(a), "b": str(b)}
         plan = replace(a_plan(asked), direct=True, preload=True, rate=rate)
-        await run(plan, environment(), (os.getpid(),))
+        await run_benchmark(plan, environment(), (os.getpid(),))
         with pytest.raises(ConfigError, match="2 nodes, got 1"):
-            await run(replace(plan, connections=1), environment(), ())
+            await run_benchmark(replace(plan, connections=1), environment(), ())
     assert sum(len(store.held) for store in stores) == plan.keys
     for partition, store in enumerate(stores):
         keys = {Key(b"default", b"b", path.split("/")[-1].encode()) for _, path in store.requests}
@@ -424,7 +428,7 @@ async def test_a_direct_run_sends_each_key_to_its_first_primary(rate):
 async def test_a_direct_run_is_refused_without_a_placement():
     async with server(Store()) as node:
         with pytest.raises(ConfigError, match="/admin/placement"):
-            await run(replace(a_plan(node), direct=True), environment(), ())
+            await run_benchmark(replace(a_plan(node), direct=True), environment(), ())
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 from dynamo.bench.schedule import (
     TICK_S,
     ClosedLoop,
-    NextRequest,
     OpenLoop,
+    PlannedRequest,
     PreloadWorkload,
     ReadWriteMix,
 )
@@ -101,6 +101,8 @@ def test_a_mix_can_be_all_reads_or_all_writes() -> None:
 
 def test_every_key_is_written_once_and_again_if_it_failed() -> None:
     work = PreloadWorkload(keys=3)
-    assert [work.next() for _ in range(4)] == [NextRequest(True, key) for key in range(3)] + [None]
-    work.record_failure(NextRequest(True, 1))
-    assert [work.next(), work.next()] == [NextRequest(True, 1), None]
+    assert [work.next() for _ in range(4)] == [PlannedRequest(True, key) for key in range(3)] + [
+        None
+    ]
+    work.record_failure(PlannedRequest(True, 1))
+    assert [work.next(), work.next()] == [PlannedRequest(True, 1), None]

@@ -7,11 +7,11 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
-from dynamo.bench.schedule import NextRequest
+from dynamo.bench.schedule import PlannedRequest
 from tests.benchmarks.http_store import HttpStore
 from tests.benchmarks.socket_load import VALUE_BYTES, Clients, WrongReply, value_of
 
-READ = NextRequest(False, 7)
+READ = PlannedRequest(False, 7)
 
 
 def reply(status, body):

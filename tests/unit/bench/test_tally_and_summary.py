@@ -119,10 +119,11 @@ def test_folding_loses_no_latency(latencies_us: list[int], every: int) -> None:
         for tally in (folded, plain):
             tally.record_answer(False, 200, 0.0, latency_us / 1e6)
         if number % every == 0:
-            for _, answers in folded.operations():
+            for _, answers in folded.tallies_by_request_kind():
                 answers.merge_into_histogram()
     counts = [
-        [answers.latency_counts() for _, answers in tally.operations()] for tally in (folded, plain)
+        [answers.latency_counts() for _, answers in tally.tallies_by_request_kind()]
+        for tally in (folded, plain)
     ]
     assert counts[0] == counts[1]
     assert sum(counts[0][0].values()) == len(latencies_us)
@@ -134,7 +135,7 @@ def test_a_long_run_folds_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     for _ in range(5):
         tally.record_answer(False, 200, 0.0, 0.001)
         tally.merge_into_histogram()
-    reads = dict(tally.operations())
+    reads = dict(tally.tallies_by_request_kind())
     assert [len(answers.latencies_us) for answers in reads.values()] == [1, 0]
     assert sum_up(tally).ok == 5
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from chaos.checkers.recordings.recording import HeldValue, ReplicaState
+from chaos.checkers.recordings.recording import ReplicaState, StoredSibling
 from chaos.checkers.recordings.values import verified_value_name
 
 Answer = Callable[[web.Request], Awaitable[web.StreamResponse | None]]
@@ -74,7 +74,8 @@ class LittleStore:
             primary=True,
             digest="d" if siblings else None,
             values=tuple(
-                HeldValue(text=verified_value_name(v or b""), deleted=v is None) for v in siblings
+                StoredSibling(text=verified_value_name(v or b""), deleted=v is None)
+                for v in siblings
             ),
         )
 

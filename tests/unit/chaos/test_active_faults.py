@@ -17,25 +17,25 @@ def in_force(*faults, has_keys=True):
 
 def test_a_link_stays_cut_until_its_last_fault_ends_in_whichever_order():
     faults = in_force("split n1", "cut n1 n2")
-    faults.undo("split n1")
+    faults.end_by_key("split n1")
     assert faults.cut_directions()["drop"] == between("n1", "n2")
-    faults.undo("cut n1 n2")
+    faults.end_by_key("cut n1 n2")
     assert not faults.cut_directions()
 
 
 def test_the_end_of_an_inner_fault_brings_the_outer_one_back():
     faults = in_force("clock n1,n2 +1", "clock n1 +2")
     assert faults.faults_of_node("n1")["clock"].offset_s == 2
-    faults.undo("clock n1 +2")
+    faults.end_by_key("clock n1 +2")
     assert faults.faults_of_node("n1")["clock"].offset_s == 1
 
 
 def test_what_was_repaired_inside_a_block_is_not_undone_again():
     faults = in_force("kill n1,n2")
-    faults.end(["kill"], ["n1"])
+    faults.end_kinds(["kill"], ["n1"])
     assert [bool(faults.faults_of_node(node)) for node in NODES] == [False, True, False]
-    faults.undo("kill n1,n2")
-    faults.undo("kill n1,n2")
+    faults.end_by_key("kill n1,n2")
+    faults.end_by_key("kill n1,n2")
     assert not list(faults)
 
 

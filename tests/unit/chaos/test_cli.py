@@ -160,7 +160,7 @@ def test_the_exit_status_is_the_verdict(
         return verdict
 
     monkeypatch.setattr(batch, "run_batch", end)
-    monkeypatch.setattr(batch, "report_recordings", lambda directory, console: verdict)
+    monkeypatch.setattr(batch, "rebuild_reports", lambda directory, console: verdict)
     assert typed("run", "baseline").exit_code == status
     assert typed("report", str(tmp_path)).exit_code == status
 

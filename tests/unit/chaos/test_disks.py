@@ -42,9 +42,9 @@ def test_a_full_disk_refuses_writes_only_while_it_lasts(tmp_path):
         node = SimpleNamespace(
             pid=child.pid, log_path=tmp_path / "log", settings_path=tmp_path / "s"
         )
-        disks.set_faults(node, is_full=True)
+        disks.set_disk_faults(node, is_full=True)
         assert write() == "refused"
-        disks.set_faults(node, is_full=False)
+        disks.set_disk_faults(node, is_full=False)
         assert write() == "stored"
 
 
@@ -119,7 +119,7 @@ async def test_a_pause_of_the_load_is_no_fault(cluster):
 @pytest.mark.parametrize("refuses", [True, False])
 async def test_a_node_is_started_on_its_old_disk_and_then_empty(cluster, monkeypatch, refuses):
     monkeypatch.setattr(clusters, "_REFUSAL_S_MAX", 0.01)
-    monkeypatch.setattr(disks, "set_faults", lambda *_, **__: None)
+    monkeypatch.setattr(disks, "set_disk_faults", lambda *_, **__: None)
     stage, node, found = cluster.stage(), cluster.nodes["n1"], []
 
     async def start():
@@ -142,7 +142,7 @@ async def test_a_count_finds_a_hint_that_is_delivered_between_two_answers(cluste
         return answers.pop(0)
 
     cluster.observer.find_key_holders = holders
-    await stage.count_copies(MODE, "b", "k")
+    await stage.record_key_holders(MODE, "b", "k")
     assert [(one.holders, one.hinted, one.silent) for one in stage.copies] == [
         (("n1",), (), ("n3",))
     ]

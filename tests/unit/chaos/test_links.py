@@ -26,18 +26,18 @@ from chaos.faults.links import (
     latency,
     limit_data,
     link_state_after,
-    majorities_ring,
+    link_state_under_effects,
+    majorities_ring_directions,
     one_way,
     plan_proxy_changes,
     preferred_cut,
     reset_peer,
+    same_toxics_on_links,
     slicer,
     split,
     stall_without_delay,
-    state,
     timeout,
     unanswered_pairs,
-    uniform_toxics_effect,
 )
 from tests.unit.chaos.directions import between, bridge, isolate, replies_only, requests_only
 
@@ -79,7 +79,7 @@ ALL = split([[node] for node in NODES])
 @pytest.mark.parametrize("count", range(4, 12))
 def test_in_a_ring_of_majorities_each_node_sees_a_majority_of_its_own(count: int) -> None:
     nodes = [f"n{i}" for i in range(count)]
-    cut_off = pairs(majorities_ring(nodes))
+    cut_off = pairs(majorities_ring_directions(nodes))
     views = [frozenset(b for b in nodes if (a, b) not in cut_off) for a in nodes]
     assert all(len(view) > count / 2 for view in views)
     assert all(len(view) < count for view in views)
@@ -89,7 +89,7 @@ def test_in_a_ring_of_majorities_each_node_sees_a_majority_of_its_own(count: int
 
 def test_a_ring_of_majorities_of_three_is_refused() -> None:
     with pytest.raises(SettingError, match="4 nodes"):
-        majorities_ring(["n1", "n2", "n3"])
+        majorities_ring_directions(["n1", "n2", "n3"])
 
 
 def test_a_bridge_sees_both_sides() -> None:
@@ -201,14 +201,18 @@ def test_healing_one_of_two_overlapping_cuts_keeps_the_other() -> None:
     first = cut(between("n1", "n2"), CutKind.DROP, LINKS)
     second = cut(isolate("n1", NODES), CutKind.DROP, LINKS)
     link = Link("n1", "n2")
-    assert state(link, [first, second]) == state(link, [second]) != LinkState()
-    assert state(link, []) == LinkState()
+    assert (
+        link_state_under_effects(link, [first, second])
+        == link_state_under_effects(link, [second])
+        != LinkState()
+    )
+    assert link_state_under_effects(link, []) == LinkState()
 
 
 def test_a_latency_stands_beside_a_cut() -> None:
-    slow = uniform_toxics_effect("wan", LINKS, [latency(UP, 5)])
+    slow = same_toxics_on_links("wan", LINKS, [latency(UP, 5)])
     cut_off = cut(between("n1", "n2"), CutKind.STALL, LINKS)
-    toxics = state(Link("n1", "n2"), [slow, cut_off]).toxics
+    toxics = link_state_under_effects(Link("n1", "n2"), [slow, cut_off]).toxics
     assert set(toxics) == {"wan.latency_upstream", "stall_upstream", "stall_downstream"}
 
 
@@ -286,7 +290,9 @@ def test_what_waited_is_dropped_where_a_drop_outlasts_the_stall() -> None:
 
 
 def test_replies_are_opened_before_requests_and_requests_are_cut_before_replies() -> None:
-    both = state(Link("n1", "n2"), [cut(between("n1", "n2"), CutKind.STALL, LINKS)])
+    both = link_state_under_effects(
+        Link("n1", "n2"), [cut(between("n1", "n2"), CutKind.STALL, LINKS)]
+    )
     cutting, healing = plan_proxy_changes(LinkState(), both), plan_proxy_changes(both, LinkState())
     assert [step.toxic.stream for step in cutting if isinstance(step, AddToxic)] == [UP, DOWN]
     assert [step.toxic.stream for step in healing if isinstance(step, ChangeToxic)] == [DOWN, UP]
@@ -300,7 +306,7 @@ EFFECTS = st.lists(
             st.sampled_from([between("n1", "n2"), requests_only([Direction("n1", "n2")]), ALL]),
         ),
         st.builds(
-            lambda name, ms, stream: uniform_toxics_effect(name, LINKS, [latency(stream, ms)]),
+            lambda name, ms, stream: same_toxics_on_links(name, LINKS, [latency(stream, ms)]),
             st.sampled_from(["a", "b"]),
             st.integers(0, 3),
             st.sampled_from(Stream),
@@ -334,7 +340,7 @@ def test_every_change_gets_there_and_asks_nothing_that_the_server_cannot_take(
     link, actual = Link("n1", "n2"), LinkState()
     chain: list[str] = []
     for effects in [*history, []]:
-        wanted = state(link, effects)
+        wanted = link_state_under_effects(link, effects)
         for _ in range(4):
             for step in plan_proxy_changes(actual, wanted):
                 chain = chain_after(chain, step, actual)

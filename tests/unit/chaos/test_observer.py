@@ -9,7 +9,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from chaos.checkers.recordings.recording import HeldValue, Placement, ReplicaState
+from chaos.checkers.recordings.recording import Placement, ReplicaState, StoredSibling
 from chaos.checkers.recordings.values import TaggedValue, parse_value_name
 from chaos.clusters.observer import ObjectKey, Observer
 from chaos.errors import ClusterError
@@ -147,8 +147,8 @@ async def test_a_dump_is_what_each_node_holds(nodes: Nodes, observer: Observer) 
     nodes.n2.holds(digest=None, hinted_for=("n1",))
     states = await observer.dump_replicas(["n1", "n2"], [PLACE], {PLACE: ("n1",)})
     held = (
-        HeldValue(text="x", modified_at_ms=1_700_000_000_000),
-        HeldValue(text="", deleted=True, modified_at_ms=1_700_000_000_001),
+        StoredSibling(text="x", modified_at_ms=1_700_000_000_000),
+        StoredSibling(text="", deleted=True, modified_at_ms=1_700_000_000_001),
     )
     assert states == (
         ReplicaState(node="n1", bucket="b", key="k", primary=True, digest="d7", values=held),

@@ -68,7 +68,7 @@ async def test_a_connection_closed_before_its_bytes_were_read_is_reset(
             accepted, _ = server.accept()
             accepted.settimeout(COME_S_MAX)
             with accepted:
-                asking = asyncio.create_task(connection.ask(COME_S_MAX))
+                asking = asyncio.create_task(connection.request_echo(COME_S_MAX))
                 await asyncio.to_thread(
                     accepted.recv, len(ECHO_FRAME), 0 if read else socket.MSG_PEEK
                 )

@@ -144,7 +144,7 @@ async def test_a_node_that_says_late_whom_it_reaches_is_asked_again(
                 cluster.observer.opinions["n2"] = opinion
 
     monkeypatch.setattr(cluster.observer, "read_members_up", said_late)
-    await cluster.cluster.wait_until_noticed()
+    await cluster.cluster.wait_until_faults_noticed()
     assert cluster.observer.looks == 5
 
 

@@ -118,7 +118,7 @@ def test_a_mistake_is_named(words, named):
         ("cut n1 n2 --one-way", {Direction("n1", "n2")}),
         ("delay n1", links.split([NODES[:1], NODES[1:]])),
         ("tear n1 n2 --one-way --only replies", {Direction("n1", "n2", "replies")}),
-        ("ring n1,n2,n3,n4,n5", links.majorities_ring(NODES)),
+        ("ring n1,n2,n3,n4,n5", links.majorities_ring_directions(NODES)),
         ("lose-replies n2", {Direction("n2", "c1", "replies")}),
         ("kill n1", set()),
     ],

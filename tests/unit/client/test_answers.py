@@ -5,10 +5,10 @@ import pytest
 from dynamo.client.answers import (
     HttpAnswer,
     did_key_exist,
+    error_of_5xx_answer,
     expect_status,
     parse_get_result,
     parse_json_object,
-    server_error,
 )
 from dynamo.client.errors import BadAnswer, Refused, Unavailable
 from dynamo.client.values import Context
@@ -101,13 +101,15 @@ def test_a_delete_tells_whether_there_was_something() -> None:
 
 
 def test_below_500_nothing_failed() -> None:
-    assert all(server_error(answer(status), read=False) is None for status in (200, 300, 404, 499))
+    assert all(
+        error_of_5xx_answer(answer(status), read=False) is None for status in (200, 300, 404, 499)
+    )
 
 
 @pytest.mark.parametrize("what", ["R", "PR", "W", "PW", "DW", "node_confirms"])
 def test_an_unsatisfied_quorum_tells_its_numbers(what: str) -> None:
     body = f"{what}-value unsatisfied: 1/2\nstored by 3 nodes; it may still take effect\n"
-    error = server_error(answer(503, body.encode(), x_dynamo_acks="3"), read=False)
+    error = error_of_5xx_answer(answer(503, body.encode(), x_dynamo_acks="3"), read=False)
     assert isinstance(error, QuorumError)
     assert (error.what, error.got, error.needed, error.definite) == (what, 1, 2, False)
     assert error.acks == 3
@@ -115,13 +117,13 @@ def test_an_unsatisfied_quorum_tells_its_numbers(what: str) -> None:
 
 def test_a_timeout_tells_how_many_acknowledged() -> None:
     body = b"request timed out\nstored by 1 node; it may still take effect\n"
-    error = server_error(answer(503, body, x_dynamo_acks="1"), read=False)
+    error = error_of_5xx_answer(answer(503, body, x_dynamo_acks="1"), read=False)
     assert isinstance(error, DeadlineExceeded)
     assert (error.acks, error.definite) == (1, False)
 
 
 def test_any_other_failure_keeps_status_and_text() -> None:
-    error = server_error(answer(500, b"Error:\noverload\n", x_dynamo_acks="2"), read=False)
+    error = error_of_5xx_answer(answer(500, b"Error:\noverload\n", x_dynamo_acks="2"), read=False)
     assert isinstance(error, Unavailable)
     assert (error.status, error.acks, error.definite) == (500, 2, False)
     assert "overload" in str(error)
@@ -135,13 +137,13 @@ def test_any_other_failure_keeps_status_and_text() -> None:
 def test_a_failed_write_is_definite_only_if_the_server_says_so(
     text: bytes, header: str, read: bool, definite: bool
 ) -> None:
-    error = server_error(answer(503, text, x_dynamo_definite=header), read=read)
+    error = error_of_5xx_answer(answer(503, text, x_dynamo_definite=header), read=read)
     assert error is not None
     assert error.definite is definite
 
 
 def test_a_silent_server_acknowledged_nothing_we_know_of() -> None:
-    error = server_error(answer(502, b"x", x_dynamo_acks="many"), read=False)
+    error = error_of_5xx_answer(answer(502, b"x", x_dynamo_acks="many"), read=False)
     assert isinstance(error, Unavailable)
     assert error.acks is None
 
@@ -160,7 +162,7 @@ def test_an_unexpected_status_is_a_bad_answer() -> None:
 
 def test_a_number_of_acks_that_is_too_long_is_unknown():
     digits = "9" * 5000
-    error = server_error(answer(503, x_dynamo_acks=digits), read=False)
+    error = error_of_5xx_answer(answer(503, x_dynamo_acks=digits), read=False)
     assert isinstance(error, Unavailable)
     assert error.acks is None
 
@@ -172,5 +174,5 @@ def test_json_that_is_nested_too_deeply_is_a_bad_answer():
 
 def test_the_reason_for_a_missed_quorum_is_kept():
     body = b"W-value unsatisfied: 1/2\nadd nodes\nstored by 1 node; it may still take effect\n"
-    error = server_error(answer(503, body), read=False)
+    error = error_of_5xx_answer(answer(503, body), read=False)
     assert (error.reason, error.__notes__) == ("add nodes", ["add nodes"])

@@ -6,7 +6,7 @@ import os
 import pytest
 
 from dynamo import Client, Denied, RateLimited, SyncClient
-from dynamo.credentials import find_credentials, read_login, write_login
+from dynamo.credentials import find_credentials, read_login_file, write_login_file
 from dynamo.errors import ConfigError
 from tests.unit.client.scripted import node, says
 
@@ -16,10 +16,10 @@ SECRET = "se:cr et"
 @pytest.fixture(autouse=True)
 def _files(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    write_login("good", "file", SECRET)
-    write_login("shared", "file", SECRET)
+    write_login_file("good", "file", SECRET)
+    write_login_file("shared", "file", SECRET)
     (tmp_path / "shared").chmod(0o604)
-    write_login("nameless", "", SECRET)
+    write_login_file("nameless", "", SECRET)
 
 
 @pytest.mark.parametrize(
@@ -47,7 +47,7 @@ def test_arguments_come_before_the_environment(monkeypatch, variables, arguments
 def test_a_login_file_may_be_read_by_its_group_and_come_from_any_editor(tmp_path, encoding):
     (tmp_path / "secret").write_bytes("app:pässword\r\n".encode(encoding))
     (tmp_path / "secret").chmod(0o440)
-    assert read_login("secret") == ("app", "pässword")
+    assert read_login_file("secret") == ("app", "pässword")
 
 
 @pytest.mark.parametrize(("content", "mode"), [(b"app:p\xe4ss", 0o600), (b"app:pass", 0o660)])
@@ -57,16 +57,16 @@ def test_a_login_file_that_is_no_text_or_that_its_group_can_change_is_refused(
     (tmp_path / "secret").write_bytes(content)
     (tmp_path / "secret").chmod(mode)
     with pytest.raises(ConfigError):
-        read_login("secret")
+        read_login_file("secret")
 
 
 def test_a_login_file_appears_whole_and_replaces_none_by_accident(tmp_path, monkeypatch):
     seen = []
-    monkeypatch.setattr(os, "fsync", lambda _: seen.append(read_login("good")))
+    monkeypatch.setattr(os, "fsync", lambda _: seen.append(read_login_file("good")))
     with pytest.raises(FileExistsError):
-        write_login("good", "other", SECRET)
-    write_login("good", "new", SECRET, may_replace=True)
-    assert [*seen, read_login("good")] == [("file", SECRET), ("new", SECRET)]
+        write_login_file("good", "other", SECRET)
+    write_login_file("good", "new", SECRET, may_replace=True)
+    assert [*seen, read_login_file("good")] == [("file", SECRET), ("new", SECRET)]
     assert sorted(os.listdir()) == ["good", "nameless", "shared"]
 
 
@@ -81,7 +81,7 @@ def test_a_line_feed_after_the_password_in_the_variable_is_dropped_or_named(monk
 @pytest.mark.parametrize("text", ["app:dyn_a \t\n", " app : dyn_a\u00a0\r\n\r\n", "\napp:dyn_a"])
 def test_blanks_that_cannot_belong_to_a_login_are_dropped(tmp_path, text):
     (tmp_path / "good").write_text(text)
-    assert read_login("good") == ("app", "dyn_a")
+    assert read_login_file("good") == ("app", "dyn_a")
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_blanks_that_cannot_belong_to_a_login_are_dropped(tmp_path, text):
 def test_what_may_be_a_mistake_in_a_login_file_is_named(tmp_path, text, password, named):
     (tmp_path / "good").write_text(text)
     with pytest.warns(UserWarning, match=named):
-        assert read_login("good") == ("app", password)
+        assert read_login_file("good") == ("app", password)
 
 
 @pytest.mark.parametrize("kind", [Client, SyncClient])

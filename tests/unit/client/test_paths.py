@@ -7,9 +7,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.client.paths import (
-    admin_path,
     bucket_path,
     key_path,
+    key_report_path,
     name_bytes,
     query_text,
 )
@@ -27,7 +27,7 @@ def test_another_type_is_named() -> None:
 
 
 def test_a_report_always_names_the_type() -> None:
-    path = admin_path("locate", Key(b"default", b"b", b"a/b"))
+    path = key_report_path("locate", Key(b"default", b"b", b"a/b"))
     assert path == "/admin/locate/types/default/buckets/b/keys/a%2Fb"
 
 
@@ -66,7 +66,7 @@ def test_empty_and_overlong_names_are_refused_before_anything_is_sent(key: Key) 
     with pytest.raises(BadRequest):
         key_path(key)
     with pytest.raises(BadRequest):
-        admin_path("local", key)
+        key_report_path("local", key)
 
 
 def test_an_empty_bucket_is_refused() -> None:

@@ -28,7 +28,7 @@ from dynamo.commands.prepare.site import (
 )
 from dynamo.commands.samples import read_sample
 from dynamo.core.users.passwords import is_generated
-from dynamo.credentials import read_login
+from dynamo.credentials import read_login_file
 from dynamo.errors import ConfigError
 from dynamo.settings.toml_files import load
 from dynamo.tls.authority import hosts_in_certificate
@@ -74,7 +74,7 @@ def test_each_node_is_locked_and_ready_for_redis_clients_and_regions(shop):
 
 
 def test_each_secret_is_in_one_private_file(shop):
-    passwords = {read_login(file)[1] for file in shop.glob("logins/*.login")}
+    passwords = {read_login_file(file)[1] for file in shop.glob("logins/*.login")}
     assert [*map(is_generated, passwords)] == [True] * 4
     files = contents(shop)
     for secret in (files["ca.key"], *map(str.encode, passwords)):
@@ -309,8 +309,8 @@ def test_ctrl_c_while_files_are_written_leaves_nothing_half_made(shop, monkeypat
         signal.raise_signal(signal.SIGINT)
         return node_files(*arguments)
 
-    node_files = directory.node_files
-    monkeypatch.setattr(directory, "node_files", interrupted)
+    node_files = directory.render_node_files
+    monkeypatch.setattr(directory, "render_node_files", interrupted)
     prepare(shop, "10.0.0.4", status=1)
     assert [*shop.glob(".*")] == []
     assert load(shop / "n4/node.toml").node.node_id == "n4"

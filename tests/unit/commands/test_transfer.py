@@ -212,4 +212,4 @@ def test_only_what_surely_had_no_effect_is_repeated(monkeypatch):
     def request(keys):
         return [(key, script[key].pop(0)) for key in keys]
 
-    assert dict(retries.with_retries(request, "abc", 60)) == {"a": None, "b": lost, "c": None}
+    assert dict(retries.retry_failed_items(request, "abc", 60)) == {"a": None, "b": lost, "c": None}

@@ -18,7 +18,7 @@ from dynamo.commands.transfer.files import read_entries
 from dynamo.commands.transfer.instants import format_timestamp, parse_timestamp_s
 from dynamo.commands.transfer.json_lines import encode_json_line
 from dynamo.commands.transfer.lines import BadLine
-from dynamo.commands.transfer.records import ColumnLayout, records_of_siblings
+from dynamo.commands.transfer.records import KeyValueFields, records_of_siblings
 from dynamo.commands.transfer.redis_values import as_record_value, as_redis_value
 from dynamo.commands.transfer.tables import encode_row, escape_formula, header_row
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -73,7 +73,7 @@ def test_valid_csv_is_stored_as_it_is_written(table, name, separator, quoting):
     table = [[f"x{first}", "k", last] for first, last in table]
     csv.writer(text, delimiter=separator, quoting=quoting).writerows([[name, "id", "z"], *table])
     stored = [
-        json.loads(value) for _, value in pairs(text.getvalue(), layout=ColumnLayout("id", None))
+        json.loads(value) for _, value in pairs(text.getvalue(), layout=KeyValueFields("id", None))
     ]
     assert stored == [dict(zip((name, "id", "z"), row, strict=True)) for row in table]
 
@@ -98,11 +98,11 @@ def test_padding_is_dropped_only_outside_of_quotes():
 )
 def test_the_files_of_other_programs_are_read(text, key, value):
     for data in (text, gzip.compress(text.encode())):
-        assert pairs(data, layout=ColumnLayout(key, value)) == [("7", "Ann")]
+        assert pairs(data, layout=KeyValueFields(key, value)) == [("7", "Ann")]
 
 
 def test_unnamed_columns_are_kept_unless_they_number_the_rows_of_an_export():
-    assert pairs(",id\n0,7\n", layout=ColumnLayout("id", None)) == [
+    assert pairs(",id\n0,7\n", layout=KeyValueFields("id", None)) == [
         ("7", '{"column_1":"0","id":"7"}')
     ]
     assert pairs(",key,value\n0,a,b\n") == pairs("a\tb\n", columns=["key", "value"]) == [("a", "b")]
@@ -112,10 +112,10 @@ def test_unnamed_columns_are_kept_unless_they_number_the_rows_of_an_export():
     ("text", "layout", "said"),
     [
         ('{"Item":{"pk":{"S":"7"}}}', None, "--key Item.pk"),
-        ('{"Item":{"pk":{"S":"7"}}}', ColumnLayout("pk", None), "--key Item.pk"),
+        ('{"Item":{"pk":{"S":"7"}}}', KeyValueFields("pk", None), "--key Item.pk"),
         ('{"_id":{"$oid":"7"},"a":1}', None, "--key _id"),
-        ("7,Ann\n", ColumnLayout("id", None), "--columns"),
-        ("id,weight\n,kg\n", ColumnLayout("id", None), "column 'id'"),
+        ("7,Ann\n", KeyValueFields("id", None), "--columns"),
+        ("id,weight\n,kg\n", KeyValueFields("id", None), "column 'id'"),
     ],
 )
 def test_a_refusal_names_the_way_out(text, layout, said):
@@ -172,7 +172,7 @@ def test_a_line_of_many_small_things_takes_memory_by_its_size(start, piece, end,
     tracemalloc.start()
     try:
         with suppress(BadLine):
-            entries(data, key and ColumnLayout(key, None))
+            entries(data, key and KeyValueFields(key, None))
         assert tracemalloc.get_traced_memory()[1] < 8 * len(data) + 50_000
     finally:
         tracemalloc.stop()
@@ -229,12 +229,12 @@ def test_a_codec_that_is_not_for_files_is_refused(encoding):
 
 
 def test_other_records_are_stored_as_json_and_no_number_is_changed():
-    assert pairs("ID;zip\n7;007\n", layout=ColumnLayout("id", None)) == [
+    assert pairs("ID;zip\n7;007\n", layout=KeyValueFields("id", None)) == [
         ("7", '{"ID":"7","zip":"007"}')
     ]
-    assert pairs("id;zip\n7;007\n", layout=ColumnLayout("id", "zip")) == [("7", "007")]
+    assert pairs("id;zip\n7;007\n", layout=KeyValueFields("id", "zip")) == [("7", "007")]
     line = '{"id": 7, "n": 0.10000000000000000001}'
-    assert pairs(line, layout=ColumnLayout("id", None)) == [("7", line.replace(" ", ""))]
+    assert pairs(line, layout=KeyValueFields("id", None)) == [("7", line.replace(" ", ""))]
     [entry] = entries('{"key": 7, "value": null}')
     assert entry.siblings[0].value == Value(body=b"null", content_type="application/json")
 
@@ -280,7 +280,7 @@ def test_what_cannot_be_read_for_sure_is_refused_with_its_line(text, line):
 @given(
     start=st.sampled_from(["", "key,value,more\n", '{"key":"a","value":', "\ufeff"]),
     rest=st.text('{}[]":,;\n\r\0\\ud8 1akeyvlu') | st.text(),
-    layout=st.sampled_from([None, ColumnLayout("key", None)]),
+    layout=st.sampled_from([None, KeyValueFields("key", None)]),
 )
 def test_any_text_is_read_or_refused(start, rest, layout):
     with suppress(BadLine):

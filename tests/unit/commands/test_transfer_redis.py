@@ -78,13 +78,13 @@ async def test_a_write_between_the_read_and_the_write_of_an_import_stays(at, tmp
     def line(key, value, kind="text/plain"):
         return f'{{"key":"{key}","value":{value},"content_type":"{kind}"}}\n'
 
-    store = TransferClient.store
+    store = TransferClient.store_redis_keys
 
     def overtaken(self, keys, given, w):
         store(self, keys, lambda _: type(given(keys[0]))(b"first"), w)
         return store(self, keys, given, w)
 
-    monkeypatch.setattr(TransferClient, "store", overtaken)
+    monkeypatch.setattr(TransferClient, "store_redis_keys", overtaken)
     done = await imported(at, tmp_path, line("a", 1) + line("b", [1], "application/riak_set"))
     assert "skipped 2 keys with another value" in done.stdout
     assert await at.ask("MGET", "a", "b") == [b"first", b"first"]

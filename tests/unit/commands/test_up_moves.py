@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from dynamo.commands.moves_printing import print_status
+from dynamo.commands.moves_printing import print_move_status
 from dynamo.commands.up_moves import PROGRESS_S, MoveReporter
 from dynamo.core.rebalancing.report import Majority, Move, MoveBlocker, MoveStatus, NodeShare
 
@@ -39,31 +39,31 @@ AFTER = report(n1=(128, 128), n2=(128, 128))
 
 def test_a_move_is_told_once_then_its_progress_from_time_to_time_then_its_end():
     lines = MoveReporter()
-    assert lines.unreported_lines(BEFORE, 0) == []
-    assert "128 of 256" in lines.unreported_lines(DURING, 0)[0]
+    assert lines.take_new_progress_lines(BEFORE, 0) == []
+    assert "128 of 256" in lines.take_new_progress_lines(DURING, 0)[0]
     further = replace(
         DURING,
         copies_done=70,
         copies_moving=58,
         waits=[MoveBlocker(node="n1", partitions=58, reason="")],
     )
-    assert lines.unreported_lines(further, PROGRESS_S / 2) == []
-    [progress] = lines.unreported_lines(further, PROGRESS_S)
+    assert lines.take_new_progress_lines(further, PROGRESS_S / 2) == []
+    [progress] = lines.take_new_progress_lines(further, PROGRESS_S)
     assert "70 of 128" in progress
     assert "n1" in progress
-    assert lines.unreported_lines(further, 100) == []
-    assert len(lines.unreported_lines(AFTER, 100)) == 1
-    assert lines.unreported_lines(AFTER, 200) == []
+    assert lines.take_new_progress_lines(further, 100) == []
+    assert len(lines.take_new_progress_lines(AFTER, 100)) == 1
+    assert lines.take_new_progress_lines(AFTER, 200) == []
 
 
 def test_the_end_of_a_move_that_no_report_showed_is_told():
     lines = MoveReporter()
-    lines.unreported_lines(BEFORE, 0)
-    assert len(lines.unreported_lines(AFTER, 1)) == 1
+    lines.take_new_progress_lines(BEFORE, 0)
+    assert len(lines.take_new_progress_lines(AFTER, 1)) == 1
 
 
 def test_the_status_names_the_silent_node_that_a_leaver_may_wait_for(capsys):
     leaver = replace(share("n1", 0, 0), state="leaving")
     silent = replace(share("n2", 256, 256), bytes_now=None)
-    print_status(replace(AFTER, nodes=[leaver, silent]))
+    print_move_status(replace(AFTER, nodes=[leaver, silent]))
     assert "n2" in capsys.readouterr().out.strip().splitlines()[-1]

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from dynamo import credentials
 from dynamo.cli import main
 from dynamo.core.users.passwords import generate_password
-from dynamo.credentials import read_login, write_login
+from dynamo.credentials import read_login_file, write_login_file
 from dynamo.errors import NotReady
 from dynamo.node.membership.users import UserPublisher
 from tests.unit.http.nodes import running
@@ -23,7 +23,7 @@ async def run(tmp_path, monkeypatch):
     """Runs a command line that must end with `status`, and returns its result."""
     monkeypatch.chdir(tmp_path)
     certificates = loaded(issued(tmp_path / "certs", "n1"))
-    write_login("local-admin", "local-admin", "of this start")
+    write_login_file("local-admin", "local-admin", "of this start")
     async with (
         running(logins="required") as node,
         serving(node, "of this start", certificates) as server,
@@ -62,7 +62,7 @@ async def test_a_user_may_do_what_is_granted_until_it_is_revoked_or_removed(run)
 async def test_a_password_is_changed_without_a_gap(run):
     old = (await run("user add ann --admin --config node.toml")).stdout.strip()
     changed = await run("user password ann --keep-old --save new --user ann", PASSWORD=old)
-    assert read_login("new")[1] not in changed.output
+    assert read_login_file("new")[1] not in changed.output
     assert "--drop-old" in (await run("user password ann --keep-old --login-file new", 1)).stderr
     await run("user list", USER="ann", PASSWORD=old)
     await run("user password ann --drop-old --login-file new")
@@ -113,7 +113,7 @@ async def test_status_waits_for_the_login_of_a_node_that_starts_but_for_no_other
     run, tmp_path, monkeypatch
 ):
     assert "login file" in (await run("status --wait-s 3600 --login-file typo", 1)).stderr
-    written, read_login, missed = tmp_path / "local-admin", credentials.read_login, []
+    written, read_login, missed = tmp_path / "local-admin", credentials.read_login_file, []
     written.rename("later")
 
     def read_then_write(path):
@@ -123,7 +123,7 @@ async def test_status_waits_for_the_login_of_a_node_that_starts_but_for_no_other
             missed.append((tmp_path / "later").rename(written))
             raise
 
-    monkeypatch.setattr(credentials, "read_login", read_then_write)
+    monkeypatch.setattr(credentials, "read_login_file", read_then_write)
     line = "status --json --wait-s 0.1 --config node.toml"
     result = await asyncio.to_thread(CliRunner().invoke, main, line)
     assert missed
@@ -156,7 +156,7 @@ def test_all_commands_with_nodes_have_the_same_options_and_none_takes_a_password
 
 
 async def test_a_login_before_the_first_user_is_told_that_there_is_none(run):
-    write_login("early", "admin", "prepared ahead")
+    write_login_file("early", "admin", "prepared ahead")
     assert "no user yet" in (await run("status --login-file early", 1)).stderr
     await run("user add other --config node.toml")
     assert "password is wrong" in (await run("status --login-file early", 1)).stderr

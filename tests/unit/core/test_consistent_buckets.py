@@ -13,14 +13,14 @@ from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.core.versioning.stamps import (
     OrderPosition,
     ballot_of_ordered_update,
+    next_paxos_term,
     stamp_after,
-    term_after,
 )
 from dynamo.errors import BadRequest
 
 A, B, C = (Actor(letter * 8) for letter in (b"a", b"b", b"c"))
 SIBLINGS, LATEST = Conflicts.SIBLINGS, Conflicts.LATEST
-STAMP = stamp_after(b"", ballot_of_ordered_update(b"ours", 1, term_after(b"", 1)), 1)
+STAMP = stamp_after(b"", ballot_of_ordered_update(b"ours", 1, next_paxos_term(b"", 1)), 1)
 TOMBSTONE = encode_value(Value(body=b"", deleted=True))
 
 

@@ -16,7 +16,7 @@ from dynamo.core.dumps.contents import BUCKETS_MAX, BucketEntry, DumpHeader, dec
 from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding import codec
 from dynamo.core.encoding.codec import decode_siblings, decode_value, encode_siblings, encode_value
-from dynamo.core.encoding.packed_items import count_packed_items
+from dynamo.core.encoding.packed_items import count_msgpack_items
 from dynamo.core.values import VALUE_ENTRIES_MAX, Value
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest, CodecError
@@ -110,7 +110,7 @@ def test_the_buckets_of_a_header_are_counted_before_they_are_decoded():
 @given(st.binary(max_size=30))
 def test_any_bytes_are_counted_or_refused(packed):
     try:
-        assert count_packed_items(packed, 100) >= bool(packed)
+        assert count_msgpack_items(packed, 100) >= bool(packed)
     except CodecError:
         with pytest.raises(ValueError):
             msgpack.unpackb(packed)

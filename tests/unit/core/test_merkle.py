@@ -13,8 +13,8 @@ from dynamo.core.merkle import (
     HashTree,
     TreeDescent,
     digest_of,
+    key_position_in_tree,
     leaf_count_of,
-    position_of,
 )
 
 LEAVES = 8
@@ -145,7 +145,7 @@ def test_positions_are_spread_over_the_leaves() -> None:
     leaves = leaf_count_of(256)
     counts = [0] * leaves
     for number in range(100 * leaves):
-        counts[position_of(b"key-%d" % number) * leaves >> POSITION_BITS] += 1
+        counts[key_position_in_tree(b"key-%d" % number) * leaves >> POSITION_BITS] += 1
     assert 50 < min(counts) <= max(counts) < 160
 
 

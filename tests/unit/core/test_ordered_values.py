@@ -18,13 +18,14 @@ from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.objects.dead_keys import is_dead, tombstone_for
 from dynamo.core.values import Conflicts, Value
 from dynamo.core.versioning.siblings import Siblings
-from dynamo.core.versioning.stamps import ballot_of_ordered_update, stamp_after, term_after
+from dynamo.core.versioning.stamps import ballot_of_ordered_update, next_paxos_term, stamp_after
 from dynamo.errors import BadRequest
 
 A, B = Actor(b"a" * 8), Actor(b"b" * 8)
 VERSION = Dot(A, 7)
 LOW, HIGH = (
-    stamp_after(b"", ballot_of_ordered_update(b"ours", 1, term_after(b"", 1)), at) for at in (1, 2)
+    stamp_after(b"", ballot_of_ordered_update(b"ours", 1, next_paxos_term(b"", 1)), at)
+    for at in (1, 2)
 )
 
 VALUES = [

@@ -4,7 +4,7 @@ import pytest
 
 from dynamo.core.bulk.transfers import RedisWrite
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.join import content_of, decoded_siblings_of
 from dynamo.core.datatypes.operations import (
     Add,
     AddInteger,
@@ -44,7 +44,7 @@ def restore(dumped, held, conflicts=Conflicts.SIBLINGS, **how):
 
 
 def shown(state):
-    return content_of(values_of(state), 50).value
+    return content_of(decoded_siblings_of(state), 50).value
 
 
 def sadd(member):

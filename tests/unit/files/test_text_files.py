@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from dynamo.cli import main
 from dynamo.commands.properties_option import parse_properties
-from dynamo.credentials import find_credentials, read_login
+from dynamo.credentials import find_credentials, read_login_file
 from dynamo.files.text_files import NotTextError, read_text
 from dynamo.settings.toml_files import load
 from tests.unit.commands.asked import fake_node
@@ -32,7 +32,7 @@ def saved(request, tmp_path):
 
 def test_settings_logins_and_properties(saved):
     assert load(saved('[node]\nnode_id = "n1"\ndata_dir = "Büro"\n')).node.data_dir.name == "Büro"
-    assert read_login(saved("app:pässword\n")) == ("app", "pässword")
+    assert read_login_file(saved("app:pässword\n")) == ("app", "pässword")
     assert parse_properties(Mock(), Mock(), "@" + str(saved('{"n_val": 2}\n'))) == {"n_val": 2}
 
 

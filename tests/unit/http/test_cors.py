@@ -6,7 +6,7 @@ import pytest
 from dynamo.http.paths import DATA_PATHS
 from dynamo.http.routes.route import ADMIN
 from dynamo.http.routes.table import ROUTES
-from dynamo.http.server.shedding import method_of_plain_request
+from dynamo.http.server.shedding import method_of_simple_request
 from tests.unit.http.nodes import running
 from tests.unit.http.talk import connected, serving, talking
 
@@ -67,7 +67,7 @@ async def test_a_preflight_needs_no_login_but_the_request_does():
 
 def test_an_overloaded_node_parses_the_request_of_a_page_so_that_it_can_read_the_refusal():
     assert (
-        method_of_plain_request(f"GET {K} HTTP/1.1\r\nOrigin: {SHOP}\r\n\r\n".encode(), 0) is None
+        method_of_simple_request(f"GET {K} HTTP/1.1\r\nOrigin: {SHOP}\r\n\r\n".encode(), 0) is None
     )
 
 

@@ -63,7 +63,7 @@ def test_headers_describe_a_value():
         ]
     )
     described = parse_value_headers(headers, "text/plain;charset=x")
-    value = described.value(b"body", links_of([described.link_line], HERE), 7)
+    value = described.to_value(b"body", links_of([described.link_line], HERE), 7)
     assert value.body == b"body"
     assert value.content_type == "text/plain; charset=x"
     assert value.content_encoding == "gzip"

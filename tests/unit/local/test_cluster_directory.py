@@ -75,7 +75,7 @@ def test_a_grown_cluster_remembers_with_how_many_nodes_it_began(tmp_path):
 def test_removed_names_are_not_used_again_even_if_their_files_are_deleted(tmp_path):
     made_before(tmp_path, 5)
     with opened(tmp_path) as directory:
-        directory.note_removed(["n1", "n3", "n5", "started-by-hand"])
+        directory.record_removed_nodes(["n1", "n3", "n5", "started-by-hand"])
     shutil.rmtree(tmp_path / "n5")
     assert nodes_of(tmp_path) == 2
     assert "--leave n4`" in refusal(tmp_path, nodes=1)

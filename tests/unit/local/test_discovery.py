@@ -42,7 +42,7 @@ def start(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize("name", ["dynamo-data", ".hidden", "."])
 def test_names_are_local_nodes_or_else_hosts(start, name):
-    start(name, 7001, 7002, 7003).note_removed(["n3"])
+    start(name, 7001, 7002, 7003).record_removed_nodes(["n3"])
     Path("link").symlink_to(name)
     assert parse_node_urls(["n2,n1"]) == ["http://127.0.0.1:7002", "http://127.0.0.1:7001"]
     assert parse_node_urls(["n3,db,n1:80"]) == ["http://n3", "http://db", "http://n1:80"]

@@ -83,7 +83,7 @@ class Stragglers:
         self._readings: list[Reading] = []
         view = ClusterView(NAMES[0], PARTITIONS, PropertyRegistry({}, {}))
         for name in self._nodes:
-            view.publish_own_record(record(name))
+            view.publish_member_record(record(name))
             view.reachable.add(name)
         self._members = view.members_hash
         self._clocks: dict[NodeId, ProcessTimestamp] = {}

@@ -49,15 +49,15 @@ async def test_a_flushed_write_is_not_acknowledged_to_a_peer_that_cannot_be_told
         node.view.generations.apply(FLUSH.to_fact())
         write = ReplicaPut(encode_key(KEY), b"", "", node.ring.epoch)
         with patch.object(node.links.gossip, "exchange", side_effect=PeerLost("cut")):
-            node._guard.guard_reply(write, IncomingCall("n2", 0.0, reply.set_result)).respond(
-                Done()
-            )
+            node._guard.delay_reply_if_flush_missed(
+                write, IncomingCall("n2", 0.0, reply.set_result)
+            ).respond(Done())
             assert isinstance(await reply, OutcomeUnknown)
 
 
 async def test_a_sweep_stops_when_its_bucket_begins_again_at_generation_0():
     async with running() as node:
-        generations, drop_page = node.view.generations, sweeper.drop_page
+        generations, drop_page = node.view.generations, sweeper.drop_page_of_objects
 
         def drop_and_join_a_share(*page):
             generations.apply(FLUSH._replace(era=1, number=0).to_fact())
@@ -65,8 +65,8 @@ async def test_a_sweep_stops_when_its_bucket_begins_again_at_generation_0():
 
         for number in range(8):
             await put(node, Key(*BUCKET, b"%d" % number))
-        generations.note_stored(generations.apply(FLUSH.to_fact()))
-        sweeps = sweeper.GenerationSweeper(node.ctx, node.view, node.stores)
-        with patch.object(sweeper, "drop_page", drop_and_join_a_share):
+        generations.record_fact_on_disk(generations.apply(FLUSH.to_fact()))
+        sweeps = sweeper.FlushedKeySweeper(node.ctx, node.view, node.stores)
+        with patch.object(sweeper, "drop_page_of_objects", drop_and_join_a_share):
             await sweeps._sweep(FLUSH.bucket, FLUSH.number)
         assert 0 < node.stores.engine.count(Table.OBJECTS) < 8

@@ -19,7 +19,7 @@ from dynamo.node.pacing import (
     TARGET_FACTOR,
     TARGET_S_MIN,
     WINDOW_S,
-    MinimumRate,
+    EventDrivenMinimumRate,
     Pacer,
 )
 from tests.unit.http.nodes import running
@@ -230,7 +230,7 @@ def test_a_move_keeps_its_rate_between_two_waves():
         pacer = _pacer(loop)
         await _cycles(pacer, 2, 0.01)
         before = pacer.rate
-        pacer.charge_copy_ms(1, 0)
+        pacer.charge_copy_get_pause_ms(1, 0)
         for _ in range(CYCLE_WINDOWS):
             await _window(pacer, 0.01, works=False)
         assert pacer.rate == before > RATE_START
@@ -243,7 +243,9 @@ def test_large_work_in_a_lull_is_slow_only_until_its_end():
         pacer = _pacer(loop)
         for _ in range(CYCLE_WINDOWS - LULL_WINDOWS):
             await _window(pacer, 0.01, works=True)
-        return pacer.charge_ms(RATE_MIN / 2), pacer.charge_ms(pacer.rate + RATE_MIN / 2)
+        return pacer.charge_and_get_pause_ms(RATE_MIN / 2), pacer.charge_and_get_pause_ms(
+            pacer.rate + RATE_MIN / 2
+        )
 
     assert simulate(main) == pytest.approx((500, 2000), abs=60)
 
@@ -254,7 +256,7 @@ def test_a_node_without_requests_has_no_lulls():
         pauses_ms = []
         for _ in range(3 * CYCLE_WINDOWS):
             await pacer.adapt_rate_after_window()
-            pauses_ms.append(pacer.charge_ms(RATE_MIN))
+            pauses_ms.append(pacer.charge_and_get_pause_ms(RATE_MIN))
         return pauses_ms[CYCLE_WINDOWS:]
 
     assert not any(simulate(main))
@@ -369,7 +371,7 @@ def test_a_guarantee_below_the_rate_changes_nothing() -> None:
 
 def test_an_allowance_follows_the_rate_of_events() -> None:
     now_s, events = 0.0, 1000
-    allowance = MinimumRate(lambda: now_s, lambda: events, units_each=2.0, spread_s=10.0)
+    allowance = EventDrivenMinimumRate(lambda: now_s, lambda: events, units_each=2.0, spread_s=10.0)
     assert allowance.rate == 0.0
     for _ in range(1000):
         now_s, events = now_s + 0.1, events + 5

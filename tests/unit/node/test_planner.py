@@ -4,7 +4,7 @@ import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-from dynamo.node.placement.planner import PlacementPlanner
+from dynamo.node.placement.planner import PlacementComputeRunner
 
 
 async def test_the_loop_runs_while_a_placement_is_computed():
@@ -15,4 +15,4 @@ async def test_the_loop_runs_while_a_placement_is_computed():
         return has_run.wait(30)
 
     with ThreadPoolExecutor(1) as executor:
-        assert await PlacementPlanner(executor).run(compute)
+        assert await PlacementComputeRunner(executor).run(compute)

@@ -47,7 +47,7 @@ def test_metrics_show_the_current_counts() -> None:
 def test_reading_changes_no_count() -> None:
     stats = Stats(_Clock())
     stats.get_latency.add(0.25)
-    stats.record_answered_states([_state(b"value")])
+    stats.record_read_sizes([_state(b"value")])
     counted = replace(stats.counters)
     first = values_by_name(stats.metrics), [_histogram(stats, "get_seconds").read()]
     second = values_by_name(stats.metrics), [_histogram(stats, "get_seconds").read()]
@@ -93,9 +93,9 @@ def test_rounding_errors_move_no_latency_to_another_bucket() -> None:
 
 def test_siblings_and_sizes_of_reads_are_counted() -> None:
     stats = Stats(_Clock())
-    stats.record_answered_states([EMPTY])
-    stats.record_answered_states([_state(b"123")])
-    stats.record_answered_states([_state(b"1" * 200, b"2" * 200, b"3" * 200)])
+    stats.record_read_sizes([EMPTY])
+    stats.record_read_sizes([_state(b"123")])
+    stats.record_read_sizes([_state(b"1" * 200, b"2" * 200, b"3" * 200)])
     siblings = _histogram(stats, "read_siblings").read()
     assert dict(siblings.up_to)[0] == 1
     assert dict(siblings.up_to)[1] == dict(siblings.up_to)[2] == 2

@@ -15,7 +15,7 @@ from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DynamoError
 from dynamo.node.calls import await_commit
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.pacing import MinimumRate, Pacer
+from dynamo.node.pacing import EventDrivenMinimumRate, Pacer
 from dynamo.node.stats import Counters
 from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.tombstones.answers import TombstoneRequestHandler
@@ -68,7 +68,7 @@ class Member:
         self.cluster = cluster
         self.view = ClusterView(name, PARTITIONS, PropertyRegistry({}, {}))
         for other in cluster.known_to(name):
-            self.view.publish_own_record(record(other))
+            self.view.publish_member_record(record(other))
             self.view.reachable.add(other)
         self.now_s: Callable[[], float] = lambda: cluster.now_s
         self.disk = SimulatedDisk()
@@ -115,7 +115,7 @@ class Member:
                 listed,
                 self.rounds,
                 partial(LocalTombstoneInquiry, self.view, send, call_timeout_s=1.0),
-                MinimumRate(lambda: 0.0, lambda: 0, units_each=1.0, spread_s=1.0),
+                EventDrivenMinimumRate(lambda: 0.0, lambda: 0, units_each=1.0, spread_s=1.0),
             )
             for kind, listed in (
                 (TombstoneCollector, self.list),
@@ -138,7 +138,9 @@ class Member:
         await await_commit(lambda on_commit: self.hints.merge(target, key, state, 1, on_commit))
 
     async def deliver_hint(self, key: bytes, state: bytes, target: NodeId) -> None:
-        await await_commit(lambda on_commit: self.hints.drop(target, key, state, on_commit))
+        await await_commit(
+            lambda on_commit: self.hints.remove_delivered(target, key, state, on_commit)
+        )
 
     async def asked(self, request: Request) -> Reply:
         """The answer of this node."""

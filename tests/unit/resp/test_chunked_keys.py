@@ -10,7 +10,7 @@ from dynamo.api import bulk
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.chunks import workspace
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.datatypes.members import chunked
 from dynamo.core.datatypes.members import selector as selecting
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
@@ -84,7 +84,7 @@ async def test_siblings_that_have_emptied_each_other_are_no_key():
         await at.node.coordinator.put(
             KEY, tombstone, seen, its.write_quorum(), its.conflicts, timeout_s=5
         )
-        assert roots_of_encoded(stored(at))
+        assert root_chunk_ids_in_encoded(stored(at))
         asked = ("EXISTS", "k"), ("DBSIZE",), ("KEYS", "*"), ("KEYS", "k*")
         replies = await at.talk.pipeline(*asked)
         listed = json.loads((await talk.get(f"{BUCKET}/index/$bucket/_")).body)["keys"]

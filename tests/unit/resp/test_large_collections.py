@@ -9,7 +9,7 @@ import pytest
 import dynamo.commands.transfer.commands  # noqa: F401  a later import would keep a patched limit
 from dynamo import Client, Increment
 from dynamo.api.databases import DATABASES
-from dynamo.client.paths import admin_path
+from dynamo.client.paths import key_report_path
 from dynamo.core.chunks import workspace
 from dynamo.core.datatypes import bulk, updates
 from dynamo.core.datatypes.members import order, selector
@@ -79,7 +79,7 @@ async def test_the_console_gets_the_first_members_and_their_number(monkeypatch):
     monkeypatch.setattr(key_copies, "EXCERPT_BYTES_MAX", 1000)
     async with front_end() as at, talking(at.node) as talk:
         await at.talk.ask("ZADD", "k", *(word for pair in enumerate(NAMES) for word in pair))
-        told = await talk.get(admin_path("copies", Key(*DATABASES[0], b"k")))
+        told = await talk.get(key_report_path("copies", Key(*DATABASES[0], b"k")))
         [sibling] = json.loads(told.body)["siblings"]
         assert (sibling["members"], sibling["is_whole"]) == (100, False)
         assert b64decode(sibling["body_base64"]).startswith(b'{"m0":0,"m1":1')

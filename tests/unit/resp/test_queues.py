@@ -89,9 +89,9 @@ async def test_a_node_that_is_short_of_memory_for_answers_loses_no_element(pop):
     job = b"v" * 2**17
     async with front_end() as at:
         await at.talk.ask("RPUSH", "q", job, job)
-        at.api.answer_memory().add(at.api.memory_bytes_max)
+        at.api.new_answer_memory().add(at.api.memory_bytes_max)
         assert (await at.talk.ask(*pop))[-1] == job
-        (unread := at.api.answer_memory()).admit_pop()
+        (unread := at.api.new_answer_memory()).allow_excess_for_pop()
         unread.add(len(job))
         assert [(await at.talk.ask(*pop)).code, await at.talk.ask("LLEN", "q")] == ["TRYAGAIN", 1]
 

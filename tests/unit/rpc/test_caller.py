@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, HandshakeRefused, Overloaded, PeerLost, PeerUnreachable
-from dynamo.rpc.caller import OutgoingConnection, OutgoingState, PeersLimits
+from dynamo.rpc.caller import OutgoingConnection, OutgoingConnections, PeersLimits
 from dynamo.rpc.frames import FrameDecoder, FrameEncoder, encode_frame, parse_request
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, encode_hello, encode_refusal, encode_welcome
 from dynamo.rpc.instances import PeerProcessRegistry
@@ -31,7 +31,7 @@ MIB = 2**20
 ENCODER = FrameEncoder(MIB)
 
 
-class Owner(OutgoingState):
+class Owner(OutgoingConnections):
     def __init__(self, limits: PeersLimits) -> None:
         self.seen = Seen()
         super().__init__(identity(N1), PeerProcessRegistry(SILENCE_S), limits, self.seen.outcome)

@@ -9,7 +9,7 @@ import pytest
 
 from dynamo.core.ids import Address
 from dynamo.rpc import names
-from dynamo.rpc.names import HostName
+from dynamo.rpc.names import HostNameResolver
 from dynamo.rpc.wire import TcpWire
 
 UNKNOWN = socket.gaierror(socket.EAI_NONAME, "Name or service not known")
@@ -70,7 +70,7 @@ async def test_each_address_of_a_name_is_tried(server, port):
 
 
 async def test_a_name_follows_its_peer_and_outlasts_its_server(server):
-    name = HostName("n2.test")
+    name = HostNameResolver("n2.test")
     for answer, used in ((["127.0.0.1"], 1), (["127.0.0.2"], 2), (SERVER_DOWN, 2)):
         server.answers["n2.test"] = answer
         assert await name.addresses() == [f"127.0.0.{used}"]
@@ -82,7 +82,7 @@ async def test_a_name_follows_its_peer_and_outlasts_its_server(server):
 async def test_an_answer_that_is_too_late_for_one_dial_serves_the_next(server, monkeypatch):
     server.silent_about.add("n2.test")
     server.answers["n2.test"] = ["127.0.0.1"]
-    name = HostName("n2.test")
+    name = HostNameResolver("n2.test")
     patient = asyncio.create_task(name.addresses())
     await asyncio.sleep(0)
     monkeypatch.setattr(names, "WAIT_S_MAX", 0.001)
@@ -97,7 +97,7 @@ async def test_an_answer_that_is_too_late_for_one_dial_serves_the_next(server, m
 @pytest.mark.parametrize("failure", [UNKNOWN, UnicodeError("label empty or too long")])
 async def test_an_unknown_name_is_logged_once(server, caplog, failure):
     server.answers["n2.test"] = failure
-    name = HostName("n2.test")
+    name = HostNameResolver("n2.test")
     for _ in range(3):
         with pytest.raises(OSError, match="does not resolve"):
             await name.addresses()

@@ -10,8 +10,8 @@ from functools import cache
 
 import pytest
 
-from dynamo.core.chunks.chunk import ChunkRef, InnerChunk, LeafChunk, encode_chunk, id_of
-from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.chunk import ChunkRef, InnerChunk, LeafChunk, chunk_id_of, encode_chunk
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ChunksMissing, CodecError, NoDiskSpace
@@ -52,7 +52,7 @@ def variant(bits):
             if name[0] == bits % 4 or name[1] > 3 - bits % 2
         }
     state, chunks = chunked_hash(fields, leaf_bytes=1)
-    return next(iter(state.dots()))[1], roots_of_siblings(state), chunks
+    return next(iter(state.dots()))[1], root_chunk_ids_in_siblings(state), chunks
 
 
 def ignore(_error):
@@ -87,8 +87,8 @@ class Schedule:
         _, roots, chunks = variant(self.rng.choice(self.variants))
         pin = self.chunks.pin(roots, 1, awaits_head=self.rng.random() < 0.8)
         self.store.cache.receive(chunks[one] for one in pin.walk.lacking)
-        pin.walk.retry([*pin.walk.lacking])
-        self.chunks.store_pinned_slice(roots, ignore)
+        pin.walk.requeue_missing_chunks([*pin.walk.lacking])
+        self.chunks.store_next_pinned_chunks(roots, ignore)
 
     def unpin(self):
         for roots in [*self.chunks.pins][:1]:
@@ -100,14 +100,14 @@ class Schedule:
             assert not missing_and_left_over(self.engine)[0], "chunks are missing"
 
     def free(self):
-        self.chunks.free_garbage_slice(ignore)
+        self.chunks.delete_next_garbage_chunks(ignore)
 
     def sweep(self):
         rows = self.engine.scan(Table.CHUNKS, *ALL)
         sweep_rows(self.store, rows[self.rng.randint(0, len(rows)) :])
 
     def drop(self):
-        self.objects.drop({self.key: 0}, ignore)
+        self.objects.drop_unread_objects({self.key: 0}, ignore)
 
     def empty_cache(self):
         self.store.cache.__init__()
@@ -181,10 +181,10 @@ async def test_a_full_disk_frees_the_chunks_of_a_removed_key(monkeypatch):
 
 async def test_a_chunk_that_is_referred_to_from_the_wrong_slot_is_refused():
     schedule, leaf = Schedule(1), encode_chunk(LeafChunk({b"\x10": b""}))
-    root = encode_chunk(InnerChunk("", dict.fromkeys("12", ChunkRef(id_of(leaf), 1, 1))))
+    root = encode_chunk(InnerChunk("", dict.fromkeys("12", ChunkRef(chunk_id_of(leaf), 1, 1))))
     schedule.store.cache.receive([root, leaf])
     with pytest.raises(CodecError):
-        schedule.chunks.plan_batch_for_roots([], [id_of(root)])
+        schedule.chunks.plan_batch_for_roots([], [chunk_id_of(root)])
 
 
 async def test_large_members_are_stored_and_freed_a_few_at_a_time():
@@ -197,8 +197,10 @@ async def test_large_members_are_stored_and_freed_a_few_at_a_time():
         engine.end_one()
 
     schedule.store.cache.receive(chunks.values())
-    while not schedule.chunks.pin(roots_of_siblings(state), 1, awaits_head=True).is_complete:
-        schedule.chunks.store_pinned_slice(roots_of_siblings(state), ignore)
+    while not schedule.chunks.pin(
+        root_chunk_ids_in_siblings(state), 1, awaits_head=True
+    ).is_complete:
+        schedule.chunks.store_next_pinned_chunks(root_chunk_ids_in_siblings(state), ignore)
         commit()
     schedule.objects.merge(key, encode_siblings(state), ignore)
     commit()
@@ -214,9 +216,11 @@ async def test_large_members_that_two_tries_share_are_compared_a_few_at_a_time(m
     def held(fields):
         state, chunks = chunked_hash(fields)
         schedule.store.cache.receive(chunks.values())
-        while not schedule.chunks.pin(roots_of_siblings(state), 1, awaits_head=True).is_complete:
+        while not schedule.chunks.pin(
+            root_chunk_ids_in_siblings(state), 1, awaits_head=True
+        ).is_complete:
             found.append(0)
-            schedule.chunks.store_pinned_slice(roots_of_siblings(state), ignore)
+            schedule.chunks.store_next_pinned_chunks(root_chunk_ids_in_siblings(state), ignore)
             while schedule.engine.queue:
                 schedule.engine.end_one()
 

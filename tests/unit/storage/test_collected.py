@@ -15,14 +15,14 @@ DELETED, DELETED_ELSEWHERE = (
 def test_only_the_same_tombstone_of_the_same_key_is_known_and_only_for_a_while():
     collected = RecentlyCollectedTombstones()
     collected.add([state_digest(b"k", DELETED)], 100)
-    assert collected.has(b"k", DELETED, 99 + KEPT_S)
-    assert not collected.has(b"k", DELETED, 100 + KEPT_S)
-    assert not collected.has(b"k", DELETED_ELSEWHERE, 100)
-    assert not collected.has(b"other", DELETED, 100)
+    assert collected.was_collected(b"k", DELETED, 99 + KEPT_S)
+    assert not collected.was_collected(b"k", DELETED, 100 + KEPT_S)
+    assert not collected.was_collected(b"k", DELETED_ELSEWHERE, 100)
+    assert not collected.was_collected(b"other", DELETED, 100)
 
 
 def test_the_oldest_tombstone_is_evicted():
     collected = RecentlyCollectedTombstones()
     keys = [b"%d" % number for number in range(KEPT_MAX + 1)]
     collected.add([state_digest(key, DELETED) for key in keys], 0)
-    assert [key for key in keys if not collected.has(key, DELETED, 0)] == keys[:1]
+    assert [key for key in keys if not collected.was_collected(key, DELETED, 0)] == keys[:1]

@@ -13,13 +13,13 @@ from hypothesis import strategies as st
 from dynamo.core.encoding.codec import clock_of
 from dynamo.storage import large_objects
 from dynamo.storage.disk import lmdb_read_ahead
-from dynamo.storage.disk.lmdb_read_ahead import extent_of
+from dynamo.storage.disk.lmdb_read_ahead import file_range_of_value
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.engine import PutRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.records import seal, storage_key_of, unseal_in_steps
+from dynamo.storage.records import seal, storage_key_of, unseal_large_record
 from dynamo.storage.tables import KeyRange, Table
 from dynamo.storage.trees import MerkleTrees
 from tests.unit.storage.samples import A, B, Opened, Told, key, objects_read_on_loop, state
@@ -118,9 +118,9 @@ def test_unsealing_in_steps_returns_what_was_sealed_and_finds_damage(key_bytes, 
     name, payload = b"k" * key_bytes, b"v" * size_bytes
     place = storage_key_of(b"pp", name)
     record = bytearray(seal(place, name, payload))
-    assert unseal_in_steps(place, 2, memoryview(record)) == (name, payload)
+    assert unseal_large_record(place, 2, memoryview(record)) == (name, payload)
     record[at % len(record)] ^= 1
-    assert unseal_in_steps(place, 2, memoryview(record)) is None
+    assert unseal_large_record(place, 2, memoryview(record)) is None
 
 
 @pytest.mark.parametrize("name", [b"odd", b"even"])
@@ -132,7 +132,7 @@ def test_read_ahead_finds_the_pages_of_a_value_in_the_file(tmp_path, name):
             writing.put(b"small", b"1")
         with env.begin(buffers=True) as reading:
             keys = reading.cursor().iternext(values=False)
-            large, small = (extent_of(one, env.stat()["psize"]) for one in keys)
+            large, small = (file_range_of_value(one, env.stat()["psize"]) for one in keys)
     assert (len(large), len(small)) == (len(value), 0)
     assert value[:-100] in (tmp_path / "data.mdb").read_bytes()[large.start : large.stop]
 

@@ -243,7 +243,7 @@ async def test_a_drop_changes_the_actor_only_before_a_write_of_its_bucket():
     opened = Opened()
     (before,) = decode_siblings(await opened.write(K, blind(b"1"))).entries
     told = Told()
-    assert opened.store.drop({K: 1}, told) == 1
+    assert opened.store.drop_unread_objects({K: 1}, told) == 1
     assert await told.error() is None
     assert opened.store.get(K) is None
     assert before in decode_siblings(await opened.write(key(b"k", b"other"), blind(b"1"))).entries
@@ -255,7 +255,9 @@ async def test_drops_in_more_buckets_than_are_remembered_change_the_actor(monkey
     monkeypatch.setattr("dynamo.storage.dropped_buckets.BUCKETS_MAX", 2)
     opened = Opened()
     before = await actor_of_a_write(opened)
-    opened.store.drop({key(b"k", bucket): 1 for bucket in (b"cart", b"b", b"c")}, Told())
+    opened.store.drop_unread_objects(
+        {key(b"k", bucket): 1 for bucket in (b"cart", b"b", b"c")}, Told()
+    )
     assert await actor_of_a_write(opened) != before
 
 

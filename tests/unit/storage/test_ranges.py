@@ -5,7 +5,7 @@ import random
 import pytest
 
 from dynamo.core.ids import bucket_and_type_prefixes
-from dynamo.storage.ranges import DROP_KEYS_MAX, drop_page, range_with_prefix
+from dynamo.storage.ranges import DROP_KEYS_MAX, drop_page_of_objects, range_with_prefix
 from dynamo.storage.records import partition_prefix
 from dynamo.storage.tables import Table
 from tests.unit.storage.samples import A, B, Told, key, state
@@ -31,7 +31,7 @@ async def test_a_drop_takes_all_of_its_range_and_nothing_else(is_full):
     opened, rest, dropped = await filled(), BUCKET, 0
     opened.disk.full = is_full
     while rest:
-        keys, _, rest = drop_page(opened.store, opened.trees, rest, told := Told())
+        keys, _, rest = drop_page_of_objects(opened.store, opened.trees, rest, told := Told())
         assert await told.error() is None
         dropped += keys
     assert dropped == len(INSIDE)
@@ -43,7 +43,7 @@ async def test_a_drop_takes_all_of_its_range_and_nothing_else(is_full):
 async def test_a_key_that_is_being_changed_stays():
     opened = await filled()
     opened.store.merge(INSIDE[0], state(B, b"late"), Told())
-    assert drop_page(opened.store, opened.trees, BUCKET, Told()).kept == 1
+    assert drop_page_of_objects(opened.store, opened.trees, BUCKET, Told()).kept == 1
     await opened.barrier()
     assert b"late" in opened.store.get(INSIDE[0])
 
@@ -51,7 +51,7 @@ async def test_a_key_that_is_being_changed_stays():
 async def test_a_key_with_a_damaged_index_entry_stays_until_that_is_repaired():
     opened = await filled()
     opened.disk.corrupt(Table.TREES, opened.trees.index.storage_key(INSIDE[0]), random.Random(1))
-    assert drop_page(opened.store, opened.trees, BUCKET, Told()).kept == 1
+    assert drop_page_of_objects(opened.store, opened.trees, BUCKET, Told()).kept == 1
     assert opened.trees.take_suspect_keys() == {PARTITION: [INSIDE[0]]}
 
 

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import dynamo
-from dynamo.core.queries.rows import encode_term_prefix, key_name_in, term_in
+from dynamo.core.queries.rows import decode_row_term, encode_term_prefix, key_name_in_row
 
 NAMES = st.binary(min_size=1, max_size=3) | st.sampled_from([b"\0", b"\0\0", b"\1"])
 TEXTS = st.lists(st.sampled_from([b"\0", b"\1", b"a", b"\xff"]), max_size=3).map(b"".join)
@@ -19,7 +19,7 @@ def test_rows_are_in_the_order_of_term_and_key_and_give_both_back(pairs):
     field = b"f_int" if pairs and isinstance(pairs[0][0], int) else b"f_bin"
     texts = [(b"%d" % term if field == b"f_int" else term, name) for term, name in sorted(pairs)]
     rows = sorted(encode_term_prefix(field, term) + name for term, name in texts)
-    assert [(term_in(field, row), key_name_in(field, row)) for row in rows] == texts
+    assert [(decode_row_term(field, row), key_name_in_row(field, row)) for row in rows] == texts
 
 
 def test_objects_are_changed_in_one_place_which_every_companion_follows():

@@ -9,7 +9,7 @@ from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import Corrupted
-from dynamo.storage.records import seal, unseal, unseal_in_steps
+from dynamo.storage.records import seal, unseal, unseal_large_record
 
 PLACE, KEY, NOW_MS = b"\0\7k", b"k", 1_700_000_000_000
 
@@ -43,7 +43,11 @@ states = st.builds(
 def test_the_state_after_a_set_is_shortened_and_comes_back(state):
     record = seal(PLACE, KEY, state, True)
     assert len(record) <= len(seal(PLACE, KEY, state)) - 70
-    assert unseal(PLACE, 2, record) == unseal_in_steps(PLACE, 2, memoryview(record)) == (KEY, state)
+    assert (
+        unseal(PLACE, 2, record)
+        == unseal_large_record(PLACE, 2, memoryview(record))
+        == (KEY, state)
+    )
 
 
 @given(states, st.integers(0, 700), st.integers(0, 2), st.binary(max_size=2))
@@ -56,7 +60,7 @@ def test_damage_to_any_byte_is_found():
     record = seal(PLACE, KEY, after_set(b"actor--a", 1, {}, bytes(200), None, bytes(18)), True)
     for at in range(len(record)):
         damaged = record[:at] + bytes([record[at] ^ 1]) + record[at + 1 :]
-        assert unseal_in_steps(PLACE, 2, damaged) is None
+        assert unseal_large_record(PLACE, 2, damaged) is None
         with pytest.raises(Corrupted):
             unseal(PLACE, 2, damaged)
 

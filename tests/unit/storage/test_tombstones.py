@@ -17,7 +17,7 @@ from dynamo.storage.engine import PutRow
 from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
-from dynamo.storage.tombstones import Tombstone, TombstoneStore
+from dynamo.storage.tombstones import DeadKeyEntry, TombstoneStore
 from tests.unit.storage.samples import TOMBSTONE, A, B, Told, blind, deleted, key, state, write_one
 
 K = key(b"k")
@@ -55,7 +55,7 @@ class Listed:
 
     def listed(self):
         found = {}
-        for partition in self.list.partitions():
+        for partition in self.list.partitions_with_entries():
             after, more = b"", True
             while more:
                 page, after = self.list.page(partition, after, 1)
@@ -94,7 +94,7 @@ async def test_a_key_that_is_dropped_unread_leaves_the_list_and_is_told_as_gone(
     await listed.merge(name, deleted(A))
     listed.gone.clear()
     told = Told()
-    listed.store.drop({name: 1}, told)
+    listed.store.drop_unread_objects({name: 1}, told)
     await told.error()
     assert (listed.list.entry_count, len(listed.gone)) == (0, 1)
 
@@ -152,7 +152,7 @@ async def test_pages_follow_on_each_other_and_stay_in_their_partition():
     names = [key(b"k%02d" % number) for number in range(20)]
     for name in names:
         await listed.merge(name, deleted(A))
-    assert list(listed.list.partitions()) == [0, 1]
+    assert list(listed.list.partitions_with_entries()) == [0, 1]
     first, after = listed.list.page(0, b"", 7)
     second, end = listed.list.page(0, after, 7)
     assert [one.key for one in first + second] == names[::2]
@@ -183,7 +183,7 @@ async def test_an_entry_is_there_though_the_commit_before_it_failed():
     listed.store.merge(K, encode_siblings(twice), second)
     assert await first.error() is not None
     assert await second.error() is None
-    assert listed.list.page(listed.partition_of(K), b"", 5) == ([Tombstone(K, 2000)], b"")
+    assert listed.list.page(listed.partition_of(K), b"", 5) == ([DeadKeyEntry(K, 2000)], b"")
 
 
 async def test_an_actor_that_others_know_higher_dots_of_writes_no_more_where_it_collected():

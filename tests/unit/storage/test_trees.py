@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.core.encoding.codec import clock_of
-from dynamo.core.merkle import digest_of, position_of
+from dynamo.core.merkle import digest_of, key_position_in_tree
 from dynamo.errors import Overloaded
 from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
@@ -144,21 +144,23 @@ async def test_a_listing_goes_through_positions_in_order_and_on_from_any_of_them
     opened = Opened()
     for name in KEYS:
         await opened.merge(name, state(A, b"1"))
-    in_order = sorted(KEYS, key=position_of)
+    in_order = sorted(KEYS, key=key_position_in_tree)
     everything = 0, 2**32 - 1
-    whole, more = opened.trees.index.entries_in_span(PARTITION, *everything, b"", 100)
+    whole, more = opened.trees.index.entries_between_positions(PARTITION, *everything, b"", 100)
     assert ([entry.key for entry in whole], more) == (in_order, False)
     after, listed = b"", []
     for _ in KEYS:
-        [entry], more = opened.trees.index.entries_in_span(PARTITION, *everything, after, 1)
+        [entry], more = opened.trees.index.entries_between_positions(
+            PARTITION, *everything, after, 1
+        )
         listed.append(entry.key)
         after = opened.trees.index.storage_key(entry.key or b"")
     assert (listed, more) == (in_order, False)
-    one = position_of(KEYS[3])
-    assert [e.key for e in opened.trees.index.entries_in_span(PARTITION, one, one, b"", 9)[0]] == [
-        KEYS[3]
-    ]
-    assert opened.trees.index.entries_in_span(
+    one = key_position_in_tree(KEYS[3])
+    assert [
+        e.key for e in opened.trees.index.entries_between_positions(PARTITION, one, one, b"", 9)[0]
+    ] == [KEYS[3]]
+    assert opened.trees.index.entries_between_positions(
         PARTITION, one, one, opened.trees.index.storage_key(KEYS[3]), 9
     ) == (
         [],

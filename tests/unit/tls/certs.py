@@ -4,8 +4,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from dynamo.settings.schema import NodeConfig
-from dynamo.tls.authority import Authority
-from dynamo.tls.certificates import Certificates
+from dynamo.tls.authority import CertificateAuthority
+from dynamo.tls.certificates import NodeCertificates
 
 
 def today_s():
@@ -15,7 +15,7 @@ def today_s():
 
 def issued(directory, node, *, cluster="books", days_ago=0, hosts=(), processes=1):
     """The folder of a node, from the authority in a directory."""
-    Authority(directory, cluster, datetime.now(UTC) - timedelta(days=days_ago)).issue(
+    CertificateAuthority(directory, cluster, datetime.now(UTC) - timedelta(days=days_ago)).issue(
         node, hosts, processes
     )
     return directory / node
@@ -27,4 +27,4 @@ def loaded(
     config = NodeConfig(
         node_id=node or folder.name, data_dir=Path("x"), certs_dir=str(folder), **settings
     )
-    return Certificates(config, cluster, wall_ms)
+    return NodeCertificates(config, cluster, wall_ms)

@@ -73,7 +73,7 @@ class ToxiproxyClient:
         """All proxies with their toxics, including those that other clients of the server made."""
         return _decode(await self._call("GET", "/proxies"), dict[str, ProxyJson])
 
-    async def populate(self, specs: Collection[ProxySpec]) -> None:
+    async def create_proxies(self, specs: Collection[ProxySpec]) -> None:
         """Create proxies in one call. Afterwards either all of them exist, or none.
 
         An existing proxy of the same name is replaced only if it differs. Else it keeps its toxics.
@@ -85,10 +85,10 @@ class ToxiproxyClient:
             await self._call("POST", "/populate", proxies)
         except MeshError:
             # The server stops at the first proxy that fails, and keeps those before it.
-            await self.delete({spec.name for spec in specs} & (await self.proxies()).keys())
+            await self.delete_proxies({spec.name for spec in specs} & (await self.proxies()).keys())
             raise
 
-    async def delete(self, names: Iterable[str]) -> None:
+    async def delete_proxies(self, names: Iterable[str]) -> None:
         """Remove proxies, with all their connections; those that are gone already are no error."""
         async with first_error_task_group() as group:
             for name in sorted(names):
@@ -98,7 +98,7 @@ class ToxiproxyClient:
         with suppress(_NotFound):
             await self._call("DELETE", f"/proxies/{name}")
 
-    async def apply(self, proxy: str, step: Step) -> None:
+    async def apply_proxy_change(self, proxy: str, step: Step) -> None:
         """Enable or disable a proxy, or add, change or remove one of its toxics."""
         home = f"/proxies/{proxy}"
         match step:

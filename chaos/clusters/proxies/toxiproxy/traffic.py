@@ -72,7 +72,7 @@ class ByteCounter:
         return dict(self._totals)
 
 
-def open_connections(ports: Collection[int]) -> tuple[ConnectionTraffic, ...]:
+def read_connection_traffic(ports: Collection[int]) -> tuple[ConnectionTraffic, ...]:
     """Connections that came in on these ports of this machine; () if the system cannot tell."""
     if sys.platform != "linux":
         return ()

@@ -10,7 +10,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Operation
 from chaos.clusters.cluster import Cluster
 from chaos.clusters.observer import ObjectKey, Observer
-from chaos.clusters.proxies.mesh import LinkRoute, Mesh, NodePorts
+from chaos.clusters.proxies.mesh import LinkRoute, NodePorts, ProxyMesh
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient
 from chaos.errors import MeshError
 from chaos.experiments.trial.last_reads import read_every_key
@@ -98,7 +98,7 @@ class Deployment(ABC):
         return False
 
     async def count_link_bytes(self) -> Mapping[str, int]:
-        """The bytes carried by each link, as from `Mesh.count_bytes_by_link`; empty if unknown."""
+        """The bytes that each link between two nodes has carried; empty if unknown."""
         return {}
 
 
@@ -125,7 +125,7 @@ class ProxiedDeployment(Deployment):
         self, cleanup: AsyncExitStack, ports: Sequence[NodePorts], routes: Mapping[Link, LinkRoute]
     ) -> None:
         clients, bypassed = [client.name for client in self._plan.clients], self._wiring.bypassed
-        self._mesh = Mesh(
+        self._mesh = ProxyMesh(
             self._api, ports, clients, clock_s=self._clock_s, bypassed=bypassed, routes=routes
         )
         if self._plan.direct:

@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from chaos.checkers.recordings.modes import BUCKET_TYPES, CONSISTENT, Conflicts, N
-from chaos.checkers.recordings.recording import name_in_region, region_of
+from chaos.checkers.recordings.recording import qualified_node_name, region_of
 from chaos.clusters.local.ports import HOST, free_base_port, free_ports
 from chaos.clusters.observer import Observer
 from chaos.clusters.proxies.mesh import LinkRoute, NodePorts
@@ -72,11 +72,13 @@ class DynamoNodes(ProxiedDeployment):
         self._processes: dict[str, NodeProcess] = {}
         for region in dict.fromkeys(map(region_of, plan.nodes)):
             local = await cleanup.enter_async_context(self._cluster(region, command))
-            if plan.joining_nodes:
-                await local.add_nodes(plan.joining_nodes, partial(dataclasses.replace, join="ask"))
+            if plan.joining_node_count:
+                await local.add_nodes(
+                    plan.joining_node_count, partial(dataclasses.replace, join="ask")
+                )
             self._clusters[region], self.login = local, local.credentials
             self._processes |= {
-                name_in_region(region, name): one for name, one in local.nodes.items()
+                qualified_node_name(region, name): one for name, one in local.nodes.items()
             }
         urls = {name: node.url for name, node in self._processes.items()}
         self.observer = await cleanup.enter_async_context(Observer(urls, self.login))
@@ -94,7 +96,7 @@ class DynamoNodes(ProxiedDeployment):
         names = [node for node in plan.nodes if region_of(node) == region]
 
         def adjust(config: NodeConfig) -> NodeConfig:
-            name = name_in_region(region, config.node_id)
+            name = qualified_node_name(region, config.node_id)
             peers = {
                 NodeId(other.rpartition(".")[2]): self.address_of(Link(name, other))
                 for other in names
@@ -104,7 +106,7 @@ class DynamoNodes(ProxiedDeployment):
 
         return LocalCluster(
             self.directory / region,
-            nodes=len(names) - plan.joining_nodes,
+            nodes=len(names) - plan.joining_node_count,
             base_port=self._base_port + plan.nodes.index(names[0]),
             shared=settings_of(plan),
             adjust=adjust,

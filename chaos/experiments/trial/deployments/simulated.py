@@ -23,7 +23,7 @@ from chaos.simulation.connection import Endpoint, Host
 from chaos.simulation.front_ends import HTTP_PORT, REDIS_PORT, serve_clients, url
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.patched_stdlib import replace_attribute
-from chaos.simulation.process import Process, process_in
+from chaos.simulation.process import Process, process_of_context
 from chaos.simulation.world import World, WorldOptions
 from chaos.workloads.clients.redis import RedisServers
 from dynamo.core.ids import Address, NodeId
@@ -135,7 +135,7 @@ class _NodeLogs(logging.Handler):
         self._paths = {node: directory / node / "log" for node in nodes}
 
     def emit(self, record: logging.LogRecord) -> None:
-        if (process := process_in(None)) and (path := self._paths.get(process.name)):
+        if (process := process_of_context(None)) and (path := self._paths.get(process.name)):
             path.parent.mkdir(parents=True, exist_ok=True)
             with path.open("a") as log:
                 log.write(JsonFormatter(NodeId(process.name)).format(record) + "\n")

@@ -41,7 +41,7 @@ class Shard(NamedTuple):
 
 
 @dataclass
-class Topology:
+class SourceTopology:
     """The Redis servers that an import reads from, and any problems found with them.
 
     Attributes:
@@ -79,10 +79,10 @@ class TopologyDiscovery:
         self._url = url
         self._servers: dict[tuple[Address | str, Login | None], SourceServer] = {}
 
-    def discover_topology(self) -> Topology:
+    def discover_topology(self) -> SourceTopology:
         """Discover the source's current servers. Raises `SourceError`."""
         first, info = self._enter()
-        found = Topology(str(first.address))
+        found = SourceTopology(str(first.address))
         if _mode(info) == "sentinel":
             self._add_master_of_sentinel(found, first)
             return found
@@ -124,7 +124,7 @@ class TopologyDiscovery:
                     refusal.add_note("It answers without a login, so try it without one.")
             raise
 
-    def _add(self, found: Topology, shard: Shard, info: Info) -> None:
+    def _add(self, found: SourceTopology, shard: Shard, info: Info) -> None:
         found.shards.append(shard)
         found.runs.append(info.get("run_id"))
         if "role" not in info:
@@ -134,7 +134,7 @@ class TopologyDiscovery:
             )
         self._check_replica(found, shard.server, info)
 
-    def _check_replica(self, found: Topology, server: SourceServer, info: Info) -> None:
+    def _check_replica(self, found: SourceTopology, server: SourceServer, info: Info) -> None:
         """If the server is a replica, check it and each replica between it and the master.
 
         One that is behind or cut off adds a message to `found.gaps`.
@@ -169,7 +169,7 @@ class TopologyDiscovery:
             " INFO. If you can, import from the master"
         )
 
-    def _add_master_of_sentinel(self, found: Topology, sentinel: SourceServer) -> None:
+    def _add_master_of_sentinel(self, found: SourceTopology, sentinel: SourceServer) -> None:
         masters = map(_fields, sentinel.send_command(("SENTINEL", "MASTERS"), list[list[Any]]))
         by_name = {master.get("name", ""): master for master in masters}
         name = self._url.master or (next(iter(by_name)) if len(by_name) == 1 else "")
@@ -184,7 +184,7 @@ class TopologyDiscovery:
             found.gaps.append(f"the Sentinel takes {found.name} for down. Wait for the failover")
         self._add(found, Shard(server), read_info_fields(server))
 
-    def _add_cluster(self, found: Topology, first: SourceServer) -> None:
+    def _add_cluster(self, found: SourceTopology, first: SourceServer) -> None:
         masters, first_id = _masters(first), _own_nodes_line(first)[0]
         found.name = f"the Redis Cluster at {first.address} ({pluralize(len(masters), 'master')})"
         if lacking := SLOTS.difference(*(slots for _, slots in masters.values())):

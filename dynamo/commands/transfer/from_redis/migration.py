@@ -18,11 +18,11 @@ from dynamo.api.databases import DATABASES
 from dynamo.client.sync_client import SyncBucketClient, SyncClient
 from dynamo.client.values import Found
 from dynamo.commands.dump_requests import ProgressLine
-from dynamo.commands.printing import printable_text
+from dynamo.commands.printing import escape_unprintable
 from dynamo.commands.transfer import redis_values
 from dynamo.commands.transfer.collection_spool import SpooledCollection
 from dynamo.commands.transfer.exporting import read_all_or_raise, read_spooled_keys, spool_keys
-from dynamo.commands.transfer.from_redis.discovery import Topology, TopologyDiscovery
+from dynamo.commands.transfer.from_redis.discovery import SourceTopology, TopologyDiscovery
 from dynamo.commands.transfer.from_redis.server import SourceError
 from dynamo.commands.transfer.from_redis.source import (
     TOO_LARGE,
@@ -34,7 +34,7 @@ from dynamo.commands.transfer.from_redis.url import parse_url
 from dynamo.commands.transfer.importer import Importer, group_into_pages
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.requests import TransferClient
-from dynamo.commands.transfer.summary import TransferSummary, key_text
+from dynamo.commands.transfer.summary import ImportSummary, key_text
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.bulk.transfers import BucketLimits, ListElements, is_sorted_set
 from dynamo.core.cluster.features import Feature
@@ -88,7 +88,7 @@ class KeysByReason:
             _say(f"  {reason}: {pluralize(count, 'key')} ({', '.join(names)}{more})")
 
 
-class Migration:
+class RedisMigration:
     """Checks, copies and compares the keys of one source Redis."""
 
     def __init__(
@@ -128,7 +128,7 @@ class Migration:
 
     def copy_keys(self) -> None:
         """Copy the source's keys into the cluster. Stops after a page in which a key has failed."""
-        summary = TransferSummary(0)
+        summary = ImportSummary(0)
         try:
             for database, entries in self._databases("importing", KeysByReason(), KeysByReason()):
                 if target := self._targets.get(database):
@@ -266,7 +266,7 @@ def _say(line: str) -> None:
 
 
 def _warn(text: str) -> None:
-    ProgressLine.print_message(f"Warning: {printable_text(text)}")
+    ProgressLine.print_message(f"Warning: {escape_unprintable(text)}")
 
 
 def _warn_of_empty_database(source: SourceReader, named: int) -> None:
@@ -275,10 +275,10 @@ def _warn_of_empty_database(source: SourceReader, named: int) -> None:
             _warn(f"database {named} is empty. These have keys: {used}")
 
 
-def _require_complete_source(topology: Topology, outcome: str, *, allows_gaps: bool) -> None:
+def _require_complete_source(topology: SourceTopology, outcome: str, *, allows_gaps: bool) -> None:
     if topology.gaps and not (allows_gaps and topology.shards):
         insist = " To import what there is anyway, give --allow-incomplete." * bool(topology.shards)
-        gaps = (f"  {printable_text(gap).rstrip('.')}." for gap in topology.gaps)
+        gaps = (f"  {escape_unprintable(gap).rstrip('.')}." for gap in topology.gaps)
         raise click.ClickException("\n".join(["the source lacks data:", *gaps, outcome + insist]))
     for text in (*topology.gaps, *topology.warnings):
         _warn(text)
@@ -326,8 +326,8 @@ def import_from_redis(
                 bucket = client.bucket(name, bucket_type=REDIS_TYPE)
                 requests = TransferClient(urls, DATABASES[int(name)])
                 targets[number] = TargetDatabase(bucket, importer(bucket, requests))
-        migration = Migration(source, sizes, targets, limits, retry_s)
-        if migration.dry_run(printable_text(before.name)) and not skips_unfit:
+        migration = RedisMigration(source, sizes, targets, limits, retry_s)
+        if migration.dry_run(escape_unprintable(before.name)) and not skips_unfit:
             raise click.ClickException(
                 "Nothing was imported. To import what can move, give --skip-unsupported."
             )

@@ -12,7 +12,7 @@ import redis
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
-from dynamo.commands.printing import printable_text
+from dynamo.commands.printing import escape_unprintable
 from dynamo.commands.transfer.from_redis.url import PASSWORD_VARIABLE, Login, RedisUrl
 from dynamo.core.ids import Address
 from dynamo.errors import DynamoError
@@ -108,7 +108,7 @@ class SourceServer:
     def make_error(self, cause: str) -> SourceError:
         """A `SourceError` that names this server."""
         return SourceError(
-            f"cannot read from Redis at {self.address}: {printable_text(cause[:400])}"
+            f"cannot read from Redis at {self.address}: {escape_unprintable(cause[:400])}"
         )
 
     def close(self) -> None:

@@ -102,7 +102,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
     def flush(self) -> None:
         """Write all changes so far into new chunks, and release the members that were looked up."""
-        for _ in self.flush_steps() if self._open else ():
+        for _ in self.flush_in_steps() if self._open else ():
             pass
 
     def copy(self) -> "ChunkedMembers":
@@ -214,7 +214,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
             self._stored[name] = key, value
         self._open, self._is_all_loaded = opened, True
 
-    def flush_steps(self) -> Iterator[None]:
+    def flush_in_steps(self) -> Iterator[None]:
         """Write all changes to new chunks like `flush`, yielding wherever the work can pause."""
         workspace, tries = self.workspace, self._tries
         members: dict[bytes, bytes | None] = {}
@@ -265,7 +265,7 @@ def as_chunked(children: Children, kind: Kind, workspace: ChunkWorkspace) -> Chu
     if type(children) is ChunkedMembers:
         return children.copy()
     members = ChunkedMembers(
-        kind, TrieRoots(origin=first_dot(ContentNode((), children))), workspace
+        kind, TrieRoots(origin=lowest_dot_in_tree(ContentNode((), children))), workspace
     )
     members.fill(children)
     return members
@@ -281,7 +281,7 @@ def lacks_chunk_source(root: ContentNode) -> bool:
     return type(root.children) is ChunkedMembers and root.children.lacks_chunk_source
 
 
-def first_dot(root: ContentNode) -> tuple[Actor, int] | None:
+def lowest_dot_in_tree(root: ContentNode) -> tuple[Actor, int] | None:
     """The dot with the lowest counter among a tree's entries; None if it has no entries.
 
     For a large collection, this is the dot that was recorded when the collection was chunked.

@@ -202,7 +202,7 @@ class ChunkedOrder(MemberOrder):
         )
 
 
-def order_of(root: ContentNode, kind: Kind) -> MemberOrder:
+def member_order_of(root: ContentNode, kind: Kind) -> MemberOrder:
     """Rank-based access to a collection's members, whether they are inline or in chunks."""
     if type(root.children) is ChunkedMembers:
         return ChunkedOrder(root.children)

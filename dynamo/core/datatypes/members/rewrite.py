@@ -14,7 +14,7 @@ from itertools import chain, islice
 from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.core.chunks import trie
-from dynamo.core.chunks.chunk import id_of
+from dynamo.core.chunks.chunk import chunk_id_of
 from dynamo.core.chunks.heads import TrieRoots
 from dynamo.core.chunks.workspace import RewriteProgress
 from dynamo.core.datatypes.content import ContentNode
@@ -64,7 +64,7 @@ def rewrite_collection(rewrite: CollectionRewrite) -> ChunkedMembers:
     Raises `WorkSliceExceeded`, and what `ChunkWorkspace.load` raises.
     """
     return run_rewrite(
-        rewrite, rewrite.base.workspace.progress_key((rewrite.name, rewrite.base.kind))
+        rewrite, rewrite.base.workspace.next_progress_key((rewrite.name, rewrite.base.kind))
     )
 
 
@@ -91,7 +91,7 @@ def run_rewrite(
     return result
 
 
-def without_names(members: ChunkedMembers, names: Set[bytes]) -> ChunkedMembers:
+def without_named_members(members: ChunkedMembers, names: Set[bytes]) -> ChunkedMembers:
     """A copy of `members` without `names`. Raises what `rewrite_collection` raises.
 
     `names` must be determined by the update's dot, so that a paused update can resume the work.
@@ -101,7 +101,7 @@ def without_names(members: ChunkedMembers, names: Set[bytes]) -> ChunkedMembers:
         return None if name in names else nodes[0]
 
     base, keys = members.copy(), sorted(map(members.trie_key_of, names))
-    key = base.workspace.progress_key(id_of(pack(keys)))
+    key = base.workspace.next_progress_key(chunk_id_of(pack(keys)))
     rewrite = CollectionRewrite(key, rule, [base], base, keys, None)
     return run_rewrite(rewrite, key, may_pause=base.workspace.pauses_commands)
 
@@ -129,7 +129,7 @@ def keys_in_common(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Ite
         yield from min(one, other, key=len).trie_keys()
 
 
-def keys_of_all(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
+def trie_keys_of_all(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
     """The keys of all these collections, duplicates included."""
     for members in (one, *others):
         yield from members.trie_keys()
@@ -174,7 +174,7 @@ def _visit(
 ) -> Iterator[None]:
     def flush() -> Iterator[None]:
         result.workspace.is_editing = True
-        yield from result.flush_steps()
+        yield from result.flush_in_steps()
         progress.result, result.workspace.is_editing = result.trie_roots, False
 
     count = size_bytes = 0

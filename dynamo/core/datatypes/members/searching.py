@@ -38,7 +38,7 @@ def find_equal_elements(root: ContentNode, query: EqualTo) -> list[FoundElement]
     if type(children) is ChunkedMembers:
         workspace, tries = children.workspace, children.trie_roots
         search = _TrieSearch(workspace, query.text, ranks, count)
-        key, progress = workspace.progress_key(query), RewriteProgress([tries], tries)
+        key, progress = workspace.next_progress_key(query), RewriteProgress([tries], tries)
         progress.pauses = workspace.progress.get(key, progress).pauses
         workspace.progress[key] = progress
         if tries.members is not None:

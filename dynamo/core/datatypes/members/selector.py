@@ -8,7 +8,7 @@ import mmh3
 
 from dynamo.core.datatypes.content import ContentNode, Kind
 from dynamo.core.datatypes.members.chunked import ChunkedMembers
-from dynamo.core.datatypes.members.order import MemberOrder, order_of
+from dynamo.core.datatypes.members.order import MemberOrder, member_order_of
 from dynamo.core.datatypes.members.queries import (
     SELECTED_BYTES_MAX,
     SELECTED_MAX,
@@ -36,7 +36,7 @@ def select_members(root: ContentNode, kind: Kind, query: MemberQuery) -> MemberQ
         found = [(name, children[name]) for name in query.names if name in children]
         return MemberQueryResult(len(children), 0, found)
     if type(children) is dict and type(query) is InRange:
-        number, ranks = _ranks_of(query, order := order_of(root, kind))
+        number, ranks = _ranks_of(query, order := member_order_of(root, kind))
         found = [(name, children[name]) for name in order.names(ranks.start, ranks.stop)]
         return MemberQueryResult(len(children), number, found[::-1] if query.is_reversed else found)
     selector = MemberSelector(root, kind, query)
@@ -102,9 +102,9 @@ class MemberSelector:
                 return ((n, root.children[n]) if n in root.children else None for n in names)
             case RankOf(_, name):
                 is_member = name in root.children
-                selected.number = order_of(root, self._kind).rank(name) if is_member else -1
+                selected.number = member_order_of(root, self._kind).rank(name) if is_member else -1
             case FromCursor(_, cursor, count):
-                selected.cursor, selected.members = order_of(root, self._kind).scan_page(
+                selected.cursor, selected.members = member_order_of(root, self._kind).scan_page(
                     cursor, count
                 )
                 if type(root.children) is ChunkedMembers:
@@ -118,7 +118,7 @@ class MemberSelector:
         return ()
 
     def _in_range(self, query: InRange) -> Iterable[tuple[bytes, ContentNode]]:
-        order = order_of(self._root, self._kind)
+        order = member_order_of(self._root, self._kind)
         if not self._ranks:
             self.selected.number, self._ranks = _ranks_of(query, order)
         if len(self._ranks) > SELECTED_MAX and type(self._root.children) is ChunkedMembers:
@@ -128,7 +128,7 @@ class MemberSelector:
         return islice(order.members_from(ranks[0]), len(ranks)) if ranks else ()
 
     def _at_random(self, query: AtRandom) -> Iterator[tuple[bytes, ContentNode]]:
-        order = order_of(self._root, self._kind)
+        order = member_order_of(self._root, self._kind)
         count = query.count if query.repeats else min(query.count, len(order))
         if count > SELECTED_MAX:
             self.selected.is_too_large = True

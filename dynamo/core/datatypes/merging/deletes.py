@@ -13,7 +13,7 @@ record. Clocks matter only when a delete finds nothing: it then ends all origins
 
 from collections.abc import Iterable, Sequence
 
-from dynamo.core.datatypes.members.chunked import first_dot
+from dynamo.core.datatypes.members.chunked import lowest_dot_in_tree
 from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.versions import DatatypeVersion, KeyCreations
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -21,7 +21,7 @@ from dynamo.core.ids import Actor, Dot
 from dynamo.core.versioning.siblings import Context, join_contexts
 
 
-def with_origins(versions: Sequence[DatatypeVersion]) -> list[DatatypeVersion]:
+def with_key_creations(versions: Sequence[DatatypeVersion]) -> list[DatatypeVersion]:
     """Fill in each version's `origins` (the updates that created the key).
 
     Below feature level 4, origins are derived from the entries, which an update is about to change.
@@ -97,7 +97,7 @@ def _origins_of(version: DatatypeVersion) -> KeyCreations:
     if version.origins is not None:
         return version.origins
     incarnation = version.incarnations[-1]
-    first = [dot] if (dot := first_dot(incarnation.root)) else []
+    first = [dot] if (dot := lowest_dot_in_tree(incarnation.root)) else []
     return KeyCreations(first, min(incarnation.created_at_ms, NEVER_MS))
 
 

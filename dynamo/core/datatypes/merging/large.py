@@ -18,9 +18,9 @@ from dynamo.core.datatypes.members.rewrite import (
     MemberRule,
     as_rewrite_inputs,
     keys_in_common,
-    keys_of_all,
     keys_that_differ,
     rewrite_collection,
+    trie_keys_of_all,
 )
 
 
@@ -43,14 +43,14 @@ def join_children(
     inputs = dict(zip(roots, as_rewrite_inputs([*roots.values()]), strict=True))
     base, *own = sorted((inputs[tree] for tree in chosen), key=len, reverse=True)
     others = [members for tree, members in inputs.items() if tree not in chosen]
-    changed = keys_of_all(base, own)
+    changed = trie_keys_of_all(base, own)
     if is_of_all:
         changed = chain(keys_that_differ(base, own), keys_in_common(base, others))
 
     def rule(_: bytes, nodes: list[ContentNode | None]) -> ContentNode:
         return join({tree: node for tree, node in zip(inputs, nodes, strict=True) if node})
 
-    name, kept = (name, tuple(roots), tuple(chosen)), keys_of_all(base, own)
+    name, kept = (name, tuple(roots), tuple(chosen)), trie_keys_of_all(base, own)
     return rewrite_collection(
         CollectionRewrite(name, rule, [*inputs.values()], base, changed, kept)
     )
@@ -68,7 +68,7 @@ def overlay_children(
         ours, theirs = nodes
         return overlay(ours, theirs) if ours and theirs else ours or theirs
 
-    kept = keys_of_all(base, [small])
+    kept = trie_keys_of_all(base, [small])
     return rewrite_collection(
         CollectionRewrite(overlay, rule, inputs, base, small.trie_keys(), kept)
     )
@@ -119,10 +119,12 @@ def have_common_entry(one: ContentNode, other: ContentNode) -> bool:
     if _shared(b"", [ContentNode(one.entries), ContentNode(other.entries)]):
         return True
     # If the chunks are unavailable, this returns True. That is safe: the later expiry then wins.
-    return may_keep_a_member(_shared, *sorted((one, other), key=lambda root: len(root.children)))
+    return may_rule_keep_any_member(
+        _shared, *sorted((one, other), key=lambda root: len(root.children))
+    )
 
 
-def may_keep_a_member(rule: MemberRule, one: ContentNode, other: ContentNode) -> bool:
+def may_rule_keep_any_member(rule: MemberRule, one: ContentNode, other: ContentNode) -> bool:
     """Whether `rule` keeps any member of `one`, given the member of that name in `other`.
 
     Returns True if the chunks of either collection are not available.

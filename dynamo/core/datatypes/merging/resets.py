@@ -38,7 +38,7 @@ from dynamo.core.datatypes.content import (
 )
 from dynamo.core.datatypes.members.chunked import ChunkedMembers, is_chunked, lacks_chunk_source
 from dynamo.core.datatypes.members.rewrite import keys_that_differ
-from dynamo.core.datatypes.merging.trees import has_removed
+from dynamo.core.datatypes.merging.trees import is_entry_dot_covered
 from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.versions import CounterReset, DatatypeVersion, deep_copy_of
 from dynamo.core.ids import Actor
@@ -160,7 +160,7 @@ class ResetFinder:
             reset
             for name, reset in resets.items()
             if name in complete and name not in going_on and reset.run.actor != actor
-            if not is_old_reset(reset, update_context.settled_ms)
+            if not is_reset_droppable(reset, update_context.settled_ms)
         ]
         if is_large:
             spent = sorted(spent, key=lambda reset: reset.at_ms)[-LARGE_SPENT_MAX:]
@@ -172,7 +172,7 @@ class ResetFinder:
         return needed, [] if update_context.is_space_short else spent
 
 
-def is_old_reset(reset: CounterReset, settled_ms: int) -> bool:
+def is_reset_droppable(reset: CounterReset, settled_ms: int) -> bool:
     """Whether a counter reset is old enough to drop, provided no increment has followed it."""
     return reset.at_ms + KEPT_MS <= settled_ms
 
@@ -225,7 +225,7 @@ def _is_complete(
     """
     if (run := runs.get(name := _id(reset.path, reset.run))) is not None:
         return run.changes <= reset.run.changes
-    return name in resets or not has_removed(seen, reset.run)
+    return name in resets or not is_entry_dot_covered(seen, reset.run)
 
 
 def _id(path: tuple[bytes, ...], run: AnyRun) -> RunId:

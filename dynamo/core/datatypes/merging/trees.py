@@ -69,7 +69,9 @@ class SiblingTrees:
         """Whether an entry survives: no sibling has removed it. `holders` are the trees with it."""
         having = {self._owners[tree] for tree in holders}
         return not any(
-            has_removed(seen, entry) for at, seen in enumerate(self._seen) if at not in having
+            is_entry_dot_covered(seen, entry)
+            for at, seen in enumerate(self._seen)
+            if at not in having
         )
 
     def join(self, chosen: Sequence[int], hidden: Collection[int] = ()) -> JoinResult:
@@ -246,7 +248,7 @@ def without_texts_hidden_by(node: ContentNode, other: ContentNode) -> ContentNod
     return without_losing_texts(node, winning_texts(node), [winning_texts(other)])
 
 
-def has_removed(seen: Context, entry: Entry | ExpiryDot) -> bool:
+def is_entry_dot_covered(seen: Context, entry: Entry | ExpiryDot) -> bool:
     """Whether `seen` covers the entry's dot, so that a version which lacks it has removed it."""
     return seen.get(entry.actor, 0) >= entry.counter
 

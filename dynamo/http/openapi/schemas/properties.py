@@ -15,7 +15,7 @@ from dynamo.core.buckets.property_rules import (
     QUORUM_WORDS,
     QUORUMS,
     QUORUMS_FROM_0,
-    allowed_values,
+    describe_allowed_values,
     known_property_names,
 )
 from dynamo.core.expiry.ttl import TTL_S_MAX, TTL_S_MIN
@@ -145,7 +145,7 @@ def _changes_schema() -> Json:
 
 def _describe_property(name: str) -> str:
     checked = name in _SHOWN
-    return f"{_USES[name]} Takes {allowed_values(name)}." if checked else _USES[name]
+    return f"{_USES[name]} Takes {describe_allowed_values(name)}." if checked else _USES[name]
 
 
 SCHEMAS: Final[Mapping[str, Json]] = {

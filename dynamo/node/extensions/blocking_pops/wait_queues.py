@@ -15,7 +15,7 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from dynamo.core.datatypes.join import content_now, values_of
+from dynamo.core.datatypes.join import content_at_current_time, decoded_siblings_of
 from dynamo.core.encoding.codec import clock_of, decode_siblings
 from dynamo.core.ids import NodeId, check_encoded_key
 from dynamo.core.support.metrics import CounterMetric, Metric
@@ -242,7 +242,9 @@ class WaitQueues(Part):
             state = self._objects.newest_state(key) or b""
             if (clock := state and clock_of(state)) != queue.clock:
                 queue.clock, queue.woken = clock, set()
-            content = content_now(values_of(decode_siblings(state)), self._time.now_ms)
+            content = content_at_current_time(
+                decoded_siblings_of(decode_siblings(state)), self._time.now_ms
+            )
         except DynamoError:  # the local copy is damaged; a pop can read the other replicas
             first = queue.turns[:1]
         else:

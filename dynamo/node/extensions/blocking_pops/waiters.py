@@ -47,7 +47,7 @@ _MESSAGE_BYTES_MAX: Final = 64 * 2**10
 _ROUTED_AT_ONCE: Final = 512
 
 
-class Waiter:
+class BlockedPop:
     """One blocking pop.
 
     Attributes:
@@ -68,7 +68,7 @@ class Waiter:
 
 
 class _IssuedTicket(NamedTuple):
-    waiter: Waiter
+    waiter: BlockedPop
     key: Key
     ticket: Ticket
     holders: Sequence[NodeId] = ()
@@ -105,7 +105,7 @@ class _TicketFeed:
         return message
 
 
-class WaiterRegistry(Part):
+class BlockedPopRegistry(Part):
     """Registers blocked clients at the primaries of their keys, and receives their wake-ups."""
 
     def __init__(self, view: ClusterView, time: ClusterTime, send: Send) -> None:
@@ -139,7 +139,9 @@ class WaiterRegistry(Part):
         return [Gauge("blocked_clients", "clients that wait in a blocking pop", self.__len__)]
 
     @contextmanager
-    def register_waiter(self, waiter: Waiter, keys: Sequence[Key], kind: Kind) -> Iterator[None]:
+    def register_waiter(
+        self, waiter: BlockedPop, keys: Sequence[Key], kind: Kind
+    ) -> Iterator[None]:
         """Within the `with` block, wake a blocked pop whenever one of its keys has an element.
 
         Raises:

@@ -6,7 +6,7 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, children_of, id_of
+from dynamo.core.chunks.chunk import CHUNK_ID_BYTES, child_chunk_ids, chunk_id_of
 from dynamo.core.ids import check_encoded_key
 from dynamo.errors import BadRequest, DynamoError, StorageError
 from dynamo.node.calls import DONE
@@ -72,12 +72,12 @@ class ChunkRequestHandler(Part):
         if (last := chunks.last_copy) is not None:
             last.until_s = max(last.until_s, pin.until_s)
         for data in request.chunks:
-            self._store.cache.put(chunk_id := id_of(data), data)
-            pin.walk.retry((chunk_id,))
+            self._store.cache.put(chunk_id := chunk_id_of(data), data)
+            pin.walk.requeue_missing_chunks((chunk_id,))
 
         def stored(error: StorageError | None) -> None:
             if error is not None:
-                asked.respond(self._replica.reply_after_commit(error))
+                asked.respond(self._replica.record_commit_and_get_reply(error))
                 return
             if pin.is_complete:
                 chunks.last_copy = pin
@@ -91,7 +91,7 @@ class ChunkRequestHandler(Part):
             has_nothing = len(chunks.pins) == 1 and not chunks.newest_roots()
             return MissingChunksReply(pin.is_complete, ids, has_nothing)
 
-        chunks.store_pinned_slice(request.roots, stored)
+        chunks.store_next_pinned_chunks(request.roots, stored)
 
     def _read(self, request: ReadChunks, asked: IncomingCall) -> None:
         chunks = self._chunks_of(request.key, [*request.roots, *request.ids])
@@ -112,7 +112,7 @@ class ChunkRequestHandler(Part):
                     break
                 found[chunk_id] = data
                 if request.is_deep:
-                    chunks.require_cached(children := children_of(data))
+                    chunks.require_cached(children := child_chunk_ids(data))
                     waiting += children
             elif request.roots == chunks.newest_roots():
                 chunks.sweep_later()
@@ -128,4 +128,4 @@ def pin_chunks(chunks: KeyChunks, roots: Roots, pin_s: int) -> None:
         pin = chunks.pin(roots, min(pin_s, PIN_S_MAX), awaits_head=False)
         if pin.walk.waiting:
             with suppress(DynamoError):  # the reader notices if a chunk is gone
-                chunks.store_pinned_slice(roots, lambda _error: None)
+                chunks.store_next_pinned_chunks(roots, lambda _error: None)

@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, DynamoError, NoDiskSpace, Overloaded
 from dynamo.node.calls import DONE, Send, call_all
@@ -66,7 +66,11 @@ class ChunkSupplyingSender:
             type(request) is ReplicaPut and not request.stands_in_for
         ):
             if self._cache.receivers and node != self._me:
-                roots = [root for _, state in _writes(request) for root in roots_of_encoded(state)]
+                roots = [
+                    root
+                    for _, state in _writes(request)
+                    for root in root_chunk_ids_in_encoded(state)
+                ]
                 if chunks := self._cache.take_unsent_chunks(
                     roots, node, self._copier.page_bytes_max
                 ):
@@ -139,8 +143,10 @@ class ChunkSupplyingSender:
         if not pace:
             copier.lift_rate_limit(node, key)
         try:
-            if not (copying_s := copier.copy_age_s(node, key)):
-                await copier.copy_chunks_to(node, key, roots_of_encoded(state), until_s, pace=pace)
+            if not (copying_s := copier.running_copy_age_s(node, key)):
+                await copier.copy_chunks_to(
+                    node, key, root_chunk_ids_in_encoded(state), until_s, pace=pace
+                )
             # Chunks of this key are already being copied to the node, so wait for that copy.
             # Together with the chunks sent along with later writes, it is probably enough.
             elif copying_s > timeout_s / 2 or (
@@ -148,7 +154,7 @@ class ChunkSupplyingSender:
             ):
                 raise ChunksMissing
         except DynamoError as error:
-            if copier.copy_age_s(node, key) and (node, key) not in self._deferred_heads:
+            if copier.running_copy_age_s(node, key) and (node, key) not in self._deferred_heads:
                 with suppress(Overloaded):
                     self._tasks.spawn(self._follow(node, key, timeout_s), "a head after its chunks")
                     self._deferred_heads.add((node, key))

@@ -20,14 +20,14 @@ from functools import partial
 from itertools import count
 from typing import Final, TypeVar
 
-from dynamo.core.chunks.chunk import ChunkId, id_of
+from dynamo.core.chunks.chunk import ChunkId, chunk_id_of
 from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import ChunksMissing, DynamoError
 from dynamo.node.calls import Send, call, raise_if_error
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.answers import PAGE_BYTES_MAX, PIN_S_MAX, PIN_S_MIN, pin_chunks
-from dynamo.node.extensions.chunks.paced_copy import PacedCopy
+from dynamo.node.extensions.chunks.paced_copy import ChunkCopyRateLimiter
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
 from dynamo.node.tasks import wait_for_event
@@ -66,7 +66,7 @@ UNPAUSED_S: Final = 4.0
 class _RunningCopy:
     roots: Roots
     began_s: float
-    paced: PacedCopy
+    paced: ChunkCopyRateLimiter
     ended: asyncio.Event = field(default_factory=asyncio.Event)
     error: DynamoError | None = field(default_factory=ChunksMissing)
 
@@ -115,7 +115,7 @@ class ChunkCopier(Part):
                 held = await call(self._send, node, request, self._call_timeout_s)
             except DynamoError:
                 continue
-            if held.chunks and id_of(held.chunks[0]) in request.ids:
+            if held.chunks and chunk_id_of(held.chunks[0]) in request.ids:
                 sources.sort(key=node.__ne__)
                 return held
         raise ChunksMissing("no node in reach has a part of this large collection; try again")
@@ -175,7 +175,7 @@ class ChunkCopier(Part):
             )
             chunks = await read(asked) if wanted.ids else []
 
-    def copy_age_s(self, node: NodeId, key: bytes) -> float:
+    def running_copy_age_s(self, node: NodeId, key: bytes) -> float:
         """The age of the running copy of a key's chunks to `node`; 0 if there is none."""
         running = self._running.get((node, key))
         return 0.0 if running is None else self._clock_s() - running.began_s
@@ -205,7 +205,9 @@ class ChunkCopier(Part):
         """
         while True:
             if (running := self._running.get((node, key))) is None:
-                paced = PacedCopy(self._ctx, pace, self.on_pulled if node == self._ctx.me else None)
+                paced = ChunkCopyRateLimiter(
+                    self._ctx, pace, self.on_pulled if node == self._ctx.me else None
+                )
                 running = _RunningCopy(roots, self._clock_s(), paced)
                 self._tasks.spawn(self._run(node, key, running, first), "a copy of chunks")
                 self._running[node, key] = running
@@ -255,7 +257,7 @@ class ChunkCopier(Part):
         It gives up when the copy has failed or has run for `QUICK_S`.
         """
         self.lift_rate_limit(self._view.me, key)
-        if (left_s := QUICK_S - self.copy_age_s(self._view.me, key)) > 0:
+        if (left_s := QUICK_S - self.running_copy_age_s(self._view.me, key)) > 0:
             with suppress(DynamoError):
                 await self.fetch_all_chunks(key, roots, min(until_s, self._clock_s() + left_s))
                 return True
@@ -270,7 +272,7 @@ class ChunkCopier(Part):
         else:
             await asyncio.sleep(0)
 
-    async def read_with_fetching(
+    async def run_fetching_missing_chunks(
         self, key: bytes, roots: Roots, work: Callable[[], _T], until_s: float
     ) -> _T:
         """Call `work` until it succeeds, and fetch the missing chunks after each failure.

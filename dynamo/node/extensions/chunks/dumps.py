@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.dumps.contents import (
     CollectionChunkBatch,
     DumpCursor,
@@ -56,7 +56,7 @@ class ChunkDumper:
         """
         pieces: list[CollectionChunkBatch] = []
         for at, (key, state) in enumerate(zip(page.keys, page.states, strict=True)):
-            if not (roots := roots_of_encoded(state)):
+            if not (roots := root_chunk_ids_in_encoded(state)):
                 continue
             if wanted.format < 2:
                 raise BadRequest(
@@ -112,7 +112,7 @@ class ChunkDumper:
 
     # -- restoring -------------------------------------------------------------------------------
 
-    async def restore(self, pieces: Sequence[CollectionChunkBatch]) -> None:
+    async def restore_chunks(self, pieces: Sequence[CollectionChunkBatch]) -> None:
         """Store chunks from a dump at their keys' primaries, and pin them against deletion.
 
         A primary that lags or misses some chunks gets them later, when the key itself is restored.

@@ -9,7 +9,7 @@ Such a hint is not a copy of the write: it never counts towards W, and reads ign
 
 from functools import reduce
 
-from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.cluster.features import Feature
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId, is_node_id
@@ -60,7 +60,7 @@ class CollectionHints(Part):
             request.key,
             request.state,
             self._ctx.wall_ms(),
-            lambda error: asked.respond(self._replica.reply_after_commit(error)),
+            lambda error: asked.respond(self._replica.record_commit_and_get_reply(error)),
         )
 
     async def deliver(self, node: NodeId, target: NodeId, key: bytes) -> None:
@@ -77,9 +77,11 @@ class CollectionHints(Part):
             state, held = await self._current(node, target, key)
             if state.is_empty:
                 return
-            if is_first and not {*roots_of_siblings(state)} <= {*roots_of_siblings(held)}:
+            if is_first and not {*root_chunk_ids_in_siblings(state)} <= {
+                *root_chunk_ids_in_siblings(held)
+            }:
                 await self._copier.copy_chunks_to(
-                    node, key, roots_of_siblings(state), pace=TransferKind.REPAIR
+                    node, key, root_chunk_ids_in_siblings(state), pace=TransferKind.REPAIR
                 )
             if clock_s() <= until_s:
                 return await send_state(
@@ -108,7 +110,7 @@ class CollectionHints(Part):
         if held.clock().covers(hint.clock()):
             return held, held
         joined = state.merge(hint)
-        if {*roots_of_siblings(joined)} <= {*roots_of_siblings(state)}:
+        if {*root_chunk_ids_in_siblings(joined)} <= {*root_chunk_ids_in_siblings(state)}:
             return joined, held
         for primary in primaries:
             if not (view.is_removed(primary) or _has_answered(replies.get(primary))):
@@ -126,5 +128,9 @@ def _without_large_collections(state: Siblings) -> Siblings:
     """The entries of a state that have live values and do not refer to chunks."""
     entries = state.entries.items()
     return Siblings(
-        {a: one for a, one in entries if one[1] and not roots_of_siblings(Siblings({a: one}))}
+        {
+            a: one
+            for a, one in entries
+            if one[1] and not root_chunk_ids_in_siblings(Siblings({a: one}))
+        }
     )

@@ -31,7 +31,7 @@ PACED_PIN_S_MIN: Final = int(1.5 * PAUSE_S_MAX)
 """The minimum time for which a rate-limited copy pins its chunks: longer than any pause."""
 
 
-class PacedCopy:
+class ChunkCopyRateLimiter:
     """Adds rate limiting to the reads and stores of one chunk copy.
 
     `TransferKind.NONE` disables it.

@@ -18,7 +18,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from dynamo.core.chunks.heads import bytes_with_chunks, roots_of_encoded
+from dynamo.core.chunks.heads import bytes_with_chunks, root_chunk_ids_in_encoded
 from dynamo.core.cluster.placement import Replicas
 from dynamo.core.rebalancing.move_progress import ChunkProgress, copy_sources_of
 from dynamo.errors import DynamoError, StorageError
@@ -29,7 +29,7 @@ from dynamo.node.part import Job, Part
 from dynamo.node.streaming.copy_budget import PARTITIONS_AT_ONCE
 from dynamo.rpc.messages.chunks import TransferKind
 from dynamo.storage.chunks import key_chunks
-from dynamo.storage.chunks.rows import row_prefix, storage_key_in
+from dynamo.storage.chunks.rows import chunk_row_prefix, storage_key_in
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import (
     PARTITION_BYTES,
@@ -156,7 +156,7 @@ class ChunkPrecopier(Part):
         try:
             start: bytes | None = partition_prefix(partition)
             while storage_key := await self._engine.steps.run(self._next_key, partition, start):
-                start = prefix_range_end(row_prefix(storage_key))
+                start = prefix_range_end(chunk_row_prefix(storage_key))
                 if not self._is_due(partition, rounds.targets):
                     return
                 await self._send(partition, storage_key, rounds)
@@ -190,7 +190,7 @@ class ChunkPrecopier(Part):
     async def _send(self, partition: int, storage_key: bytes, rounds: _PrecopyProgress) -> None:
         """Send a key's chunks to its new replicas. Skip a key whose chunks fit in one message."""
         run_step = self._engine.steps.run
-        if (key := await run_step(self._objects.key_of, storage_key)) is None:
+        if (key := await run_step(self._objects.key_at_storage_key, storage_key)) is None:
             return
         n = len(self._view.primaries(key))
         old = self._view.placement.replicas[partition][:n]
@@ -198,7 +198,7 @@ class ChunkPrecopier(Part):
         pace = TransferKind.MOVE if rounds.last_s == math.inf else TransferKind.NONE
         for node in rounds.targets[:n]:
             state = None if node in old else await run_step(self._objects.get, key)
-            if not (state and (roots := roots_of_encoded(state))):
+            if not (state and (roots := root_chunk_ids_in_encoded(state))):
                 continue
             if await run_step(self._exceeds_one_message, storage_key, state):
                 await self._copier.copy_chunks_to(node, key, roots, pace=pace)
@@ -206,7 +206,7 @@ class ChunkPrecopier(Part):
     def _exceeds_one_message(self, storage_key: bytes, state: bytes) -> bool:
         if bytes_with_chunks(state) > self._copier.page_bytes_max:
             return True
-        prefix, most = row_prefix(storage_key), key_chunks.SLICE_CHUNKS
+        prefix, most = chunk_row_prefix(storage_key), key_chunks.SLICE_CHUNKS
         return (
             len(self._engine.keys(Table.CHUNKS, prefix, prefix_range_end(prefix), most + 1)) > most
         )

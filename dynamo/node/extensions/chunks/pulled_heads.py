@@ -10,10 +10,10 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, Corrupted, DynamoError
-from dynamo.node.calls import Send, await_restartable_commit, call, raise_if_error
+from dynamo.node.calls import Send, await_commit_after_reads, call, raise_if_error
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.rpc.messages.chunks import TransferKind
@@ -64,8 +64,10 @@ class PulledCollectionMerger:
                     if not isinstance(error, ChunksMissing):
                         return
 
-        if await self._merge([one for one in states if not roots_of_encoded(one[1])], arrived_s):
-            states = [one for one in states if roots_of_encoded(one[1])]
+        if await self._merge(
+            [one for one in states if not root_chunk_ids_in_encoded(one[1])], arrived_s
+        ):
+            states = [one for one in states if root_chunk_ids_in_encoded(one[1])]
         await asyncio.gather(*map(work, [iter(states)] * KEYS_AT_ONCE))
         raise_if_error(errors[0] if errors else None)
 
@@ -80,7 +82,7 @@ class PulledCollectionMerger:
             self._objects.merge_batch(states if is_fresh else (), on_done)
             return is_fresh
 
-        return await await_restartable_commit(self._objects.steps, merge)
+        return await await_commit_after_reads(self._objects.steps, merge)
 
     async def _merge_one(
         self, peer: NodeId, key: bytes, state: bytes, read_s: float, pace: TransferKind
@@ -94,7 +96,7 @@ class PulledCollectionMerger:
                 if await self._merge([(key, state)], read_s):
                     return
             await self._copier.copy_chunks_to(
-                self._me, key, roots_of_encoded(state), first=[peer], pace=pace
+                self._me, key, root_chunk_ids_in_encoded(state), first=[peer], pace=pace
             )
         raise ChunksMissing(f"a large collection changes faster than it is copied from {peer}")
 

@@ -13,8 +13,8 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from dynamo.core.chunks.chunk import ChunkId, id_of
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.chunk import ChunkId, chunk_id_of
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.ids import decode_key
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DynamoError
@@ -84,12 +84,12 @@ class ChunkUpkeep(Part):
             ),
         ]
 
-    async def check(self, key: bytes, state: bytes | None) -> None:
+    async def check_chunks_of_key(self, key: bytes, state: bytes | None) -> None:
         """Check the root chunks of a key that the scrubber has reached.
 
         Also schedule a scan of all the key's chunks for unreferenced and damaged ones.
         """
-        if state and roots_of_encoded(state):
+        if state and root_chunk_ids_in_encoded(state):
             chunks = self._store.chunks_of(key)
             await self._run_step(lambda: self._note(missing_roots(chunks)))
             chunks.sweep_later()
@@ -113,7 +113,7 @@ class ChunkUpkeep(Part):
         while store.with_garbage and len(slices) < SLICES_AT_ONCE:
             chunks = store.with_garbage.pop(next(iter(store.with_garbage)))
             slices.append(ended := asyncio.Event())
-            await self._run_step(chunks.free_garbage_slice, partial(_set, ended))
+            await self._run_step(chunks.delete_next_garbage_chunks, partial(_set, ended))
             await asyncio.sleep(0)
         for ended in slices:
             await ended.wait()
@@ -133,7 +133,9 @@ class ChunkUpkeep(Part):
         if placement is None or (pin.is_complete and pin is not chunks.last_copy):
             return False
         targets = placement.targets.get(int.from_bytes(chunks.storage_key[:PARTITION_BYTES]), ())
-        return (self._view.me in targets or not self._refill.is_over) and not chunks.newest_roots()
+        return (
+            self._view.me in targets or not self._refill.has_all_data
+        ) and not chunks.newest_roots()
 
     # -- sweeping --------------------------------------------------------------------------------
 
@@ -179,7 +181,7 @@ class ChunkUpkeep(Part):
             self._cursors[prefix] = next_storage_key(rows[-1][0])
         else:
             del self._cursors[prefix]
-        if not (freed and self._objects.space.is_short):
+        if not (freed and self._objects.space.is_below_target):
             await self._pacer.admit(len(rows) / SWEPT_ROWS)
         await asyncio.sleep(SWEEP_PAUSE_S * (len(rows) - freed) / SWEPT_ROWS)
 
@@ -216,13 +218,15 @@ class ChunkUpkeep(Part):
 
     async def _replace(self, missing: MissingChunk) -> None:
         chunks, me = missing.chunks, self._view.me
-        if (key := await self._run_step(self._objects.key_of, chunks.storage_key)) is None:
+        if (
+            key := await self._run_step(self._objects.key_at_storage_key, chunks.storage_key)
+        ) is None:
             return
         others = [node for node in self._view.primaries(key) if node != me]
         request = ReadChunks(key, [], [missing.id], False, 0, 0)
         replies = (await self._ask(dict.fromkeys([me, *others], request))).values()
         answers = [one.chunks for one in replies if isinstance(one, ChunksReply)]
-        if found := [data for some in answers for data in some if id_of(data) == missing.id]:
+        if found := [data for some in answers for data in some if chunk_id_of(data) == missing.id]:
             await await_commit(partial(chunks.commit, ChunkBatch(None, {missing.id: found[0]})))
             self._repaired_count += 1
         elif len(answers) == len(replies):

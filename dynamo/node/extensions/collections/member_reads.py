@@ -11,10 +11,14 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import ChunkWorkspace, WorkSliceExceeded
 from dynamo.core.datatypes.content import Content
-from dynamo.core.datatypes.join import content_now, expiry_check_time_ms, values_of
+from dynamo.core.datatypes.join import (
+    content_at_current_time,
+    decoded_siblings_of,
+    expiry_check_time_ms,
+)
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.queries import SELECTED_BYTES_MAX, MemberQuery, MemberQueryResult
 from dynamo.core.datatypes.members.selector import MemberSelector
@@ -67,7 +71,7 @@ class _QueryRun:
     ) -> None:
         self.workspace = workspace
         self._join: Callable[[], Content | None] | None
-        self._join = partial(content_now, values_of(state), now_ms, workspace)
+        self._join = partial(content_at_current_time, decoded_siblings_of(state), now_ms, workspace)
         self._content: Content | None = None
         self._waiting = list(dict.fromkeys(queries))
         self._selector: MemberSelector | None = None
@@ -136,11 +140,11 @@ class CollectionMemberReader(Part):
         Returns None if that worked or was not needed. Otherwise it returns the reason for the slow
         path, which calls `answer`.
         """
-        if key_request.queries is not None and roots_of_siblings(key_request.state):
+        if key_request.queries is not None and root_chunk_ids_in_siblings(key_request.state):
             key, state, queries = key_request.encoded, key_request.state, key_request.queries
             # Ignore errors here: the slow path (`answer`) repeats the read and handles them.
             with suppress(DynamoError, PageMiss):
-                key_request.query_results = self._steps.run_once(
+                key_request.query_results = self._steps.run_without_restart(
                     partial(self._at_once, key, state, queries, self._time.synchronised_now_ms)
                 )
             if key_request.query_results is None:
@@ -153,9 +157,11 @@ class CollectionMemberReader(Part):
         Raises a `DynamoError` if the chunks cannot be read in time.
         """
         ctx = self._ctx
-        if key_request.queries is None or not roots_of_siblings(key_request.state):
+        if key_request.queries is None or not root_chunk_ids_in_siblings(key_request.state):
             return
-        now_ms = expiry_check_time_ms(values_of(key_request.state), self._time.synchronised_now_ms)
+        now_ms = expiry_check_time_ms(
+            decoded_siblings_of(key_request.state), self._time.synchronised_now_ms
+        )
         if ctx.me not in self._view.primaries(key_request.encoded) or await self._steps.run(
             self._is_stuck, key_request
         ):
@@ -172,7 +178,7 @@ class CollectionMemberReader(Part):
         """Whether the local copy is outdated, and the disk may lack the space to update it."""
         store = self._chunks.store
         is_behind = (
-            roots_of_siblings(key_request.state)
+            root_chunk_ids_in_siblings(key_request.state)
             != store.chunks_of(key_request.encoded).newest_roots()
         )
         return is_behind and store.engine.size.room_bytes < IN_MEMORY_CHUNK_BYTES_MAX
@@ -207,7 +213,7 @@ class CollectionMemberReader(Part):
         ctx, key, roots, work = (
             self._ctx,
             key_request.encoded,
-            roots_of_siblings(key_request.state),
+            root_chunk_ids_in_siblings(key_request.state),
             None,
         )
         is_large = False
@@ -223,10 +229,10 @@ class CollectionMemberReader(Part):
                         await held.enter_async_context(self._large)
                 except TimeoutError:
                     raise Overloaded("too many large collections are being read") from None
-            await self._workspaces.wait_for_next_slice()
+            await self._workspaces.wait_for_next_time_slice()
             work.workspace.steps = 0
             try:
-                if seen := await self._chunks.read_with_fetching(
+                if seen := await self._chunks.run_fetching_missing_chunks(
                     key, roots, work.advance, key_request.deadline_s
                 ):
                     await self._steps.run(self._workspaces.record_success, key, work.workspace)

@@ -54,7 +54,7 @@ class _MemoryChunkOverlay(ChunksInMemory):
     def load_next_chunks(self, walk: TrieWalk) -> int:
         """Load the trie walk's next chunks that are not in the local copy. Returns their size."""
         own = TrieSet(self._stored.load, partial=self._stored.newest_roots())
-        walk.retry([*walk.lacking])
+        walk.requeue_missing_chunks([*walk.lacking])
         found = self._stored.next_chunks_of_walk(walk, own)
         if walk.lacking and not found:
             raise ChunksMissing(ids=tuple(walk.lacking)[-SLICE_CHUNKS:])
@@ -189,7 +189,7 @@ class ChunkWorkspaceProvider(Part):
         finally:
             work.is_reserved &= not is_own
         if not is_own:  # resume the waiting requests one per event loop iteration
-            await self.wait_for_next_slice()
+            await self.wait_for_next_time_slice()
         if not work.ended.is_set() or self._loop.time() >= until_s:
             raise NotReady(WorkSliceExceeded.REASON)
         raise_if_error(work.error)
@@ -223,7 +223,7 @@ class ChunkWorkspaceProvider(Part):
             await copier.fetch_chunk(key, roots, chunk_id)
         return has_tries
 
-    async def wait_for_next_slice(self) -> None:
+    async def wait_for_next_time_slice(self) -> None:
         """Yield, so that each loop iteration runs only one slice of work on large collections."""
         self._slices += 1
         async with self._turn:
@@ -240,7 +240,7 @@ class ChunkWorkspaceProvider(Part):
                 took_s = self._loop.time() - began_s
                 work.kept_s = min(max(work.kept_s, _KEPT_FACTOR * took_s), PIN_S_MAX)
                 self._store.chunks_of(key).pin(work.roots, work.kept_s, awaits_head=False)
-                await self.wait_for_next_slice()
+                await self.wait_for_next_time_slice()
                 if workspace.made and not workspace.is_editing:
                     await self._spill(key, work, workspace)
                 fetched_s = await self._fetch_chunks(key, fetched_s)
@@ -282,10 +282,10 @@ class ChunkWorkspaceProvider(Part):
         chunks, before, roots = (
             self._store.chunks_of(key),
             work.roots,
-            workspace.roots_in_progress(),
+            workspace.roots_of_saved_progress(),
         )
         chunks.pin(roots, work.kept_s, awaits_head=False)
-        await self.wait_for_next_slice()
+        await self.wait_for_next_time_slice()
         if len(workspace.made) <= RECEIVED_MAX:  # few enough to send to the replicas with the write
             self._hand_over(key, workspace, roots)
         await self._copier.store_chunks_at(
@@ -301,15 +301,17 @@ class ChunkWorkspaceProvider(Part):
     ) -> None:
         """Fetch into memory the chunks that background work needs and this node has not stored."""
         workspace.source = held = _MemoryChunkOverlay(self._store.chunks_of(key))
-        work.roots = [root for root in workspace.roots_in_progress() if root not in workspace.made]
+        work.roots = [
+            root for root in workspace.roots_of_saved_progress() if root not in workspace.made
+        ]
         walk, until_s = TrieWalk(work.roots), self._loop.time() + PIN_S_MAX
         while not walk.has_visited_all:
             take = partial(held.load_next_chunks, walk)
-            work.fetched_bytes += await self._copier.read_with_fetching(
+            work.fetched_bytes += await self._copier.run_fetching_missing_chunks(
                 key, work.roots, take, until_s
             )
             self._check_memory()
-            await self.wait_for_next_slice()
+            await self.wait_for_next_time_slice()
 
     def _check_memory(self) -> None:
         if (

@@ -116,7 +116,7 @@ class DumpReader:
                 break
         # Strip the flush generation from the keys, so that a dump can be restored into any
         # generation.
-        current = [*map(self._view.generations.is_current, page.keys)]
+        current = [*map(self._view.generations.is_in_current_generation, page.keys)]
         keys, states = (
             map(without_generation_tag, compress(page.keys, current)),
             compress(page.states, current),
@@ -165,13 +165,18 @@ class DumpReader:
             )
         ends = [listing.last for listing in listings.values() if listing.last]
         until = min(ends, key=merge_sort_key, default=None)
-        taken = {node: listing.pop_until(until) for node, listing in listings.items()}
+        taken = {node: listing.pop_keys_until(until) for node, listing in listings.items()}
         # Move the cursor past keys that were flushed earlier. Otherwise the next call would take
         # the bucket for one that was flushed during the dump, and skip its keys.
         until = until and max(until, self._generation_start(until))
         holders = [node for node, (live, dead) in taken.items() if live or dead]
         types = set(wanted.bucket_types)
-        listed = {key for live, _ in taken.values() for key in live if generations.is_current(key)}
+        listed = {
+            key
+            for live, _ in taken.values()
+            for key in live
+            if generations.is_in_current_generation(key)
+        }
         keys = sorted(
             (
                 key

@@ -16,7 +16,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.datatypes.operations import MergeDumped, RestoreObject, Update
@@ -144,7 +144,13 @@ class DumpRestorer:
         may_race = group.is_ordered and (outcome == "restored" or len({*held.clocks.values()}) > 1)
         may_compare = bool(held.state) and outcome != "kept"
         return (
-            (may_race or (may_compare and any(map(roots_of_encoded, (dumped.encoded, held.state)))))
+            (
+                may_race
+                or (
+                    may_compare
+                    and any(map(root_chunk_ids_in_encoded, (dumped.encoded, held.state)))
+                )
+            )
             and self._view.level >= Feature.LINEARIZABLE_RESTORES.level
             and len(dumped.encoded) <= self._update_bytes_max
             and dumped.is_datatype

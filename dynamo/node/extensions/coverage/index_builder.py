@@ -14,7 +14,7 @@ from typing import Final
 from dynamo.core.encoding.codec import index_entries
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import Corrupted, DynamoError, NotReady
-from dynamo.node.calls import await_commit, await_restartable_commit
+from dynamo.node.calls import await_commit, await_commit_after_reads
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
@@ -106,7 +106,7 @@ class IndexBuilder(Part):
             await self._pacer.admit(rate_min=PAGES_PER_S_MIN)
             await asyncio.sleep(0)
 
-    async def check(self, key: bytes, state: bytes | None) -> None:
+    async def repair_entries_of_key(self, key: bytes, state: bytes | None) -> None:
         """Correct the index entries of a key, unless they match its stored `state`.
 
         Raises:
@@ -149,7 +149,7 @@ class IndexBuilder(Part):
             )
             return changing
 
-        for key in sorted(await await_restartable_commit(objects.steps, repair) if keys else ()):
+        for key in sorted(await await_commit_after_reads(objects.steps, repair) if keys else ()):
             await await_commit(partial(objects.call_when_durable, key))
             if not await objects.steps.run(self._is_right, key):
                 raise Corrupted("a write failed while its key was being indexed")

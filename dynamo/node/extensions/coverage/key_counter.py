@@ -126,7 +126,9 @@ class KeyCounter(Part):
                 break
             counts = await asyncio.gather(*(self._ask(one, request, failed) for one in nodes))
             if failed.isdisjoint(nodes):
-                is_agreed = len({*counts}) == 1 and view.generations.is_current(prefix)
+                is_agreed = len({*counts}) == 1 and view.generations.is_in_current_generation(
+                    prefix
+                )
                 return counts[0][0] if is_agreed and counts[0] else None
         return None
 
@@ -160,7 +162,7 @@ class KeyCounter(Part):
             and len(request.start) <= KEY_BYTES_MAX
         ):
             raise BadRequest("not a page of a bucket in a partition")
-        if not self._refill.is_over:
+        if not self._refill.has_all_data:
             raise NotReady("some keys may have been lost with the disk")
         objects, whole = self._objects, partition_prefix(request.partition) + request.bucket
         bounds = max(request.start, whole), prefix_range_end(whole), PAGE_KEYS, PAGE_BYTES

@@ -20,7 +20,7 @@ from functools import partial
 from itertools import filterfalse
 from typing import Any, Protocol
 
-from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.datatypes.members.queries import MemberQuery
 from dynamo.core.datatypes.operations import ReadResult
 from dynamo.core.ids import (
@@ -194,7 +194,7 @@ class KeyLister(Part):
             pages = find(query._replace(bucket=prefix), coverage.with_prefix(prefix))
             async with aclosing(pages):
                 async for page in pages:
-                    if not generations.is_current(prefix):
+                    if not generations.is_in_current_generation(prefix):
                         break
                     # Leave out keys written after a first flush that this node has not heard of:
                     # repair may bring them before gossip announces the flush.
@@ -202,7 +202,7 @@ class KeyLister(Part):
                     if rows := [r for r in page if not (is_mixed and r.startswith(TAG_START))]:
                         has_begun = True
                         yield rows
-            has_begun |= generations.is_current(prefix)
+            has_begun |= generations.is_in_current_generation(prefix)
 
     def _search(
         self,
@@ -227,7 +227,7 @@ class KeyLister(Part):
                     yield batch
                     batch = []
                     enough = BATCH_KEYS
-                found = await scan.advance()
+                found = await scan.read_next_keys()
                 coverage.extend_deadline()
                 batch += [key[len(prefix) :] for key in found.live]
                 for key in found.contested:
@@ -265,8 +265,8 @@ class KeyLister(Part):
                 # disagree on that key, their pages do not show whether the bucket has a live key.
                 in_doubt: set[bytes] = set()
                 while not scan.ended:
-                    found = await scan.advance()
-                    flushed = filterfalse(generations.is_current, found.live)
+                    found = await scan.read_next_keys()
+                    flushed = filterfalse(generations.is_in_current_generation, found.live)
                     in_doubt.update(decode_key(key).bucket for key in (*found.contested, *flushed))
                     names = {decode_key(key).bucket for key in found.live} - in_doubt - listed
                     listed |= names
@@ -335,7 +335,7 @@ class KeyLister(Part):
     async def _holds_keys(self, scan: PartitionScan) -> bool:
         """Whether a scan finds a live key."""
         while not scan.ended:
-            found = await scan.advance()
+            found = await scan.read_next_keys()
             if found.live:
                 return True
             for key in found.contested:
@@ -357,7 +357,7 @@ class KeyLister(Part):
             raise DeadlineExceeded(definite=True)
         read = partial(self._get, decode_key(key), coverage.read_quorum(), timeout_s=timeout_s)
         try:
-            if roots_of_siblings(state := await read()) and len(state) > 1:
+            if root_chunk_ids_in_siblings(state := await read()) and len(state) > 1:
                 # A large collection with siblings may turn out empty when they are merged. Only its
                 # chunks show that, so read it again with them.
                 (request := read()).queries = ()

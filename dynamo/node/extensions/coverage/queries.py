@@ -22,7 +22,7 @@ from typing import Final
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId
 from dynamo.core.queries.query import RangeQuery
-from dynamo.core.queries.rows import key_name_in
+from dynamo.core.queries.rows import key_name_in_row
 from dynamo.core.quorums.requirements import (
     QuorumRequirement,
     choose_primaries,
@@ -163,7 +163,9 @@ class IndexSearch:
             len(page.digests) == len(page.rows) == len(set(page.rows))
             and (not page.until or page.until > query.start)
             and all(query.contains_row(row) for row in page.rows)
-            and all(0 < len(key_name_in(query.field, row)) <= KEY_BYTES_MAX for row in page.rows)
+            and all(
+                0 < len(key_name_in_row(query.field, row)) <= KEY_BYTES_MAX for row in page.rows
+            )
         )
 
     async def _decide(
@@ -182,7 +184,7 @@ class IndexSearch:
         found: list[bytes] = []
         contested: dict[bytes, set[bytes]] = defaultdict(set)
         for row, digests in digests_by_row.items():
-            name = key_name_in(query.field, row)
+            name = key_name_in_row(query.field, row)
             if do_replicas_agree(digests, replicas.get(partition_of(query.bucket + name), 0)):
                 found.append(row)
             else:

@@ -8,7 +8,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from dynamo.core.queries.query import RangeQuery
-from dynamo.core.queries.rows import KEYS, term_prefix_in
+from dynamo.core.queries.rows import KEYS, encoded_term_in_row
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import (
     BadRequest,
@@ -48,7 +48,7 @@ _ROWS_BYTES_MAX: Final = 2**19
 _POLICIES: Final = frozenset(Conflicts)
 
 
-class IndexQueryHandler(Part):
+class LocalRangeQueryHandler(Part):
     """Answers a range or index query from this node's copies of some partitions."""
 
     def __init__(self, view: ClusterView, time: ClusterTime, stores: Stores) -> None:
@@ -79,7 +79,7 @@ class IndexQueryHandler(Part):
             raise BadRequest("there is no such partition")
         if request.policy not in _POLICIES:
             raise BadRequest(f"{request.policy} is not a conflict policy")
-        if not self._refill.is_over:
+        if not self._refill.has_all_data:
             raise Corrupted("some keys may have been lost with the disk")
         if request.field != KEYS and not self._terms.is_complete:
             raise NotReady("it is still indexing the values from before the upgrade")
@@ -171,7 +171,7 @@ class _QueryPage:
             raise Corrupted("an entry of the index is damaged")
         if int.from_bytes(object_storage_key[:PARTITION_BYTES]) not in self._partitions:
             return None
-        key = self._objects.key_of(object_storage_key)
+        key = self._objects.key_at_storage_key(object_storage_key)
         return key if key and key.startswith(self._query.bucket) else None
 
     def _take(self, candidate: Candidate, key: bytes) -> None:
@@ -195,11 +195,11 @@ class _QueryPage:
         """Recover the full term of a truncated index entry; None if its object has no such term."""
         if (local_rows := self._rows_by_key[key]) is None:
             raise Corrupted("a record is damaged, and its long term is lost with it")
-        head, name = term_prefix_in(candidate.stem), key[len(self._query.bucket) :]
+        head, name = encoded_term_in_row(candidate.stem), key[len(self._query.bucket) :]
         if (key, head) not in self._starts:
             self._starts[key, head] = starts = {
                 storage_key_of(self._prefix, start + name): start
-                for start in local_rows.rows.held.beginning_with(head)
+                for start in local_rows.rows.held.terms_beginning_with(head)
             }
             self._read_bytes += len(starts) * KEY_BYTES_MAX
         return self._starts[key, head].get(candidate.storage_key)

@@ -106,7 +106,7 @@ class ReplicaScan:
         keys = sorted(keys, key=merge_sort_key)
         return keys[_count_up_to(self._begin, keys) :] if self._begin else keys
 
-    def pop_until(self, until: bytes | None) -> tuple[list[bytes], list[bytes]]:
+    def pop_keys_until(self, until: bytes | None) -> tuple[list[bytes], list[bytes]]:
         """Remove and return the live and the dead keys up to and including `until` (None: all)."""
         live, dead = self._live_keys, self._dead_keys
         if until is None:

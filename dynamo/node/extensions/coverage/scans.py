@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
 
-from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, bucket_entry_of
+from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, lookup_by_bucket_or_type
 from dynamo.core.cluster.ring import PreferenceList, Slot
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
@@ -105,8 +105,8 @@ class ListingContext:
         A listing may outlast several changes of n_val, and `replica_count_overrides` has only the
         last change.
         """
-        count = bucket_entry_of(self._counts(), self.prefix)
-        return None if count == bucket_entry_of(self._first_counts, self.prefix) else count
+        count = lookup_by_bucket_or_type(self._counts(), self.prefix)
+        return None if count == lookup_by_bucket_or_type(self._first_counts, self.prefix) else count
 
     def with_prefix(self, prefix: bytes) -> "ListingContext":
         """A copy of these listing parameters that lists all keys with another prefix."""
@@ -171,7 +171,7 @@ class ListingContext:
         error.reason = "; ".join(f"{node}: {why}" for node, why in self.reasons.items())
         return error
 
-    def available_slots(self, preference: PreferenceList) -> list[Slot]:
+    def reachable_replica_slots(self, preference: PreferenceList) -> list[Slot]:
         """Who can be asked for a partition now: primaries before stand-ins, this node first."""
         view = self.view
         slots = preference.sloppy_slots_among(view.reachable)
@@ -250,7 +250,7 @@ class PartitionScan:
     def _is_ready(self) -> bool:
         return bool(self._replicas) and all(replica.has_page for replica in self._replicas)
 
-    async def advance(self) -> MergedKeys:
+    async def read_next_keys(self) -> MergedKeys:
         """The next keys, none of which was returned before.
 
         Raises:
@@ -281,7 +281,7 @@ class PartitionScan:
         if not self._replicas:
             self._epoch = coverage.view.ring.epoch
             self._preference = coverage.preference_list(self.partition)
-        slots, quorum = coverage.available_slots(self._preference), coverage.quorum
+        slots, quorum = coverage.reachable_replica_slots(self._preference), coverage.quorum
         sloppy_slots = slots if quorum.sloppy and not quorum.pr else ()
         untried = [slot for slot in slots if slot.node not in self._tried_nodes]
         while shortfall := self._shortfall(
@@ -338,7 +338,7 @@ class PartitionScan:
         live: dict[bytes, None] = {}
         dead: set[bytes] = set()
         for replica in self._replicas:
-            some_live, some_dead = replica.pop_until(until)
+            some_live, some_dead = replica.pop_keys_until(until)
             live.update(dict.fromkeys(some_live))
             dead.update(some_dead)
         if until is None:

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from dynamo.core.chunks.heads import roots_of_siblings
-from dynamo.core.datatypes.join import values_of
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
+from dynamo.core.datatypes.join import decoded_siblings_of
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.objects.dead_keys import death_ms
 from dynamo.core.queries.rows import KEYS, stored_term_prefixes, visible_term_prefixes
@@ -50,7 +50,7 @@ class EncodedTermSet:
         """The total size of the encoded terms, with their separators."""
         return len(self._joined_starts)
 
-    def beginning_with(self, head: bytes) -> Iterator[bytes]:
+    def terms_beginning_with(self, head: bytes) -> Iterator[bytes]:
         """The encoded terms that begin with `head`, which must not be empty."""
         joined, end = self._joined_starts, 0
         while (at := joined.find(_BETWEEN + head, end)) >= 0:
@@ -122,14 +122,16 @@ class IndexRowsCache:
             if dies_at_ms == 0 or any(expired):
                 shown = None
             elif len(siblings := decode_siblings(state)) > 1:
-                expiries_ms += filter(None, (one.expires_at_ms for one in values_of(siblings)))
+                expiries_ms += filter(
+                    None, (one.expires_at_ms for one in decoded_siblings_of(siblings))
+                )
                 expired += self._expired(expiries_ms[len(expired) :])
                 shown = EncodedTermSet(
                     visible_term_prefixes(field, siblings, conflicts, self._now_ms)
                 )
                 # A large collection with siblings may be empty, which only its chunks show. So its
                 # row is not certain, and a quorum read decides.
-                if field == KEYS and roots_of_siblings(siblings):
+                if field == KEYS and root_chunk_ids_in_siblings(siblings):
                     shown = NO_ROWS.held
         except (NotReady, CodecError):  # the coordinator reads the key, and tells the client why
             return ObjectIndexRows(held, NO_ROWS.held)

@@ -167,7 +167,7 @@ class Flusher(Part):
             await self._quorum.store([generation])
         else:
             self._view.merge_fact(generation.to_fact())
-            if not self._generations.is_stored(request.key):
+            if not self._generations.is_generation_on_disk(request.key):
                 raise NotReady(f"{self._view.me} is still storing it")
         self._check_asker(request, asked)
         return GenerationReply(self._generations.current_generation(request.key).number)

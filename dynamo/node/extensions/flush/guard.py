@@ -30,7 +30,7 @@ EXCHANGE_S_MAX: Final = 2.0
 _Outcome = Reply | DynamoError
 
 
-class GenerationGuard(Part):
+class FlushAgreementGuard(Part):
     """Stores the flushes that peers announce, and delays replies while the two nodes disagree."""
 
     def __init__(
@@ -48,7 +48,7 @@ class GenerationGuard(Part):
         self._refill = refill
         self._tasks = ctx.tasks
         self._held: dict[NodeId, list[tuple[Respond, _Outcome]]] = {}
-        facts.on_stored.append(view.generations.note_stored)
+        facts.on_stored.append(view.generations.record_fact_on_disk)
 
     def handlers(self) -> Handlers:
         return {StoreGenerations: self._store}
@@ -60,7 +60,7 @@ class GenerationGuard(Part):
             except DynamoError as error:
                 asked.respond(error)
             else:
-                asked.respond(GenerationsStored(not self._refill.is_over))
+                asked.respond(GenerationsStored(not self._refill.has_all_data))
 
         heard = [decode_generation(decode_fact(encoded)) for encoded in request.facts]
         for generation in heard:
@@ -69,10 +69,12 @@ class GenerationGuard(Part):
 
     async def _save(self, buckets: Iterable[bytes]) -> None:
         for bucket in buckets:
-            if not self._generations.is_stored(bucket):
+            if not self._generations.is_generation_on_disk(bucket):
                 await self._fact_store.save_durably(GENERATION + bucket)
 
-    def guard_reply(self, request: Request[Any], asked: IncomingCall) -> IncomingCall:
+    def delay_reply_if_flush_missed(
+        self, request: Request[Any], asked: IncomingCall
+    ) -> IncomingCall:
         """Wrap `asked` so that its reply waits if either node may have missed a bucket flush."""
         # The reply to a request without a placement epoch counts towards no quorum, so it need not
         # wait.
@@ -96,7 +98,7 @@ class GenerationGuard(Part):
             return bool(generations.known) and hasattr(request, "partition")
         if not generations.known and TAG_BYTE not in b"".join(keys):
             return False
-        return not all(map(generations.is_current, keys))
+        return not all(map(generations.is_in_current_generation, keys))
 
     def _respond(self, request: Request[Any], asked: IncomingCall, outcome: _Outcome) -> None:
         if not self._may_differ(request):

@@ -18,14 +18,14 @@ from dynamo.core.cluster.facts import GENERATION, Fact
 from dynamo.core.ids import TAG_START, generation_tag
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DynamoError
-from dynamo.node.calls import await_commit, await_restartable_commit
+from dynamo.node.calls import await_commit, await_commit_after_reads
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
 from dynamo.storage.chunks.rows import storage_key_in
 from dynamo.storage.engine import OnCommit
-from dynamo.storage.ranges import DroppedPage, StorageKeyRange, drop_page
+from dynamo.storage.ranges import DroppedPage, StorageKeyRange, drop_page_of_objects
 from dynamo.storage.records import partition_prefix, prefix_range_end
 from dynamo.storage.tables import Table
 
@@ -42,7 +42,7 @@ It takes a few per cent of a core.
 """
 
 
-class GenerationSweeper(Part):
+class FlushedKeySweeper(Part):
     """Removes a flushed bucket's old keys from the disk.
 
     It also rechecks one flushed bucket per second, for writes that arrived late.
@@ -135,13 +135,13 @@ class GenerationSweeper(Part):
             # Check again that these keys are flushed: the bucket's generation number drops when it
             # becomes shared with other regions.
             if self._generations.first_unflushed_generation(bucket) >= below:
-                return drop_page(self._objects, self._trees, storage_keys, on_done)
+                return drop_page_of_objects(self._objects, self._trees, storage_keys, on_done)
             on_done(None)
             return DroppedPage(0, 0, None)
 
-        page = await await_restartable_commit(self._engine.steps, drop)
+        page = await await_commit_after_reads(self._engine.steps, drop)
         self._dropped += page.keys
-        if page.keys and not self._objects.space.is_short:
+        if page.keys and not self._objects.space.is_below_target:
             units, rate_min = page.keys / KEYS_PER_UNIT, KEYS_PER_S_MIN / KEYS_PER_UNIT
             await self._pacer.admit(units, rate_min=rate_min)
         return page

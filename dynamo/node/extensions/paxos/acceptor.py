@@ -66,7 +66,9 @@ class Acceptor(Part):
             )
         return timestamp_us_of(ballot) > self.promises.floor_us
 
-    def must_delay_read(self, request: ReplicaGet, asked: IncomingCall, handle: Handler) -> bool:
+    def delay_read_until_promised(
+        self, request: ReplicaGet, asked: IncomingCall, handle: Handler
+    ) -> bool:
         """Begin to promise a read's ballot if needed. Returns whether the read must wait for that.
 
         If so, `handle` is called once the promise is on disk.
@@ -96,7 +98,7 @@ class Acceptor(Part):
                 raise BallotTooLow
         elif timestamp_us_of(stamp) <= self.promises.floor_us:
             raise BallotTooLow
-        if not (self._refill.is_over or self.knows_promises(key)):
+        if not (self._refill.has_all_data or self.knows_promises(key)):
             raise NotReady(f"{self._view.me} has lost its disk, and is being refilled")
 
     def knows_promises(self, key: bytes) -> bool:
@@ -138,7 +140,7 @@ class Acceptor(Part):
         if theirs.floor_us or any(theirs.terms):
             terms = dict(zip(partitions, theirs.terms, strict=True))
             await await_commit(partial(self.promises.promise, terms, theirs.floor_us))
-        if not self._refill.is_over:
+        if not self._refill.has_all_data:
             self._fetched_promises.update((partition, source) for partition in partitions)
 
     async def _fetch_lost(self) -> None:
@@ -148,11 +150,11 @@ class Acceptor(Part):
         hour.
         """
         for source in await self._refill.wait_for_sources():
-            shared = self._refill.partitions_of(source)
+            shared = self._refill.partitions_to_copy_from(source)
             if left := [one for one in shared if (one, source) not in self._fetched_promises]:
                 with suppress(DynamoError):
                     await self.fetch_promises(source, left)
-        if self._refill.is_over:
+        if self._refill.has_all_data:
             self._fetched_promises.clear()
         await asyncio.sleep(RETRY_S)
 

@@ -15,7 +15,7 @@ from dynamo.core.datatypes.operations import (
     is_plain_set,
 )
 from dynamo.core.ids import Key, encode_bucket
-from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, are_majorities
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, are_strict_majority_quorums
 from dynamo.errors import BadRequest, QuorumTooLarge
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.storage.level_lock import FeatureLevelLock
@@ -77,18 +77,20 @@ class UpdateModeSelector:
         # may not have heard of the bucket's type yet.
         for only in update.operations[:1]:
             if isinstance(only, ObjectOperation) and is_on_consistent_bucket(only):
-                if not are_majorities(read, write):
+                if not are_strict_majority_quorums(read, write):
                     raise BadRequest("a consistent bucket needs strict majority quorums")
                 return UpdateMode.ORDERED
         bucket = key[:2]
-        if bucket in self.ordered and are_majorities(read, write):
+        if bucket in self.ordered and are_strict_majority_quorums(read, write):
             overwrites = all(map(is_plain_set, update.operations))
             return UpdateMode.OVERWRITE if overwrites else UpdateMode.ORDERED
-        if self.claims_need_terms(key) and any(map(allows_only_one_winner, update.operations)):
+        if self.conditional_writes_need_term(key) and any(
+            map(allows_only_one_winner, update.operations)
+        ):
             return UpdateMode.CLAIM
         return UpdateMode.MERGE
 
-    def claims_need_terms(self, key: Key) -> bool:
+    def conditional_writes_need_term(self, key: Key) -> bool:
         """Whether conditional writes of this key, such as SET NX, need a Paxos term.
 
         In a Redis database they do once this node has prepared for the feature level that brings
@@ -120,6 +122,6 @@ class UpdateModeSelector:
 
 def _has_majorities(properties: Properties) -> bool:
     try:
-        return are_majorities(properties.read_quorum(), properties.write_quorum())
+        return are_strict_majority_quorums(properties.read_quorum(), properties.write_quorum())
     except QuorumTooLarge:
         return False

@@ -65,11 +65,11 @@ class Term:
         self._running_updates: dict[bytes, int] = {}
         self._on_idle: dict[NodeId, Callable[[], None]] = {}
 
-    def enter_update(self, key: bytes) -> None:
+    def record_update_started(self, key: bytes) -> None:
         """Count an update of `key` as running in this term, from the start of its read."""
         self._running_updates[key] = self._running_updates.get(key, 0) + 1
 
-    def leave_update(self, key: bytes) -> None:
+    def record_update_ended(self, key: bytes) -> None:
         """Count an update of `key` as ended.
 
         If no other update is running in this term, the `on_idle` callbacks given to `end` run.
@@ -116,7 +116,7 @@ class TermRegistry(Part):
         self._clock_s = asyncio.get_running_loop().time
         self._cluster_name = ctx.cluster.name
         self._cluster = b""
-        self._process = self._serial = stamps.first_serial(objects.dot_generator.actor)
+        self._process = self._serial = stamps.initial_stamp_serial(objects.dot_generator.actor)
         self._offset_us = 0
         self._terms: dict[int, Term] = {}
         self._locks: dict[int, asyncio.Lock] = {}
@@ -162,7 +162,7 @@ class TermRegistry(Part):
         return not term.is_over and self._promises.terms[term.partition] == term.name
 
     def ballot_for_update(self, term: Term, *, may_delete: bool = True) -> bytes:
-        """The ballot for an ordered update; b"" if `prepare` must be called first.
+        """The ballot for an ordered update; b"" if `ensure_term_and_promise` must be called first.
 
         Only an update that may delete its key raises the floor, the time up to which replicas
         refuse the stamps of plain SETs (`FLOOR_LAG_US`). Each rise costs the replicas a disk flush.
@@ -196,7 +196,7 @@ class TermRegistry(Part):
 
     # -- a change of coordinator -----------------------------------------------------------------
 
-    async def prepare(self, key: bytes) -> None:
+    async def ensure_term_and_promise(self, key: bytes) -> None:
         """Begin a Paxos term for a key unless this node holds one, and store this node's promise.
 
         Raises:
@@ -212,7 +212,7 @@ class TermRegistry(Part):
                 if self._has_disk_failed:
                     await self._promise({}, 0)
                 highest, floor_us = await self._end_others(key, partition)
-                term = Term(partition, stamps.term_after(highest, self._process))
+                term = Term(partition, stamps.next_paxos_term(highest, self._process))
                 self._terms[partition] = term
                 self._terms_begun += 1
             if not self.ballot_for_update(term):

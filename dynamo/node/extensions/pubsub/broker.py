@@ -141,7 +141,7 @@ class Broker(Part):
 
         The caller must await `feed.wait_until_confirmed` before it confirms this to the client.
         """
-        self.table.require_space(topics)
+        self.table.require_within_limits(topics)
         self._subscriptions += len(topics)
         for topic in topics:
             self._subscribers.setdefault(topic, {})[subscriber] = None
@@ -158,7 +158,7 @@ class Broker(Part):
 
     # -- messages --------------------------------------------------------------------------------
 
-    def require_capacity(self) -> None:
+    def require_send_capacity(self) -> None:
         """Raise `Overloaded` if too many messages are on their way."""
         if self._sender.unconfirmed_bytes >= UNCONFIRMED_BYTES_MAX:
             raise Overloaded("too many messages are on their way to other nodes")
@@ -178,14 +178,14 @@ class Broker(Part):
             self._flush()
         return PublishResult(receivers, batch.ended)
 
-    def relay(self, request: DeliverMessages) -> None:
+    def relay_from_region(self, request: DeliverMessages) -> None:
         """Bring the messages of another region to the subscribers of this one.
 
         Raises:
             RequestError: none of the messages was delivered.
         """
         self.cluster_subscriptions()
-        self.require_capacity()
+        self.require_send_capacity()
         self._require_in_order(request)
         batch = MessageBatch(request.source, request.sequence)
         for channel, message in request.messages:

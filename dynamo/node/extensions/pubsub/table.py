@@ -45,7 +45,7 @@ class SubscriptionTable:
         self._prefix_lengths = Counter[int]()
         self._size_bytes = self._pattern_steps = 0
 
-    def require_space(self, topics: Collection[Topic]) -> None:
+    def require_within_limits(self, topics: Collection[Topic]) -> None:
         """Raise `BadRequest` if one more subscription to each topic would exceed the limits."""
         if topics and self._size_bytes + sum(map(_size_bytes, topics)) > SIZE_BYTES_MAX:
             raise BadRequest(

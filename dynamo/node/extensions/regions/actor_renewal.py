@@ -51,7 +51,7 @@ class ActorRenewer:
         """Record the time at which a region has answered a ping."""
         self._heard_s[region] = self._ctx.clock_s()
 
-    def renew(self) -> None:
+    def renew_actor_if_needed(self) -> None:
         """Make sure that this node writes under an actor id that names its region.
 
         Below feature level 4, also take a new actor for each outage of another region. Otherwise a

@@ -27,7 +27,7 @@ from dynamo.node.extensions.regions.sending.anti_entropy import (
     first_reachable_replica,
     share_hash_tree,
 )
-from dynamo.node.extensions.regions.sending.pieces import PieceAssembler
+from dynamo.node.extensions.regions.sending.pieces import RegionStateAssembler
 from dynamo.node.extensions.regions.sending.replication_streams import ReplicationStreams
 from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -63,7 +63,7 @@ class RegionRequestHandler(Part):
         channels: ReplicationStreams,
         relay: TombstoneRelay,
         session_search: SessionSearch,
-        assembling: PieceAssembler,
+        assembling: RegionStateAssembler,
         tasks: Tasks,
     ) -> None:
         self._ctx = ctx
@@ -102,7 +102,7 @@ class RegionRequestHandler(Part):
             messages.RegionClockPoll: later(self._answer_round),
             messages.ReadPausedActors: immediate_handler(
                 lambda asked: messages.PausedActors(
-                    self._view.regions.actors_sealed_during_pause(asked.seal)
+                    self._view.regions.actors_created_in_pause(asked.seal)
                 )
             ),
             messages.RegionPut: crossing(
@@ -228,7 +228,7 @@ class RegionRequestHandler(Part):
 
     def _sync_barrier(self, request: messages.RegionBarrier, asked: IncomingCall) -> None:
         barriers = self._channels.stream_of(request.origin, asked.node).barriers
-        asked.respond(messages.BarrierReached(barriers.has_synced_since_request(request.ticket)))
+        asked.respond(messages.BarrierReached(barriers.check_or_request_sync_by_id(request.ticket)))
 
     # -- keys ------------------------------------------------------------------------------------
 
@@ -292,5 +292,5 @@ class RegionRequestHandler(Part):
     def _answer_digests(self, request: messages.RegionReadDigests) -> DigestsReply:
         self._prefix(request.origin, request.keys, LISTED_MAX)
         index = self._stores.trees.index
-        self._stores.objects.fetcher.require_index_cached(request.keys)
+        self._stores.objects.fetcher.require_tree_index_cached(request.keys)
         return DigestsReply([index.digest(key) or 0 for key in request.keys])

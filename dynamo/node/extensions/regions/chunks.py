@@ -13,13 +13,13 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import ChunksMissing, DynamoError, NotReady
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.answers import PIN_S_MAX, pin_chunks
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.extensions.regions.quorums import quorum_of, too_few_primaries_error
+from dynamo.node.extensions.regions.quorums import too_few_primaries_error, write_quorum_of
 from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.extensions.regions.tombstone_collection import in_flight_wait_s
@@ -68,11 +68,11 @@ class CollectionTransfer:
 
     async def run(self, *, is_paced: bool) -> None:
         """Send the chunks that the region lacks, then the root record. Raises `DynamoError`."""
-        [key], roots = self._head.keys, roots_of_encoded(self._head.states[0])
+        [key], roots = self._head.keys, root_chunk_ids_in_encoded(self._head.states[0])
         sources = self._services.chunks.chunk_sources(key)
 
         async def read(request: ReadChunks) -> list[bytes]:
-            bytes_max = self._local.page_bytes(self._region, is_paced=is_paced)
+            bytes_max = self._local.message_bytes_max(self._region, is_paced=is_paced)
             request = replace(request, bytes_max=bytes_max, pin_s=PIN_S_MAX)
             return (await self._services.chunks.read_page(sources, request)).chunks
 
@@ -89,13 +89,13 @@ class CollectionTransfer:
 
     async def _admit(self) -> None:
         ctx, head = self._ctx, self._head
-        await self._link.contact(self._region).window.admit(TrafficLane.LARGE)
+        await self._link.connection_state(self._region).window.admit(TrafficLane.LARGE)
         now_s = ctx.clock_s()
         if not self.is_wanted or now_s > self._recorded_s + in_flight_wait_s(
             ctx.cluster.stragglers_s_max
         ):
             raise NotReady("the state must be read again")
-        if not self._link.is_open(head.origin, self._region, head.keys):
+        if not self._link.can_replicate_to(head.origin, self._region, head.keys):
             raise NotReady("the link is closed")
         self._recorded_s = now_s
         self._stores.watch.record_key_removal(head.keys[0])
@@ -124,7 +124,10 @@ async def store_chunks_from_region(
 async def _fill_here(services: RegionServices, page: StoreChunks) -> MissingChunksReply:
     """Store a page of chunks on the first primary in this region that accepts it."""
     view, name = services.view, services.local.config.name
-    problem, primaries = str(too_few_primaries_error(name)), quorum_of(view, page.key).primaries
+    problem, primaries = (
+        str(too_few_primaries_error(name)),
+        write_quorum_of(view, page.key).primaries,
+    )
     for node in filter(view.reachable.__contains__, primaries):
         try:
             return await services.chunks.store_page_at(node, replace(page, pin_s=PIN_S_MAX))
@@ -148,7 +151,7 @@ async def fetch_chunks_from_region(
     """
 
     async def read(page: ReadChunks) -> list[bytes]:
-        bytes_max = services.local.page_bytes(region)
+        bytes_max = services.local.message_bytes_max(region)
         request = RegionReadChunks(origin, key, page.roots, page.ids, page.is_deep, bytes_max)
         return (await services.link.call(region, request)).chunks
 

@@ -149,7 +149,7 @@ class RegionLink:
 
     # -- calling ---------------------------------------------------------------------------------
 
-    def contact(self, region: RegionId) -> RegionContact:
+    def connection_state(self, region: RegionId) -> RegionContact:
         """The state of the connection to a region.
 
         The nodes of this region start at different addresses of that region.
@@ -163,10 +163,10 @@ class RegionLink:
         """Whether a region is linked, and has answered the last ping."""
         return (
             region in self._view.regions.region_config.linked_regions
-            and not self.contact(region).problem
+            and not self.connection_state(region).problem
         )
 
-    def is_open(self, origin: bytes, region: RegionId, keys: Sequence[bytes] = ()) -> bool:
+    def can_replicate_to(self, origin: bytes, region: RegionId, keys: Sequence[bytes] = ()) -> bool:
         """Whether a region can be reached, and may be told of these keys of a shared bucket."""
         config = self._view.regions.region_config
         return config.may_replicate_keys(origin, region, keys) and self.is_up(region)
@@ -179,7 +179,9 @@ class RegionLink:
 
     def _contact_name(self, region: RegionId) -> NodeId:
         card = self._view.regions.region_config.regions[region].card
-        return NodeId(f"{card.name}/{self.contact(region).slot % max(len(card.addresses), 1)}")
+        return NodeId(
+            f"{card.name}/{self.connection_state(region).slot % max(len(card.addresses), 1)}"
+        )
 
     def _resolve(self, dialled: NodeId) -> Address | None:
         name, slot = dialled.split("/")
@@ -208,7 +210,7 @@ class RegionLink:
 
         A write times out after `stragglers_s_max`, and any other request after `CALL_S_MAX`.
         """
-        contact, sent_s = self.contact(region), self._clock_s()
+        contact, sent_s = self.connection_state(region), self._clock_s()
         flight = contact.window.on_sent(lane, size_bytes)
         try:
             timeout_s = self._stragglers_s_max if request.is_write else CALL_S_MAX
@@ -237,7 +239,7 @@ class RegionLink:
 
         If the ping fails, the region's next address is dialled, unless the link was only busy.
         """
-        contact, dialled = self.contact(region), self._contact_name(region)
+        contact, dialled = self.connection_state(region), self._contact_name(region)
         carried = contact.carried
         try:
             if dialled not in self._peers.connected_peers:
@@ -261,7 +263,7 @@ class RegionLink:
         return pong
 
     def _switch_contact(self, region: RegionId) -> None:
-        contact = self.contact(region)
+        contact = self.connection_state(region)
         self._peers.reset_connection(self._contact_name(region))
         contact.slot, contact.pings_apart = contact.slot + 1, 0
         self.keep_connected()

@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
@@ -70,7 +70,7 @@ class LocalRegion:
         return self._view.regions.region_config
 
     @property
-    def is_first_node(self) -> bool:
+    def is_lowest_reachable_node(self) -> bool:
         """Whether this node has the lowest reachable id, and so runs the once-per-region jobs."""
         return self._view.me == min(self._view.reachable, default=None)
 
@@ -101,12 +101,14 @@ class LocalRegion:
         except DynamoError:
             return b""
 
-    def page_bytes(self, region: RegionId, *, is_paced: bool = False) -> int:
+    def message_bytes_max(self, region: RegionId, *, is_paced: bool = False) -> int:
         """The most bytes to put in one message to a region.
 
         With `is_paced`, that is at most what the link's rate limit allows in one second.
         """
-        size_bytes = min(self._link.contact(region).window.size_bytes // 2, self._page_bytes_max)
+        size_bytes = min(
+            self._link.connection_state(region).window.size_bytes // 2, self._page_bytes_max
+        )
         return min(size_bytes, (self._bytes_per_s_max if is_paced else 0) or size_bytes)
 
     async def send_states(
@@ -122,12 +124,12 @@ class LocalRegion:
         Raises:
             DynamoError: the region has not confirmed that it stored the states.
         """
-        if not self._link.is_open(page.origin, region, page.keys):
+        if not self._link.can_replicate_to(page.origin, region, page.keys):
             raise NotReady("the link is closed")
         page, cache = replace(page, is_timed=True), self._objects.chunks.cache
         if cache.receivers and lane is TrafficLane.QUEUE:
-            roots = [root for state in page.states for root in roots_of_encoded(state)]
-            page.chunks = cache.take_unsent_chunks(roots, region, self.page_bytes(region))
+            roots = [root for state in page.states for root in root_chunk_ids_in_encoded(state)]
+            page.chunks = cache.take_unsent_chunks(roots, region, self.message_bytes_max(region))
         size_bytes = sum(map(len, (*page.keys, *page.states, *page.chunks)))
         try:
             stored = await self._link.call_in_window(region, page, lane, size_bytes)
@@ -188,9 +190,9 @@ class LocalRegion:
         # Full pages mean that a region is getting its first copy of a bucket or is catching up, so
         # they are rate-limited like rebalancing.
         pause_ms = (
-            self._ctx.pacer.charge_copy_ms(units, 0)
+            self._ctx.pacer.charge_copy_get_pause_ms(units, 0)
             if units >= 2
-            else self._ctx.pacer.charge_ms(units)
+            else self._ctx.pacer.charge_and_get_pause_ms(units)
         )
         now_s, pause_s = self._ctx.clock_s(), pause_ms / 1000
         if self._bytes_per_s_max:

@@ -77,7 +77,7 @@ class RegionPinger:
         self._rollback_guard = rollback_guard
         self._on_answer = on_answer
 
-    async def step(self, region: RegionId) -> None:
+    async def ping_and_sleep(self, region: RegionId) -> None:
         """Ping a region if it is linked, record its answer, and sleep until the next ping."""
         ctx, sent_s, level = self._ctx, self._ctx.clock_s(), self._view.level
         pong = (
@@ -93,7 +93,7 @@ class RegionPinger:
         """Record whether a region refuses this one for good (`core/regions/fences.py`)."""
         facts = self._view.regions
         facts.record_ping(region, answers=self._link.is_up(region))
-        known = facts.fences.refusal_by(region)
+        known = facts.fences.refusal_reason_of_region(region)
         refusal = self._link.expulsions.pop(region, known)
         if (reason := "" if has_answered else refusal) != known:
             log.warning(

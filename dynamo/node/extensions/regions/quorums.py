@@ -17,7 +17,7 @@ from dynamo.core.quorums.requirements import (
     first_unmet_requirement,
     majority_requirements,
 )
-from dynamo.core.regions.changes import prefix_of
+from dynamo.core.regions.changes import key_prefix_of
 from dynamo.core.regions.region_config import Share
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.calls import Send, call_all
@@ -26,7 +26,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.regions import RegionReadDigests
 
 
-class Quorum(NamedTuple):
+class KeyWriteQuorum(NamedTuple):
     """The write quorum of a key.
 
     Attributes:
@@ -47,8 +47,10 @@ class Quorum(NamedTuple):
         return choose_primaries(self.needs, [one for one in self.primaries if one in nodes])
 
 
-def _quorum(preference: PreferenceList, w: int, n: int) -> Quorum:
-    return Quorum(preference.primaries, majority_requirements(preference.replica_sets, w, n))
+def _quorum(preference: PreferenceList, w: int, n: int) -> KeyWriteQuorum:
+    return KeyWriteQuorum(
+        preference.primaries, majority_requirements(preference.replica_sets, w, n)
+    )
 
 
 def too_few_primaries_error(region: str) -> NotReady:
@@ -56,7 +58,7 @@ def too_few_primaries_error(region: str) -> NotReady:
     return NotReady(f"too few primaries in {region} store a key: see `dynamo status` there")
 
 
-def quorum_of(view: ClusterView, key: bytes) -> Quorum:
+def write_quorum_of(view: ClusterView, key: bytes) -> KeyWriteQuorum:
     """The quorum of an encoded key.
 
     Raises:
@@ -72,12 +74,12 @@ def quorum_of(view: ClusterView, key: bytes) -> Quorum:
     return _quorum(view.preference_list(key, n), properties.write_quorum().w, n)
 
 
-def quorums_of(view: ClusterView, keys: Sequence[bytes]) -> list[Quorum]:
-    """`quorum_of` for each key, computed once for each bucket and partition."""
+def write_quorums_of(view: ClusterView, keys: Sequence[bytes]) -> list[KeyWriteQuorum]:
+    """`write_quorum_of` for each key, computed once for each bucket and partition."""
     partition_of = view.ring.partition_of
     groups = [(key[: check_encoded_key(key)[1]], partition_of(key)) for key in keys]
     samples = dict(zip(groups, keys, strict=True))
-    known = {group: quorum_of(view, key) for group, key in samples.items()}
+    known = {group: write_quorum_of(view, key) for group, key in samples.items()}
     return [known[group] for group in groups]
 
 
@@ -91,13 +93,13 @@ def quorums_by_partition(view: ClusterView, share: Share) -> list[list[NodeId]]:
         (
             one.write_quorum().w,
             one.n_val,
-            view.replica_count_overrides.override_for(prefix_of(bucket), one.n_val),
+            view.replica_count_overrides.override_for(key_prefix_of(bucket), one.n_val),
         )
         for bucket, one in {
             **view.properties.properties_in_use(),
             whole: view.properties.properties_of(whole),
         }.items()
-        if one and prefix_of(bucket).startswith(share.prefix)
+        if one and key_prefix_of(bucket).startswith(share.prefix)
     }
     found = []
     for partition in range(view.ring.partitions):
@@ -111,7 +113,7 @@ async def quorum_digests(
     ctx: NodeContext, view: ClusterView, send: Send, origin: bytes, keys: Sequence[bytes]
 ) -> list[int]:
     """For each key, the digest of the state that a write quorum holds; 0 if no quorum agrees."""
-    quorums = dict(zip(keys, quorums_of(view, keys), strict=True))
+    quorums = dict(zip(keys, write_quorums_of(view, keys), strict=True))
     asked: dict[NodeId, RegionReadDigests] = {}
     for key, quorum in quorums.items():
         for node in filter(view.reachable.__contains__, quorum.primaries):

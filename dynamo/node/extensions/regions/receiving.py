@@ -13,7 +13,11 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, ChunksMissing, DynamoError
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.regions.quorums import Quorum, quorums_of, too_few_primaries_error
+from dynamo.node.extensions.regions.quorums import (
+    KeyWriteQuorum,
+    too_few_primaries_error,
+    write_quorums_of,
+)
 from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.part import IncomingCall
 from dynamo.node.peers.put_batches import split_batch_reply
@@ -37,7 +41,7 @@ def store_states_from_region(
     view = services.view
     if not 0 < len(page.keys) == len(page.states) <= KEYS_MAX:
         raise BadRequest(f"a page has 1 to {KEYS_MAX} keys, and a state for each")
-    quorums = quorums_of(view, page.keys)
+    quorums = write_quorums_of(view, page.keys)
     positions = defaultdict[NodeId, list[int]](list)
     for position, quorum in enumerate(quorums):
         for node in filter(view.reachable.__contains__, quorum.primaries):
@@ -74,7 +78,7 @@ class _Confirmations:
     def __init__(
         self,
         positions: dict[NodeId, list[int]],
-        quorums: list[Quorum],
+        quorums: list[KeyWriteQuorum],
         on_end: Callable[[list[int]], None],
     ) -> None:
         self.lack_chunks: set[int] = set()

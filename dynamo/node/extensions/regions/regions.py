@@ -9,12 +9,12 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.membership import decode_member
 from dynamo.core.encoding.codec import decode_siblings, encode_context
 from dynamo.core.encoding.session_tokens import SessionEntry
-from dynamo.core.regions.facts import are_drawn_during_pause
+from dynamo.core.regions.facts import are_actors_from_region_pause
 from dynamo.core.regions.region_config import NAME, RegionId, Share, ShareStage
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import DynamoError, NotReady
@@ -30,7 +30,7 @@ from dynamo.node.extensions.regions.pinger import PING_S, RegionPinger, RemoteRe
 from dynamo.node.extensions.regions.relay import TombstoneRelay
 from dynamo.node.extensions.regions.rollback_guard import RollbackGuard
 from dynamo.node.extensions.regions.sending.messages import RegionPubSubBridge
-from dynamo.node.extensions.regions.sending.pieces import PieceAssembler
+from dynamo.node.extensions.regions.sending.pieces import RegionStateAssembler
 from dynamo.node.extensions.regions.sending.replication_streams import ReplicationStreams
 from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.extensions.regions.share_joiner import ShareJoiner
@@ -110,7 +110,7 @@ class RegionReplication:
         )
         self.report = reporting.report
         self.commands = RegionCommands(ctx, services, publisher, self.channels, reporting)
-        self._piece_assembler = assembling = PieceAssembler(ctx, services)
+        self._piece_assembler = assembling = RegionStateAssembler(ctx, services)
         answers = RegionRequestHandler(
             ctx,
             services,
@@ -173,7 +173,7 @@ class RegionReplication:
         region_config = self._local.config
         self._stores.trees.track_shared_prefixes(region_config.prefixes)
         self._stores.objects.on_written = self.channels.enqueue if region_config.shares else None
-        for tasks in self.channels.follow_config():
+        for tasks in self.channels.match_streams_to_config():
             self._tasks.spawn(tasks.close(), "closing a channel")
         self._rounds = {
             one: self._rounds.get(one) or self._new_rounds(one) for one in region_config.shares
@@ -181,13 +181,13 @@ class RegionReplication:
         self._link.keep_connected()
         if region_config.me and not self._is_region:
             self._is_region = True
-            self._tasks.repeat(self._rollback_guard.step, "rollback counter")
+            self._tasks.repeat(self._rollback_guard.raise_counter_if_polled, "rollback counter")
             self._tasks.repeat(self._maintain_shares, "shares")
         for region in sorted(
             region_config.linked_regions.keys() - self._pinger.remote_statuses.keys()
         ):
             self._pinger.remote_statuses[region] = RemoteRegionStatus()
-            self._tasks.repeat(partial(self._pinger.step, region), "pinging a region")
+            self._tasks.repeat(partial(self._pinger.ping_and_sleep, region), "pinging a region")
 
     def _new_rounds(self, origin: bytes) -> CrossRegionClockPoller:
         ctx = self._ctx
@@ -215,7 +215,7 @@ class RegionReplication:
             self._relay,
             origin,
             is_needed=is_needed,
-            on_round=self._share_joiner.on_round,
+            on_round=self._share_joiner.on_clock_poll_complete,
         )
         self._tasks.spawn(run(), "rounds of a share")
         return rounds
@@ -229,7 +229,7 @@ class RegionReplication:
 
     async def _maintain_shares(self) -> None:
         await asyncio.sleep(PING_S / 2)
-        self._actor_renewer.renew()
+        self._actor_renewer.renew_actor_if_needed()
         self._piece_assembler.drop_idle()
         await self._actor_renewer.renew_actor_for_pause(self._rounds.values())
         await self._share_joiner.request_sync_barriers()
@@ -246,7 +246,7 @@ class RegionReplication:
         region_config = self._local.config
         if (share := region_config.share_of(key)) is None:
             return {}
-        is_inner = are_drawn_during_pause(entry.context, self._rounds[share.origin].inner)
+        is_inner = are_actors_from_region_pause(entry.context, self._rounds[share.origin].inner)
         request = RegionSessionSearch(
             share.origin, key, encode_context(entry.context), entry.primaries
         )
@@ -257,10 +257,10 @@ class RegionReplication:
         }
 
     async def _search(self, region: RegionId, request: RegionSessionSearch) -> Siblings:
-        if not self._link.is_open(request.origin, region, [request.key]):
+        if not self._link.can_replicate_to(request.origin, region, [request.key]):
             raise NotReady("the link is closed")
         state = decode_siblings((await self._link.call(region, request)).data)
-        if roots := roots_of_siblings(state):
+        if roots := root_chunk_ids_in_siblings(state):
             await fetch_chunks_from_region(
                 self._services, region, request.origin, request.key, roots
             )

@@ -78,7 +78,7 @@ class TombstoneRelay:
             request.members, dict(zip(map(NodeId, request.nodes), moments, strict=True))
         )
         collectable = self._collectable(request.keys, request.digests)
-        waits = await self._questions(collectable, settled).check(collectable)
+        waits = await self._questions(collectable, settled).find_keys_that_must_wait(collectable)
         return CollectionBlockers([waits.get(key, "") for key in request.keys])
 
     async def collect(self, request: RegionCollectTombstones) -> TombstonesKept:
@@ -88,7 +88,11 @@ class TombstoneRelay:
         """
         collectable = self._collectable(request.keys, request.digests)
         return TombstonesKept(
-            [*await self._questions(collectable, ClockPoll(b"", {})).drop(collectable)]
+            [
+                *await self._questions(collectable, ClockPoll(b"", {})).purge_on_all_primaries(
+                    collectable
+                )
+            ]
         )
 
     def _collectable(self, keys: Sequence[bytes], digests: Sequence[bytes]) -> list[CollectableKey]:

@@ -68,7 +68,7 @@ class RollbackGuard(Part):
         if counter > self._view.regions.rollback_counters.stored.get(region, 0):
             self._view.merge_fact(RollbackCounters(stored={region: counter}).to_fact())
 
-    async def step(self) -> None:
+    async def raise_counter_if_polled(self) -> None:
         """Sleep, then raise the rollback counter if tombstone collection has polled this region.
 
         Does nothing if another node has raised it meanwhile.

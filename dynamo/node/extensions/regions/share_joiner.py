@@ -33,7 +33,7 @@ class ShareJoiner:
         self._rng = ctx.rng
         self._tickets: dict[Share, int] = {}
 
-    async def on_round(self, rounds: CrossRegionClockPoller) -> None:
+    async def on_clock_poll_complete(self, rounds: CrossRegionClockPoller) -> None:
         """Begin to accept the keys of a newly shared bucket, after a poll of all its regions.
 
         A complete poll shows that they all have the same settings for it.
@@ -52,7 +52,7 @@ class ShareJoiner:
         self._tickets = {
             one: self._tickets.get(one) or 1 + self._rng.getrandbits(62) for one in filling
         }
-        for share, ticket in self._tickets.items() if self._local.is_first_node else ():
+        for share, ticket in self._tickets.items() if self._local.is_lowest_reachable_node else ():
             barrier = RegionBarrier(share.origin, ticket)
             try:
                 answers = [

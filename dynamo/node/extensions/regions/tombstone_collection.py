@@ -30,7 +30,7 @@ import msgspec
 from dynamo.core.encoding.codec import clock_of, decode_clock
 from dynamo.core.ids import NodeId
 from dynamo.core.objects.dead_keys import cancels_writes_until_ms
-from dynamo.core.regions.facts import are_drawn_during_pause
+from dynamo.core.regions.facts import are_actors_from_region_pause
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError, NotReady, ProtocolError
 from dynamo.node.calls import raise_if_error
@@ -155,7 +155,7 @@ class CrossRegionClockPoller(ClockPoller):
         theirs = await _gather_answers(
             {r: self._link.call(r, ReadPausedActors(seal)) for r in linked}
         )
-        own = self._view.regions.actors_sealed_during_pause(seal)
+        own = self._view.regions.actors_created_in_pause(seal)
         return own + [actor for answer in theirs.values() for actor in answer.actors]
 
     def _combine_rounds(self, answers: Mapping[RegionId, RegionClocks]) -> ClockPoll:
@@ -212,7 +212,9 @@ class CrossRegionTombstoneCheck:
         # paused region may hold those.
         if self._paused_regions and (
             cancels_writes_until_ms(state) >= 0
-            or not are_drawn_during_pause(decode_clock(clock_of(state)).entries, self._inner_actors)
+            or not are_actors_from_region_pause(
+                decode_clock(clock_of(state)).entries, self._inner_actors
+            )
         ):
             return f"the paused region {self._paused_regions[0]} may hold it"
         return ""
@@ -240,7 +242,7 @@ class CrossRegionTombstoneCheck:
         self, region: RegionId, collectable: Sequence[CollectableKey]
     ) -> tuple[list[bytes], list[bytes]]:
         keys = [one.key for one in collectable]
-        if region != self._me and not self._link.is_open(self._origin, region, keys):
+        if region != self._me and not self._link.can_replicate_to(self._origin, region, keys):
             raise NotReady(f"the region {self._local.config.name_of(region)} cannot be reached")
         return keys, [one.digest for one in collectable]
 

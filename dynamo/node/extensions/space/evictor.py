@@ -30,7 +30,7 @@ from dynamo.core.chunks.heads import bytes_with_chunks
 from dynamo.core.cluster.features import Feature
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import Actor, NodeId
-from dynamo.core.objects.conflicts import is_live
+from dynamo.core.objects.conflicts import has_non_tombstone_value
 from dynamo.core.objects.dead_keys import death_ms, is_dead, tombstone_for
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import DynamoError
@@ -94,9 +94,9 @@ class Evictor:
         """
         # Take the cut-off time for final expiries before the other replicas are asked. With a later
         # cut-off, their answers could miss a TTL extension that is still acknowledged.
-        by_ms, commits = self._victims.expired_by_ms(), _Commits()
+        by_ms, commits = self._victims.expiries_final_until_ms(), _Commits()
         final_ms = {
-            victim: self._victims.expiry_final_by_ms(victim.key, by_ms) for victim in victims
+            victim: self._victims.key_expiry_final_until_ms(victim.key, by_ms) for victim in victims
         }
         clocks_by_key = await self._survey.ask_clocks([victim.key for victim in victims])
         for victim, answers in zip(victims, clocks_by_key, strict=True):
@@ -127,21 +127,21 @@ class Evictor:
         `state` is the encoding of `merged`.
         """
         objects, hints = self._stores.objects, self._stores.hints
-        objects.steps.require_cached(Table.HINTS, [*hints.storage_keys_of([key])])
+        objects.steps.require_cached(Table.HINTS, [*hints.possible_hint_storage_keys([key])])
         own = decode_siblings(objects.newest_state(key) or b"")
         if not merged.clock().covers(own.clock()):
             return
-        if is_live(merged):
+        if has_non_tombstone_value(merged):
             counters, is_evicted = self._ctx.counters, not is_dead(state, self._time.now_ms())
             state = self._write(key, merged, commits, has_copy=not own.is_empty)
             counters.evicted_keys += is_evicted
             counters.expired_keys_replaced += not is_evicted
             for node in self._survey.other_primaries(key):
                 self._send(node, ReplicaPut(key, state, ""), self._timeout_s, _ignore)
-        elif is_live(own):  # another node has written the tombstone
+        elif has_non_tombstone_value(own):  # another node has written the tombstone
             commits.begin(partial(objects.merge, key, state))
         for target in sorted(hints.counts_by_target()):
-            if is_live(decode_siblings(hints.get(target, key) or b"")):
+            if has_non_tombstone_value(decode_siblings(hints.get(target, key) or b"")):
                 commits.begin(partial(hints.merge, target, key, state, self._ctx.wall_ms()))
 
     def _write(self, key: bytes, merged: Siblings, commits: _Commits, *, has_copy: bool) -> bytes:

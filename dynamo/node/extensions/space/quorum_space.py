@@ -68,7 +68,7 @@ class QuorumDiskSpaceChecker(Part):
 
         If so, the caller must call `ask_free_space` before the write.
         """
-        if self._space.is_low and not self._objects.has_free_space:
+        if self._space.is_below_half_target and not self._objects.has_free_space:
             return True
         return bool(self.full) and self._refusal(key, quorum, self.full) is not None
 
@@ -134,10 +134,12 @@ class QuorumDiskSpaceChecker(Part):
         held_bytes = objects.fetcher.size_bytes(key) or content_bytes(
             decode_siblings(objects.get(key) or b"")
         )
-        free_bytes, spare_bytes = space.free_content_bytes()
-        is_freeing = not space.has_given_up_freeing and (space.is_short or self.has_eviction(key))
+        free_bytes, spare_bytes = space.room_for_write_and_removal()
+        is_freeing = not space.has_given_up_freeing and (
+            space.is_below_target or self.has_eviction(key)
+        )
         return SpaceForKey(
-            held_bytes, None if is_freeing else free_bytes, spare_bytes, space.is_short
+            held_bytes, None if is_freeing else free_bytes, spare_bytes, space.is_below_target
         )
 
     def _open(self, request: AllowDiskReserve) -> Done:

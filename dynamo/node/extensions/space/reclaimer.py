@@ -78,16 +78,16 @@ class SpaceReclaimer(Part):
         self._pause_s = CHECK_S
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"free space": self.step}
+        return {"free space": self.free_space_and_sleep}
 
-    async def step(self) -> None:
+    async def free_space_and_sleep(self) -> None:
         """Free disk space if it is short.
 
         Then sleep until a write needs space or the pause ends.
         """
         space, pause_s = self._space, CHECK_S
         space.refresh()
-        if space.is_short or self._has_many_hints:
+        if space.is_below_target or self._has_many_hints:
             try:
                 is_freed = self._is_serving() and await self._free()
             except DynamoError as error:  # probably the disk
@@ -104,7 +104,7 @@ class SpaceReclaimer(Part):
         return self._stores.hints.quota.fullness > FULLNESS_MAX
 
     def _is_needed(self) -> bool:
-        return self._space.missing_bytes(MARGIN) > 0
+        return self._space.bytes_to_free(MARGIN) > 0
 
     async def _free(self) -> bool:
         """Free space until there is enough. Returns False if nothing more can be evicted."""
@@ -117,7 +117,7 @@ class SpaceReclaimer(Part):
                 await self._choose()
             if not self._victim_queue:
                 self._space.refresh()
-                return not (self._space.is_short or self._has_many_hints)
+                return not (self._space.is_below_target or self._has_many_hints)
             if await self._replace_chosen():
                 choices = 0
         self._space.refresh()
@@ -139,7 +139,7 @@ class SpaceReclaimer(Part):
         self._chosen_until_s = self._clock_s() + self._pause_s
 
     def _evicts_small(self) -> bool:
-        return self._space.missing_bytes(MARGIN) > self._stores.deleted.entry_count * SMALL_BYTES
+        return self._space.bytes_to_free(MARGIN) > self._stores.deleted.entry_count * SMALL_BYTES
 
     async def _replace_chosen(self) -> bool:
         """Evict the chosen keys while space is needed. Returns whether any space was freed."""
@@ -153,7 +153,7 @@ class SpaceReclaimer(Part):
             # the same keys, and one may always be a moment ahead.
             if is_stored or await self._victims.is_any_evicted(batch):
                 is_freed = True
-                await self._stores.objects.chunks.wait_until_freed(
+                await self._stores.objects.chunks.unpin_and_await_deletion(
                     [one.key for one in batch], FREED_S_MAX
                 )
                 self._space.refresh()
@@ -165,7 +165,10 @@ class SpaceReclaimer(Part):
 
         Live keys are evicted only for disk space, and never because hints exceed their quota.
         """
-        missing_bytes, by_ms = self._space.missing_bytes(MARGIN), self._victims.expired_by_ms()
+        missing_bytes, by_ms = (
+            self._space.bytes_to_free(MARGIN),
+            self._victims.expiries_final_until_ms(),
+        )
         left_bytes = min(missing_bytes or BYTES_AT_ONCE, BYTES_AT_ONCE)
         batch: list[Victim] = []
         while self._victim_queue and len(batch) < KEYS_AT_ONCE and left_bytes > 0:

@@ -52,7 +52,7 @@ def eviction_policy_of(view: ClusterView, key: bytes) -> EvictionPolicy:
     return EvictionPolicy.NONE if properties is None else properties.eviction
 
 
-def rule_out_ttl_extension(view: ClusterView, key: bytes, nodes: Set[NodeId]) -> bool:
+def nodes_have_all_ttl_extensions(view: ClusterView, key: bytes, nodes: Set[NodeId]) -> bool:
     """Whether every acknowledged TTL extension of an encoded key must be on one of `nodes`."""
     if (properties := view.properties.properties_of(decode_key(key)[:2])) is None:
         return False
@@ -162,7 +162,7 @@ class EvictionReplicaReader:
         if not self._stores.may_have_lost(key):
             sure.add(view.me)
         if eviction_policy_of(view, key) is EvictionPolicy.NONE:
-            return rule_out_ttl_extension(view, key, sure | stand_ins)
+            return nodes_have_all_ttl_extensions(view, key, sure | stand_ins)
         has_majority = 2 * len(sure.intersection(primaries := view.primaries(key))) > len(primaries)
         return has_majority or copies.keys() >= {*self.other_primaries(key)}
 

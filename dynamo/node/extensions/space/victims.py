@@ -21,7 +21,10 @@ from dynamo.core.objects.dead_keys import death_ms
 from dynamo.errors import CodecError, Corrupted
 from dynamo.node.calls import await_commit
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.space.replica_survey import eviction_policy_of, rule_out_ttl_extension
+from dynamo.node.extensions.space.replica_survey import (
+    eviction_policy_of,
+    nodes_have_all_ttl_extensions,
+)
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
@@ -82,17 +85,17 @@ class VictimSelector:
         self._passed_ms = time.majority_lower_bound_ms
         self._rng = ctx.rng
 
-    def expired_by_ms(self) -> int:
+    def expiries_final_until_ms(self) -> int:
         """The time up to which expiries are final: no TTL extension can still be acknowledged."""
         return self._passed_ms() - SETTLED_MS
 
-    def expiry_final_by_ms(self, key: bytes, by_ms: int) -> int:
-        """The time up to which one key's expiry is final, given `by_ms` from `expired_by_ms`.
+    def key_expiry_final_until_ms(self, key: bytes, by_ms: int) -> int:
+        """The time up to which one key's expiry is final; `by_ms` is that time for keys in general.
 
         It can be earlier in a shared bucket without eviction, as other regions may extend the TTL.
         """
         evicts = eviction_policy_of(self._view, key) is not EvictionPolicy.NONE
-        return by_ms if evicts else self._view.regions.expiry_settled_ms(key, by_ms)
+        return by_ms if evicts else self._view.regions.expiries_final_until_ms(key, by_ms)
 
     def _is_replaceable(self, key: bytes, at_ms: float, by_ms: int) -> bool:
         """Whether an expired key may be removable, so that it is worth asking its replicas.
@@ -101,8 +104,8 @@ class VictimSelector:
         """
         view = self._view
         return eviction_policy_of(view, key) is not EvictionPolicy.NONE or (
-            at_ms <= self.expiry_final_by_ms(key, by_ms)
-            and rule_out_ttl_extension(view, key, view.reachable)
+            at_ms <= self.key_expiry_final_until_ms(key, by_ms)
+            and nodes_have_all_ttl_extensions(view, key, view.reachable)
         )
 
     async def choose(self, *, only_hints: bool, evicts_small: bool) -> list[Victim]:
@@ -117,12 +120,12 @@ class VictimSelector:
             StorageError: the disk cannot be read.
         """
         expired, nearest, drawn = _LowestRanked(), _LowestRanked(), _LowestRanked()
-        by_ms, regions = self.expired_by_ms(), self._view.regions
+        by_ms, regions = self.expiries_final_until_ms(), self._view.regions
         evicted_bytes_min = math.inf if only_hints else 0 if evicts_small else SMALL_BYTES + 1
         async for key, at_ms, size_bytes in self._listed(only_hints=only_hints):
             if at_ms <= by_ms:
                 if size_bytes > SMALL_BYTES and self._is_replaceable(key, at_ms, by_ms):
-                    is_settled = at_ms <= regions.expiry_settled_ms(key, by_ms)
+                    is_settled = at_ms <= regions.expiries_final_until_ms(key, by_ms)
                     rank = -size_bytes if is_settled else 1 / size_bytes
                     expired.offer(rank, Victim(key, by_ms, size_bytes))
             elif size_bytes >= evicted_bytes_min:
@@ -188,7 +191,9 @@ class VictimSelector:
                 yield row.key, at_ms or math.inf, len(state)
             if state is not None or not row.sequence % _PAGE:
                 await asyncio.sleep(0)
-        for partition in () if only_hints else await self._steps.read_items(expiring.partitions()):
+        for partition in (
+            () if only_hints else await self._steps.read_items(expiring.partitions_with_entries())
+        ):
             after, more = b"", True
             while more:
                 entries, after = await run(expiring.page, partition, after, _PAGE)
@@ -234,7 +239,7 @@ class VictimSelector:
     def _key_at(self, storage_key: bytes) -> bytes | None:
         """The encoded key at a storage key; None if the record is gone or damaged."""
         try:
-            key = self._stores.objects.key_of(storage_key)
+            key = self._stores.objects.key_at_storage_key(storage_key)
             return key if key and decode_key(key) else None
         except (CodecError, Corrupted):
             return None

@@ -6,20 +6,20 @@ from typing import Any, Final, NamedTuple
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.features import Feature
-from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
+from dynamo.core.datatypes.join import content_of, decoded_siblings_of, holds_datatype
 from dynamo.core.datatypes.operations import (
     Delete,
     ObjectOperation,
     Result,
     Update,
-    is_claim,
+    is_single_winner_write,
     touch_with_remaining_ttl,
 )
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import decode_clock, encode_siblings
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.objects.conflicts import is_live, visible_values
+from dynamo.core.objects.conflicts import has_non_tombstone_value, visible_values
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
@@ -32,7 +32,7 @@ from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.extensions.updates.update import UpdateSteps
-from dynamo.node.extensions.updates.updater import quorums_for, records_exact_resets
+from dynamo.node.extensions.updates.updater import quorums_for_update, records_exact_resets
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.batcher import Batcher
@@ -40,7 +40,7 @@ from dynamo.node.requests.coordinator import Coordinator
 from dynamo.node.requests.key_request import AnyWriteRequest
 from dynamo.node.requests.observers import RequestObservers, SlowOrFailedRequest
 from dynamo.node.requests.tracing import Trace
-from dynamo.node.requests.writes.forwarder import coordinators_before
+from dynamo.node.requests.writes.forwarder import primaries_before_me
 from dynamo.node.requests.writes.put import PutSteps
 from dynamo.node.requests.writes.writer import Writer
 
@@ -135,7 +135,7 @@ class DataTypeCoordinator(Coordinator):
             self._view.require_feature(Feature.DATA_TYPES)
         encoded, until_s = self._encode_key(key), self._clock_s() + timeout_s
         if self._regions.region_config.prefixes and any(
-            is_claim(one, level) for one in update.operations
+            is_single_winner_write(one, level) for one in update.operations
         ):
             self._regions.check_conditional_writes(encoded)
         modes = self._modes
@@ -143,7 +143,7 @@ class DataTypeCoordinator(Coordinator):
             # These quorums are for another n_val. An ordered database needs quorums of all
             # replicas.
             read, write = ordered.read_quorum(), ordered.write_quorum()
-        read, write = quorums_for(update, read, write)
+        read, write = quorums_for_update(update, read, write)
         request = UpdateRequest(
             self._begin,
             _applied_update,
@@ -162,7 +162,7 @@ class DataTypeCoordinator(Coordinator):
             request.probes_coordinator = write.sloppy
         request.mode = modes.mode_of(key, update, read, write)
         request.needs_first_primary = needs_first_primary or request.mode.needs_term
-        request.known = session.covering_context(encoded, {}) if session else None
+        request.known = session.context_with_session_dots(encoded, {}) if session else None
         return request
 
     async def touch(
@@ -266,7 +266,7 @@ class DataTypeCoordinator(Coordinator):
                 self._check_reachable(key, write, trace)
             except QuorumError as error:
                 ctx.counters.writes_unmet += 1
-                if self._observers.may_report(error):
+                if self._observers.count_and_check_report_limit(error):
                     task = asyncio.current_task()
                     self._observers.report(
                         SlowOrFailedRequest(key, "delete", 0.0, error, Receipt(), task)
@@ -274,13 +274,15 @@ class DataTypeCoordinator(Coordinator):
                 raise
             reading = self.get(key, read, timeout_s=timeout_s, trace=trace, session=session)
             state, has_primaries = await reading, reading.primaries > 0
-            if not (wins or is_live(state)):
+            if not (wins or has_non_tombstone_value(state)):
                 return DeleteResult(False, not has_primaries)
             context = state.context()
-            existed = is_live(state) and not is_dead(encode_siblings(state), self._time.now_ms())
+            existed = has_non_tombstone_value(state) and not is_dead(
+                encode_siblings(state), self._time.now_ms()
+            )
             if holds_datatype(state):
                 seen, is_typed = state.version_vector(), True
-                existed = content_of(values_of(state), self._time.now_ms()) is not None
+                existed = content_of(decoded_siblings_of(state), self._time.now_ms()) is not None
         elif conflicts is Conflicts.SIBLINGS and self._view.level >= Feature.DATA_TYPES.level:
             seen = await self._put_steps.expand_context(encoded, context, write, deadline_s)
 
@@ -320,8 +322,8 @@ class DataTypeCoordinator(Coordinator):
         """
         me, encoded = self._ctx.me, encode_key(key)
         route = self._view.route(encoded, quorum.n, sloppy=quorum.sloppy)
-        if route.can_coordinate(me) or not coordinators_before(me, route):
-            self._writer.check_route(encoded, quorum, trace)
+        if route.can_coordinate(me) or not primaries_before_me(me, route):
+            self._writer.check_enough_reachable(encoded, quorum, trace)
 
 
 def _applied_update(request: AnyUpdateRequest) -> AppliedUpdate:

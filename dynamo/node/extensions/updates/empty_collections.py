@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_of_encoded
-from dynamo.core.datatypes.join import values_of
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
+from dynamo.core.datatypes.join import decoded_siblings_of
 from dynamo.core.datatypes.operations import Update
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Bucket, decode_key
@@ -43,9 +43,9 @@ class CollectionSiblingMerger(Part):
 
     async def queue_if_needed(self, key: bytes, state: bytes | None) -> None:
         """Queue a key that the scrubber has reached, if it is a large collection with siblings."""
-        if state and roots_of_encoded(state):
+        if state and root_chunk_ids_in_encoded(state):
             with suppress(DynamoError, asyncio.QueueFull):  # the next scan tries again
-                values = values_of(decode_siblings(state))
+                values = decoded_siblings_of(decode_siblings(state))
                 if len(values) > 1 and all(value.datatype_state for value in values):
                     self._waiting.put_nowait(key)
 

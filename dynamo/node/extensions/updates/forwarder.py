@@ -28,7 +28,7 @@ from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.phases import QUEUED
-from dynamo.node.requests.writes.forwarder import WriteForwarder, coordinators_before
+from dynamo.node.requests.writes.forwarder import WriteForwarder, primaries_before_me
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.messages.replicas import ForwardUpdate
@@ -45,7 +45,7 @@ def to_message(
 ) -> ForwardUpdate:
     """The message that asks a primary to coordinate an update, or only to relay it."""
     if request.members:
-        request.require_group_intact()
+        request.require_no_member_cancelled()
     key, update, is_traced = request.encoded, pack(request.change), request.trace is not None
     known, r = encode_context(request.known) if request.known else b"", request.read
     return ForwardUpdate(
@@ -118,12 +118,12 @@ class UpdateForwarder:
             return False
         try:
             for node in primaries[len(earlier) + 1 :]:
-                if node in self._view.reachable and await self._forwarder.forward_to(
+                if node in self._view.reachable and await self._forwarder.forward_to_node(
                     request, node, route.epoch, partial(to_message, is_relay=True)
                 ):
                     return True
         except StaleEpoch:
-            await self._epochs.catch_up(route, request.deadline_s)
+            await self._epochs.wait_for_newer_placement(route, request.deadline_s)
             raise BallotTooLow from None
         return False
 
@@ -152,7 +152,7 @@ class UpdateForwarder:
         earlier = [
             *takewhile(sender.__ne__, self._view.sort_lagging_last(route.preference.primaries))
         ]
-        nodes = [node for node in coordinators_before(self._ctx.me, route) if node in earlier]
+        nodes = [node for node in primaries_before_me(self._ctx.me, route) if node in earlier]
         try:
             if await self._forwarder.forward_to_any(request, nodes, route.epoch):
                 return

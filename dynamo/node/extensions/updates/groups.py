@@ -33,7 +33,7 @@ from dynamo.core.quorums.quorum import majority
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.modes import UpdateMode
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
-from dynamo.node.extensions.updates.updater import quorums_for
+from dynamo.node.extensions.updates.updater import quorums_for_update
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.observers import RequestObservers
@@ -60,8 +60,8 @@ class UpdateGrouper:
     """Combines updates of one key into groups, and hands each its result. Keys are encoded.
 
     Attributes:
-        reading: by key, the latest ordered update whose read a batch has started. `resume_waiting`
-            removes the entry.
+        reading: by key, the latest ordered update whose read a batch has started.
+            `resume_waiting_updates` removes the entry.
     """
 
     def __init__(
@@ -122,7 +122,7 @@ class UpdateGrouper:
         group.is_pipeline = True
         return group
 
-    def resume_waiting(self, key: bytes) -> None:
+    def resume_waiting_updates(self, key: bytes) -> None:
         """Resume the updates that are waiting for the running read of a key."""
         self.reading.pop(key, None)
         if key in self._waiting:
@@ -158,7 +158,7 @@ class UpdateGrouper:
             self._observers.record_begin(members)
         else:
             self._ctx.counters.updates_grouped += len(members)
-        self._batcher.end(members)
+        self._batcher.finish_requests(members)
 
     def _may_join(self, request: AnyUpdateRequest, *, is_begun: bool = True) -> bool:
         update, sender, view = request.change, request.forwarded, self._view
@@ -173,7 +173,10 @@ class UpdateGrouper:
 
     def _wait(self, request: AnyUpdateRequest) -> None:
         if (key := request.encoded) not in self._waiting:
-            self._waiting[key] = [], self._ctx.loop.call_later(WAIT_S_MAX, self.resume_waiting, key)
+            self._waiting[key] = (
+                [],
+                self._ctx.loop.call_later(WAIT_S_MAX, self.resume_waiting_updates, key),
+            )
         self._waiting[key][0].append(request)
         request.has_waited = True
 
@@ -210,7 +213,7 @@ class UpdateGrouper:
         first = members[0]
         operations = [one for member in members for one in member.change.operations]
         update = GroupUpdate(tuple(operations))
-        read, write = quorums_for(update, first.read, first.write)
+        read, write = quorums_for_update(update, first.read, first.write)
         return UpdateRequest(
             first.start_function,
             _ignore,

@@ -1,6 +1,6 @@
 """Connects eviction, chunk copies and ordering to the replication of puts and updates."""
 
-from dynamo.core.chunks.heads import roots_of_encoded
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.ids import NodeId
 from dynamo.core.versioning.stamps import term_number, term_of
 from dynamo.errors import BallotTooLow, ChunksMissing, DynamoError, OutcomeUnknown, RequestError
@@ -27,7 +27,7 @@ class WriteRefusalHooks(WriteHooks):
         self._space.full.add(node)
 
     def is_catching_up(self, node: NodeId, key: bytes, refusal: DynamoError) -> bool:
-        return type(refusal) is ChunksMissing and bool(self._chunks.copy_age_s(node, key))
+        return type(refusal) is ChunksMissing and bool(self._chunks.running_copy_age_s(node, key))
 
     def on_refused(self, key: bytes, condition: bytes, refusal: DynamoError) -> RequestError | None:
         if type(refusal) is not BallotTooLow:
@@ -38,7 +38,7 @@ class WriteRefusalHooks(WriteHooks):
         return OutcomeUnknown("the key's coordinator changed while it was written")
 
     def is_collection_root(self, state: bytes) -> bool:
-        return bool(roots_of_encoded(state))
+        return bool(root_chunk_ids_in_encoded(state))
 
     def paxos_term_of(self, condition: bytes) -> int | None:
         return term_number(term_of(condition)) or None

@@ -55,14 +55,14 @@ class LastConditionalWrites:
         if winner is not None and winner.running is request.attempt:
             self._by_key_hash[name] = _Winner(winner.dot, None)
 
-    def require_last_winner_seen(self, request: AnyUpdateRequest, state: Siblings) -> None:
+    def require_last_write_seen(self, request: AnyUpdateRequest, state: Siblings) -> None:
         """Raise `BallotTooLow`, for a retry, if `state` lacks the key's last conditional write."""
         winner = self._by_key_hash.get(hash(request.encoded))
         if winner is not None and not state.clock().has_seen(winner.dot):
             request.has_missed_winner = True
             raise BallotTooLow("an earlier conditional write of the key is not stored yet")
 
-    async def merge_last_winner(self, request: AnyUpdateRequest, until_s: float) -> None:
+    async def fetch_and_merge_last_write(self, request: AnyUpdateRequest, until_s: float) -> None:
         """Merge the key's last conditional write into `request.state`.
 
         If no node returns that write in time, it is forgotten.

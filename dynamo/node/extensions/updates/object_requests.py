@@ -100,7 +100,7 @@ class ObjectRequests:
             update = self.update(get.key, _READ, get.read, write, left_s, get.trace, None)
         except DynamoError as error:
             get.error = error.with_traceback(None)
-            ctx.loop.call_soon(self._coordinator.batcher.end, [get])
+            ctx.loop.call_soon(self._coordinator.batcher.finish_requests, [get])
             return
         update.is_counted = False
         update.begin(partial(self._end_get, get))
@@ -111,7 +111,7 @@ class ObjectRequests:
             get.phase, get.primaries = HAS_READ, get.read.r
         except Exception as error:  # the client must get an answer, even after a bug
             get.error = error.with_traceback(None) if isinstance(error, DynamoError) else error
-        self._coordinator.batcher.end([get])
+        self._coordinator.batcher.finish_requests([get])
 
 
 def object_result(request: AnyUpdateRequest) -> ObjectResult:

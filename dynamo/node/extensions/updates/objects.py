@@ -7,15 +7,15 @@ writes, only the first finds its condition true.
 """
 
 from dynamo.core import consistent_buckets
-from dynamo.core.datatypes.join import content_of, holds_datatype, values_of
+from dynamo.core.datatypes.join import content_of, decoded_siblings_of, holds_datatype
 from dynamo.core.datatypes.operations import Delete, ObjectResult, ReadResult, ReplaceObject, Update
 from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import UpdateOutcome, state_after_update
 from dynamo.core.encoding.codec import decode_value, encode_siblings, is_tombstone
 from dynamo.core.ids import Actor
-from dynamo.core.objects.conflicts import is_live
-from dynamo.core.objects.hidden_writes import hidden_by_write
-from dynamo.core.objects.views import view_of
+from dynamo.core.objects.conflicts import has_non_tombstone_value
+from dynamo.core.objects.hidden_writes import values_hidden_by_write
+from dynamo.core.objects.views import object_view_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.versioning.conditions import find_mismatch
 from dynamo.core.versioning.siblings import Siblings, join_contexts
@@ -75,16 +75,18 @@ class ObjectUpdater:
         update_context: UpdateContext,
     ) -> UpdateOutcome:
         request.attempt.hidden = ()
-        self._winners.require_last_winner_seen(request, before)
+        self._winners.require_last_write_seen(request, before)
         conflicts, context = operation.conflicts, operation.context
         joined = None
         if (
             update_context.workspace is not None
         ):  # only its chunks show whether a large collection is empty
             joined = ReadResult(
-                content_of(values_of(before), update_context.now_ms, update_context.workspace)
+                content_of(
+                    decoded_siblings_of(before), update_context.now_ms, update_context.workspace
+                )
             )
-        view = view_of(
+        view = object_view_of(
             before, conflicts, lambda: update_context.now_ms, not request.primaries, joined
         )
         mismatch = find_mismatch(operation.condition, view.as_resource_state())
@@ -93,7 +95,11 @@ class ObjectUpdater:
             return UpdateOutcome(before, [result.to_result()])
         view.refuse_if_absence_unconfirmed(conflicts)
         deletes = is_tombstone(operation.value)
-        if deletes and context is None and not (update_context.deletes_win or is_live(before)):
+        if (
+            deletes
+            and context is None
+            and not (update_context.deletes_win or has_non_tombstone_value(before))
+        ):
             return UpdateOutcome(before, [result.to_result()])
         # The write replaces the values that its condition was checked against, so timestamps never
         # decide between it and them. The exception is a condition such as `If-Match: *`, which says
@@ -105,7 +111,7 @@ class ObjectUpdater:
         spares_siblings = may_miss_values and conflicts is Conflicts.SIBLINGS
         if may_miss_values and context and conflicts is Conflicts.LATEST:
             seen = join_contexts(context, request.known or {})
-            request.attempt.hidden = hidden_by_write(
+            request.attempt.hidden = values_hidden_by_write(
                 before, operation.value, seen, lambda: update_context.now_ms
             )
         replaced = join_contexts(context or {}, {} if spares_siblings else before.version_vector())
@@ -120,7 +126,7 @@ class ObjectUpdater:
         if conflicts is not Conflicts.SIBLINGS:
             replaced = join_contexts(replaced, request.known or {})
         put = PutChange(request.encoded, operation.value, replaced, conflicts, is_blind=True)
-        after = self._versions.state_after(put, before, actor, minted_count)
+        after = self._versions.state_after_put(put, before, actor, minted_count)
         if operation.returns_state and len(state := encode_siblings(after)) <= self._bytes_max:
             result.state = state
         return UpdateOutcome(after, [result.to_result()], is_changed=True)

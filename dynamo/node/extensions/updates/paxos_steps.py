@@ -60,7 +60,7 @@ def take_ballot(terms: TermRegistry, request: AnyUpdateRequest) -> bool:
         if not attempt.read_condition or (term.holds.by_key and _is_locked_by_other(request, term)):
             return False
         attempt.term = term
-        term.enter_update(request.encoded)
+        term.record_update_started(request.encoded)
     elif request.mode.is_stamped:
         attempt.read_condition = terms.ballot_of_plain_set()
     return True
@@ -73,7 +73,7 @@ async def await_ballot(terms: TermRegistry, request: AnyUpdateRequest) -> None:
     until_s = asyncio.get_running_loop().time() + PREPARE_S_MAX
     try:
         async with asyncio.timeout_at(min(request.deadline_s, until_s)):
-            await terms.prepare(request.encoded)
+            await terms.ensure_term_and_promise(request.encoded)
     except TimeoutError:
         raise BallotTooLow("the coordinator waits for its disk or its peers") from None
     if not take_ballot(terms, request):
@@ -180,7 +180,7 @@ def record_outcome(request: AnyUpdateRequest, term: Term) -> None:
     if attempt.hold and not (answered and answered.results[-1].packed):
         term.holds.release(key, attempt.hold.holder)
     attempt.term = None
-    term.leave_update(key)
+    term.record_update_ended(key)
 
 
 async def reset_for_retry(
@@ -196,7 +196,7 @@ async def reset_for_retry(
         DeadlineExceeded: no time is left. The request had no effect (`definite`).
     """
     if request.attempt.term is not None:
-        request.attempt.term.leave_update(request.encoded)
+        request.attempt.term.record_update_ended(request.encoded)
     request.phase, request.state = QUEUED, EMPTY
     request.attempt = UpdateAttempt(
         replicated_version=request.attempt.replicated_version,

@@ -102,7 +102,7 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         operations = self.change.operations
         return only if len(operations) == 1 and type(only := operations[0]) is MergeDumped else None
 
-    def require_group_intact(self) -> None:
+    def require_no_member_cancelled(self) -> None:
         """Raise `NotReady` if a client has cancelled one of the updates that this one combines.
 
         A pop that ran for that client would lose its element.
@@ -110,7 +110,7 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         if not self.is_pipeline and None in map(attrgetter("on_done"), self.members):
             raise NotReady("a client of the group has left")
 
-    def make_follow_up(self, update: Update) -> "UpdateRequest[Siblings]":
+    def make_follow_up_update(self, update: Update) -> "UpdateRequest[Siblings]":
         """Make an extra update of the same key, whose result is the state that it reads."""
         return UpdateRequest(
             self.start_function,

@@ -32,7 +32,7 @@ from functools import lru_cache, partial
 from itertools import islice
 from typing import Final
 
-from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import WorkSliceExceeded
 from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.ring import Route
@@ -48,7 +48,7 @@ from dynamo.core.datatypes.versions import make_unpacker, pack
 from dynamo.core.encoding.codec import clock_of, decode_clock, decode_context
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.support.backoff import next_pause_s
+from dynamo.core.support.backoff import next_backoff_s
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import (
@@ -66,7 +66,7 @@ from dynamo.node.extensions.updates.forwarder import UpdateForwarder, to_message
 from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
-from dynamo.node.extensions.updates.updater import Updater, quorums_for
+from dynamo.node.extensions.updates.updater import Updater, quorums_for_update
 from dynamo.node.extensions.updates.writer import UpdateWriter
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -76,7 +76,7 @@ from dynamo.node.requests.key_request import AnyKeyRequest, ForwardingPeer
 from dynamo.node.requests.phases import QUEUED, ROUTED, WritingPhase
 from dynamo.node.requests.reads.get import Reader
 from dynamo.node.requests.writes.steps import NextStep, WriteSteps
-from dynamo.node.requests.writes.write import tally_of
+from dynamo.node.requests.writes.write import new_write_tally
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.replicas import ForwardUpdate, UpdateDone
 from dynamo.storage.objects import MakeState
@@ -130,7 +130,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     async def run(self, request: AnyUpdateRequest) -> None:
         forwarder, sender, pause_s = self._forwarder, request.forwarded, 0.0
         if self._groups.reading.get(request.encoded) is request:
-            self._groups.resume_waiting(request.encoded)
+            self._groups.resume_waiting_updates(request.encoded)
         if sender is not None and sender.is_relay:
             await forwarder.relay(request, self._writer.route_of(request), sender.node)
             return
@@ -149,7 +149,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
                 return
             except BallotTooLow as error:  # the update has had no effect yet
                 await paxos_steps.reset_for_retry(self._view, self._terms, request, error, pause_s)
-            pause_s = next_pause_s(pause_s, paxos_steps.PAUSE_S_MIN, paxos_steps.PAUSE_S_MAX)
+            pause_s = next_backoff_s(pause_s, paxos_steps.PAUSE_S_MIN, paxos_steps.PAUSE_S_MAX)
 
     async def _coordinate(self, request: AnyUpdateRequest) -> None:
         attempt = request.attempt
@@ -199,7 +199,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         request.forwarded = ForwardingPeer(asked.node, message, message.is_relay)
         request.known = decode_context(message.known) if message.known else None
         read = _read_quorum(quorum.n, message.r, message.pr, quorum.sloppy)
-        request.read, request.write = quorums_for(update, read, quorum)
+        request.read, request.write = quorums_for_update(update, read, quorum)
         if update.operations and isinstance(first := update.operations[0], ObjectOperation):
             request.object_operation = first
         request.mode = self._modes.mode_of(key, update, request.read, request.write)
@@ -211,15 +211,15 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     async def _read(self, request: AnyUpdateRequest) -> None:
         # In any later phase, the fast path (a batch) has already done this.
         if request.phase is QUEUED:
-            self._writer.check_route(request.encoded, request.write, request.trace)
+            self._writer.check_enough_reachable(request.encoded, request.write, request.trace)
             await paxos_steps.await_ballot(self._terms, request)
-            self._updater.begin_read(request)
+            self._updater.record_read_start(request)
             request.phase = ROUTED
         until_s = min(request.deadline_s, request.attempt.sends_until_s)
         await self._reader.read(request, until_s)
         await self._updater.read_all_if_incomplete(request, until_s)
         if request.has_missed_winner:
-            await self._winners.merge_last_winner(request, until_s)
+            await self._winners.fetch_and_merge_last_write(request, until_s)
         if self._updater.should_confirm_expiry(request):
             await self._updater.confirm_expiry(request, until_s)
 
@@ -227,19 +227,19 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         quorum = request.write
         if len(route.slots) < quorum.n or route.preference.sets or quorum.node_confirms:
             try:
-                tally_of(route, quorum)
+                new_write_tally(route, quorum)
             except QuorumError:  # skip the read of an update whose write would be refused
                 return FallbackReason.PLACEMENT
         if not paxos_steps.take_ballot(self._terms, request):
             return FallbackReason.TERM
-        self._updater.begin_read(request)
+        self._updater.record_read_start(request)
         if request.attempt.term is not None:
             self._groups.reading[request.encoded] = request
         return None
 
     def after_read(self, request: AnyUpdateRequest) -> FallbackReason | None:
         if self._groups.reading.get(request.encoded) is request:
-            self._groups.resume_waiting(request.encoded)
+            self._groups.resume_waiting_updates(request.encoded)
         if request.known or request.change.context:
             return FallbackReason.CONTEXT
         if self._update_writer.space.may_lack_space(request.encoded, request.write):
@@ -268,14 +268,16 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
 
     def rekey_after_flush(self, request: AnyUpdateRequest) -> None:
         if request.session:
-            request.known = request.session.covering_context(request.encoded, {})
+            request.known = request.session.context_with_session_dots(request.encoded, {})
 
     # -- 3, 4. the new state and its stamp ---------------------------------------------------------
 
     def batch_size_this_iteration(self, requests: Sequence[AnyUpdateRequest]) -> int:
         if len(requests) <= LARGE_UPDATES_MAX:
             return len(requests)
-        large = (at for at, request in enumerate(requests) if roots_of_siblings(request.state))
+        large = (
+            at for at, request in enumerate(requests) if root_chunk_ids_in_siblings(request.state)
+        )
         return next(islice(large, LARGE_UPDATES_MAX, None), len(requests))
 
     def own_copy_counts(self, request: AnyUpdateRequest) -> bool:
@@ -293,7 +295,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         # Start from an empty state in two cases. An ordered update may build only on what a
         # majority has returned under its ballot. And a large collection's chunks may be missing on
         # this node.
-        if request.attempt.read_condition or roots_of_siblings(known):
+        if request.attempt.read_condition or root_chunk_ids_in_siblings(known):
             known = EMPTY
         return versions.change_without_local_copy(
             request.encoded, known, self.make_state_function(request), check
@@ -336,7 +338,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         if request.attempt.term is not None:
             paxos_steps.record_outcome(request, request.attempt.term)
             if self._groups.reading.get(request.encoded) is request:
-                self._groups.resume_waiting(request.encoded)
+                self._groups.resume_waiting_updates(request.encoded)
         if request.object_operation is not None:
             self._winners.record_end(request)
             if request.attempt.hidden and not getattr(request.error, "definite", False):

@@ -10,7 +10,7 @@ from functools import lru_cache
 from typing import Final
 
 from dynamo.core.buckets.property_settings import SCRIPTS_BUCKET
-from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes import updates
@@ -21,14 +21,19 @@ from dynamo.core.datatypes.operations import (
     ReplaceObject,
     Update,
     allows_only_one_winner,
-    has_absolute_expiry,
     makes_no_members,
+    may_set_expiry_time,
 )
 from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.dumps.restoring import state_after_restore
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import TAG_BYTE, Actor, generation_of
-from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, are_majorities, majority
+from dynamo.core.quorums.quorum import (
+    ReadQuorum,
+    WriteQuorum,
+    are_strict_majority_quorums,
+    majority,
+)
 from dynamo.core.versioning.siblings import Siblings, join_contexts
 from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, QuorumError, RequestError
 from dynamo.node.context import NodeContext
@@ -49,7 +54,7 @@ SETTLING_S_MAX: Final = 0.25
 """The timeout for reading all primaries to confirm an expiry. A timeout fails no update."""
 
 
-def quorums_for(
+def quorums_for_update(
     update: Update, read: ReadQuorum, write: WriteQuorum
 ) -> tuple[ReadQuorum, WriteQuorum]:
     """The quorums that an update needs, given those that its client has asked for."""
@@ -94,7 +99,7 @@ def records_exact_resets(
     region_config = view.regions.region_config
     is_shared = bool(region_config.prefixes) and region_config.share_of(key) is not None
     return view.level >= Feature.EXACT_RESETS.level and (
-        is_shared or not are_majorities(read, write)
+        is_shared or not are_strict_majority_quorums(read, write)
     )
 
 
@@ -126,7 +131,7 @@ class Updater:
         self._objects = objects
         self._last_read_s = 0.0
 
-    def begin_read(self, request: AnyUpdateRequest) -> None:
+    def record_read_start(self, request: AnyUpdateRequest) -> None:
         """Set the times that depend on when an update's read starts.
 
         These are the deadline for sending its state, the first estimate of a round trip, and the
@@ -136,7 +141,7 @@ class Updater:
         request.attempt.round_trip_s = self._last_read_s
         if not request.mode.is_stamped:
             passed_ms = self._time.majority_lower_bound_ms() - updates.SETTLED_MS
-            request.attempt.settled_ms = self._view.regions.expiry_settled_ms(
+            request.attempt.settled_ms = self._view.regions.expiries_final_until_ms(
                 request.encoded, passed_ms
             )
 
@@ -147,7 +152,7 @@ class Updater:
         replica has extended the TTL of the expired data.
         """
         if (
-            are_majorities(request.read, request.write)
+            are_strict_majority_quorums(request.read, request.write)
             or self._view.level < Feature.MERGED_EXPIRY.level
         ):
             return False
@@ -212,13 +217,13 @@ class Updater:
         This may be called twice for one update.
         """
         if request.members:
-            request.require_group_intact()
+            request.require_no_member_cancelled()
         time, update, before = self._time, request.change, held.merge(request.state)
         has_flushes = self._view.generations.known or TAG_BYTE in request.encoded
         generation = self._generation_of(request.encoded) if has_flushes else 0
         needs_time = time.why_unsynchronised and (
-            updates.has_expiry_by(before, NEVER_MS)
-            or any(map(has_absolute_expiry, update.operations))
+            updates.has_data_expiring_by(before, NEVER_MS)
+            or any(map(may_set_expiry_time, update.operations))
         )
         now_ms = time.synchronised_now_ms() if needs_time else time.now_ms()
         since_read_s = self._clock_s() - (request.attempt.sends_until_s - self._stragglers_s_max)
@@ -250,8 +255,8 @@ class Updater:
             request.attempt.settled_ms,
             level,
             share is not None and share.deletes_win,
-            regions.is_remote,
-            self._replica.space.is_near and self._replica.space.is_short,
+            regions.is_actor_of_other_region,
+            self._replica.space.is_near and self._replica.space.is_below_target,
             stamping is not None,
             stamping,
             workspace=workspace,
@@ -286,11 +291,15 @@ class Updater:
             request.object_operation is not None if stamping is None else stamping.is_agreed
         )
         if request.attempt.check_space is not None and not is_final:
-            made = workspace.new_chunks_under(roots_of_siblings(updated.state)) if workspace else {}
+            made = (
+                workspace.new_chunks_under(root_chunk_ids_in_siblings(updated.state))
+                if workspace
+                else {}
+            )
             request.attempt.check_space(before, updated.state, sum(map(len, made.values())))
         if workspace is not None and (workspace.made or workspace.has_resumed):
             self._workspaces.record_success(
-                request.encoded, workspace, roots_of_siblings(updated.state)
+                request.encoded, workspace, root_chunk_ids_in_siblings(updated.state)
             )
         request.attempt.updated = updated
         request.attempt.minted_by = actor if updated.is_changed else None
@@ -357,7 +366,7 @@ class Updater:
 
         Returns None if the key has no chunks and the update makes no members, as with most strings.
         """
-        if all(map(makes_no_members, update.operations)) and not roots_of_siblings(before):
+        if all(map(makes_no_members, update.operations)) and not root_chunk_ids_in_siblings(before):
             return None
         refusal = ""
         if self._view.level < Feature.LARGE_COLLECTIONS.level:
@@ -391,7 +400,8 @@ class Updater:
                 if counter > known.get(one, 0)
             )
             if any(
-                one != request.attempt.minted_by and not self._view.regions.is_remote(one)
+                one != request.attempt.minted_by
+                and not self._view.regions.is_actor_of_other_region(one)
                 for one in unseen
             ):
                 raise OutcomeUnknown("another node has written the key at the same time")
@@ -399,12 +409,14 @@ class Updater:
         try:
             check_alone(found := await make_extra_read(request, request.read, request.deadline_s))
             # If the cluster began to order updates during this write, check again with a ballot.
-            if not request.attempt.read_condition and self._modes.claims_need_terms(request.key):
-                fenced = request.make_follow_up(Update(()))
+            if not request.attempt.read_condition and self._modes.conditional_writes_need_term(
+                request.key
+            ):
+                fenced = request.make_follow_up_update(Update(()))
                 fenced.mode = UpdateMode.CLAIM
                 check_alone(await fenced)
             if won.confirm is not None:
-                second = request.make_follow_up(Update((won.confirm,)))
+                second = request.make_follow_up_update(Update((won.confirm,)))
                 second.state = found
                 second.phase, second.attempt = HAS_READ, UpdateAttempt(sends_until_s=sends_until_s)
                 await write(second)

@@ -10,7 +10,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from dynamo.core.chunks.heads import content_bytes, roots_of_encoded, roots_of_siblings
+from dynamo.core.chunks.heads import (
+    content_bytes,
+    root_chunk_ids_in_encoded,
+    root_chunk_ids_in_siblings,
+)
 from dynamo.core.chunks.workspace import WorkSliceExceeded
 from dynamo.core.cluster.ring import Route
 from dynamo.core.datatypes.operations import Delete, GroupUpdate, Script, adds_no_data
@@ -71,7 +75,7 @@ class UpdateWriter:
         attempt, is_detached = request.attempt, False
         while not isinstance(request.phase, WritingPhase):
             until_s = min(request.deadline_s, attempt.sends_until_s)
-            if roots_of_siblings(request.state):
+            if root_chunk_ids_in_siblings(request.state):
                 await self._copy_chunks_to_new_replicas(request, until_s)
             if self.space.may_lack_space(request.encoded, request.write):
                 if type(request.change) is GroupUpdate:
@@ -79,7 +83,7 @@ class UpdateWriter:
                     raise Overloaded("space is short, so each command is judged alone")
                 spaces = await self.space.ask_free_space(request.encoded)
                 attempt.check_space = partial(self._check_space, request, spaces)
-            await self._writer.wait_for_disk(request)
+            await self._writer.wait_for_space_and_prefetch(request)
             try:
                 await self._copier.store.engine.steps.run(self._apply, request, is_detached)
                 break
@@ -101,7 +105,7 @@ class UpdateWriter:
 
     def replicas_lacking_chunks(self, request: AnyUpdateRequest, route: Route) -> list[NodeId]:
         """The new replicas that may lack the key's chunks; [] if the quorum can do without them."""
-        if not (route.preference.newcomers and roots_of_siblings(request.state)):
+        if not (route.preference.newcomers and root_chunk_ids_in_siblings(request.state)):
             return []
         if all(type(one) is Delete for one in request.change.operations):
             return []
@@ -128,7 +132,7 @@ class UpdateWriter:
                 # decides later.
                 with suppress(NoDiskSpace):
                     await self._copier.copy_chunks_to(
-                        node, key, roots_of_siblings(request.state), turn_s
+                        node, key, root_chunk_ids_in_siblings(request.state), turn_s
                     )
             except DynamoError as error:
                 if turn_s <= clock_s() < until_s:
@@ -173,7 +177,7 @@ class UpdateWriter:
                 _is_removal(request, request.state, after) or _group_may_contain_removal(request)
             ):
                 if not error.acks:  # no replica stored it, so later updates must not build on it
-                    writer.versions.forget(request.encoded)
+                    writer.versions.forget_detached_writes(request.encoded)
                 raise
             attempt.is_forgotten = was_definite = error.definite
             await self.space.allow_disk_reserves(request.encoded)
@@ -193,13 +197,17 @@ class UpdateWriter:
 
         Returns whether the retry must do without this node's copy of the key (*detached*).
         """
-        workspaces, key, roots = self._workspaces, request.encoded, roots_of_siblings(request.state)
+        workspaces, key, roots = (
+            self._workspaces,
+            request.encoded,
+            root_chunk_ids_in_siblings(request.state),
+        )
         if isinstance(obstacle, WorkSliceExceeded):
             request.attempt.pauses_left -= obstacle.workspace.has_paused
             await workspaces.await_background_work(key, obstacle, until_s)
             return False
         if request.restore_operation is not None:
-            roots = sorted({*roots, *roots_of_encoded(request.restore_operation.state)})
+            roots = sorted({*roots, *root_chunk_ids_in_encoded(request.restore_operation.state)})
         can_spare = _has_quorum_without(request, self._writer.route_of(request), [self._ctx.me])
         try:
             return not await workspaces.fetch_missing_chunks(
@@ -208,7 +216,7 @@ class UpdateWriter:
         # The chunks may belong to an earlier write that this node only remembers and that no node
         # stored. Forget that write, so that later updates do not build on it.
         except ChunksMissing:
-            self._writer.versions.forget(key)
+            self._writer.versions.forget_detached_writes(key)
             raise
 
     async def write_back_read_state(self, request: AnyUpdateRequest, found: Siblings) -> None:

@@ -94,7 +94,7 @@ class Reader:
                 if ctx.loop.time() >= until_s:
                     raise DeadlineExceeded(definite=True) from None
             except StaleEpoch:
-                await self._senders.epochs.catch_up(read.route, until_s)
+                await self._senders.epochs.wait_for_newer_placement(read.route, until_s)
             finally:
                 ctx.deadlines.remove(read)
                 if request.phase is not HAS_READ:

@@ -28,7 +28,7 @@ OTHER_ZONE_FACTOR = 2
 """A peer in another zone must be this many times as quick to be preferred."""
 
 SLOW_FACTOR = 2
-"""`choose_among` rejects a peer that takes over this many times as long as the quickest one."""
+"""A peer is too slow to be chosen if it takes over this many times as long as the quickest one."""
 
 
 class ReplicaChoice(NamedTuple):
@@ -91,7 +91,7 @@ class PeerLatencies:
             peer.overdue -= was_overdue
             self._choices.clear()
 
-    def choose(self, slots: tuple[Slot, ...], needed: int) -> ReplicaChoice | None:
+    def choose_replicas(self, slots: tuple[Slot, ...], needed: int) -> ReplicaChoice | None:
         """Choose the replicas to ask for `needed` answers; None with stand-ins or too few nodes."""
         try:
             return self._choices[slots, needed]
@@ -104,14 +104,14 @@ class PeerLatencies:
         self._choices[slots, needed] = choice
         return choice
 
-    def choose_among(
+    def choose_replicas_among(
         self, slots: tuple[Slot, ...], needed: int, counting: Set[NodeId]
     ) -> ReplicaChoice | None:
-        """As `choose`, but only the answers of the nodes in `counting` count towards `needed`.
+        """As `choose_replicas`, but only the nodes in `counting` count towards `needed`.
 
         None also if one of the nodes needed is a slow peer.
         """
-        if (free := self.choose(slots, needed)) is None:
+        if (free := self.choose_replicas(slots, needed)) is None:
             return None
         ranked = [free.source, *free.witnesses, *free.spares]
         chosen = [node for node in ranked if node in counting][:needed]

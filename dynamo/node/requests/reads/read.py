@@ -250,10 +250,10 @@ class SlowPathRead:
         return self._tally.verdict
 
     def _give_up(self) -> None:
-        if self._tally.has_only_not_found:
+        if self._tally.failed_only_by_not_found:
             self.done.set_result(EMPTY)
             return
-        if self._tally.may_be_not_found:
+        if self._tally.may_answer_not_found:
             known = self._merged_state()
             if known is None:
                 return
@@ -277,7 +277,7 @@ class SlowPathRead:
         if self._object_timer is None:
             self._object_timer = self._ctx.loop.call_later(OBJECT_WAIT_S, self._stop_waiting)
         if not self._awaits_object:
-            nodes = self._copies.replicas_equal_to(merged) if self._fetch_is_late else merged
+            nodes = self._copies.replicas_with_same_clock(merged) if self._fetch_is_late else merged
             self._fetch([node for node in nodes if node not in self._fetching_from])
         return None
 

@@ -125,7 +125,7 @@ class ReadBatches:
             if route.preference.sets:
                 choice = self._choose_during_move(request, route)
             elif count := min_acks_outside_move(quorum, bool(route.preference.machines)):
-                choice = self._latencies.choose(route.slots, count)
+                choice = self._latencies.choose_replicas(route.slots, count)
             else:
                 choice = None
             if choice is None:
@@ -144,10 +144,10 @@ class ReadBatches:
         if acks is None:
             return None
         if acks.required_nodes is None:
-            return self._latencies.choose(slots, acks.count)
+            return self._latencies.choose_replicas(slots, acks.count)
         if self._ctx.me in preference.newcomers:
             return None
-        return self._latencies.choose_among(slots, acks.count, acks.required_nodes)
+        return self._latencies.choose_replicas_among(slots, acks.count, acks.required_nodes)
 
     def _zone_of(self, node: NodeId) -> str:
         placement = self._view.ring.placement
@@ -308,10 +308,12 @@ class ReadBatches:
         spare_questions: list[_Question] = []
         for question in questions:
             if question.read.is_open:
-                self.hedge(question.read, question.node, spare_questions)
+                self.hedge_with_spare_primary(question.read, question.node, spare_questions)
         self._ask_peers(spare_questions)
 
-    def hedge(self, read: _BatchedRead, late: NodeId, questions: list[_Question]) -> None:
+    def hedge_with_spare_primary(
+        self, read: _BatchedRead, late: NodeId, questions: list[_Question]
+    ) -> None:
         """Add a request to one more primary to `questions`, because the node `late` is overdue.
 
         While the partition moves, that primary's answer may not count, so the slow path takes over.

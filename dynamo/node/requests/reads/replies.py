@@ -39,7 +39,7 @@ class ReadReplies:
             self.differ = next(iter(clocks.values())) != clock
         clocks[node] = clock
 
-    def replicas_equal_to(self, nodes: list[NodeId]) -> list[NodeId]:
+    def replicas_with_same_clock(self, nodes: list[NodeId]) -> list[NodeId]:
         """All replicas that have reported the same clock as one of `nodes`."""
         wanted = {self.clocks[node] for node in nodes}
         return [node for node, clock in self.clocks.items() if clock in wanted]

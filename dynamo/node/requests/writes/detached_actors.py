@@ -43,7 +43,7 @@ class _DetachedWrites(NamedTuple):
     is_sent_again: bool = False
 
 
-class DetachedActors:
+class DetachedWriteCache:
     """Remembers the writes that this node has coordinated without holding a copy of their key.
 
     Keys are encoded. When memory runs out, the oldest entries are dropped.
@@ -60,7 +60,7 @@ class DetachedActors:
     def __len__(self) -> int:
         return len(self._writes)
 
-    def replace(self, key: bytes, make_state: MakeState) -> Siblings:
+    def make_replacing_write(self, key: bytes, make_state: MakeState) -> Siblings:
         """Make a write that replaces all values of an encoded key. Returns the state to send."""
         self._replacing_actor = self._replacing_actor or self._draw_actor()
         self._replacing_count += 1
@@ -69,7 +69,7 @@ class DetachedActors:
         self.forget(key)
         return after
 
-    def write(self, key: bytes, make_state: MakeState) -> Siblings:
+    def make_remembered_write(self, key: bytes, make_state: MakeState) -> Siblings:
         """Make a write that keeps concurrent values, and remember it. Returns the state to send."""
         before = self._writes.get(key) or _DetachedWrites(self._draw_actor(), b"")
         state, actor = decode_siblings(before.state), before.actor
@@ -88,7 +88,7 @@ class DetachedActors:
 
         Args:
             key: encoded.
-            state: the encoded state that `write` returned.
+            state: the encoded state that `make_remembered_write` returned.
 
         Returns:
             False if other writes of the key followed, with which a node may have stored this one.

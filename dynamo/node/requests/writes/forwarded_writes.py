@@ -18,7 +18,7 @@ from dynamo.rpc.messages.replicas import ForwardWrite, WriteDone
 AT_WORK_MAX: Final = 10_000
 
 
-class ForwardedWrites(Part):
+class ForwardedWriteHandler(Part):
     """Coordinates the writes that peers forward to this node.
 
     Attributes:

@@ -104,10 +104,10 @@ class WriteForwarder:
         ctx = self._ctx
         while True:
             try:
-                nodes = coordinators_before(ctx.me, route)
+                nodes = primaries_before_me(ctx.me, route)
                 is_done = await self.forward_to_any(request, nodes, route.epoch)
             except StaleEpoch:  # nothing was stored
-                await self._senders.epochs.catch_up(route, request.deadline_s)
+                await self._senders.epochs.wait_for_newer_placement(route, request.deadline_s)
             except OutOfSpace:
                 raise
             except (Overloaded, QuorumError) as error:
@@ -148,7 +148,7 @@ class WriteForwarder:
         too_few: QuorumError | None = None
         for node in nodes:
             try:
-                if await self.forward_to(request, node, epoch):
+                if await self.forward_to_node(request, node, epoch):
                     return True
             except Overloaded as error:
                 is_hopeless = overloaded is not None and not request.write.sloppy
@@ -163,7 +163,7 @@ class WriteForwarder:
             raise refused
         return False
 
-    async def forward_to(
+    async def forward_to_node(
         self,
         request: AnyWriteRequest,
         node: NodeId,
@@ -219,7 +219,7 @@ class WriteForwarder:
         return (to_message or request.steps.to_message)(request, quorum, epoch)
 
 
-def coordinators_before(me: NodeId, route: Route) -> list[NodeId]:
+def primaries_before_me(me: NodeId, route: Route) -> list[NodeId]:
     """The primaries that precede `me` in the route, except those still copying the partition."""
     newcomers = route.preference.newcomers
     nodes = [node for node, primary in route.slots if primary is None and node not in newcomers]

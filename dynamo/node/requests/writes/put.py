@@ -87,7 +87,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
                 put.key, put.context, request.write, request.deadline_s
             )
             request.phase, request.attempt.sends_until_s = ROUTED, math.inf
-            await self._writer.wait_for_disk(request)
+            await self._writer.wait_for_space_and_prefetch(request)
             # 2. Give the new version its dot, and store it here (4.4).
             # 3. Send it to the other nodes of the first N that can be reached (4.5).
             self._writer.store_and_send(request)
@@ -171,7 +171,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         if not isinstance(context, ShortContext):
             return context
         ctx = self._ctx
-        await self._writer.fetch_key(key, deadline_s)
+        await self._writer.prefetch_key(key, deadline_s)
         slots = self._view.route(key, quorum.n, sloppy=quorum.sloppy).slots
         timeout_s = min(ctx.config.replica_timeout_s, max(deadline_s - ctx.loop.time(), 0.0))
         return await self._contexts.expand(key, context, slots, timeout_s)
@@ -179,10 +179,10 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
     def rekey_after_flush(self, request: _Put) -> None:
         request.change = put = replace(request.change, key=request.encoded, hidden=())
         if request.session and put.conflicts is not Conflicts.SIBLINGS:
-            put.context = request.session.covering_context(put.key, put.context)
+            put.context = request.session.context_with_session_dots(put.key, put.context)
 
     def make_state_function(self, request: _Put) -> MakeState:
-        return partial(self._writer.versions.state_after, request.change)
+        return partial(self._writer.versions.state_after_put, request.change)
 
     def state_without_local_copy(self, request: _Put, check: Callable[[bytes], None]) -> bytes:
         request.attempt.is_forgotten = request.change.replaces_all_values

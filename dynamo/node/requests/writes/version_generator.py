@@ -6,7 +6,7 @@ others. It is used if the node holds no copy, if its disk hangs, and for a while
 commit has failed. The reason for that pause: a write that follows a possibly lost state needs a new
 actor (`core/versioning/actors.py`), so on a full disk each write would add a permanent clock entry.
 
-`state_after` makes the state in both cases. What the write replaces follows from the bucket's
+`state_after_put` makes the state in both cases. What the write replaces follows from the bucket's
 policy and everything that this node holds of the key: its own copy and its hints.
 """
 
@@ -27,16 +27,16 @@ from dynamo.core.encoding.codec import (
 from dynamo.core.expiry.expiry_times import context_of_expired_values
 from dynamo.core.ids import Actor, decode_key
 from dynamo.core.objects.conflicts import apply_conflict_policy, state_after_write
-from dynamo.core.objects.hidden_writes import hidden_by_write
+from dynamo.core.objects.hidden_writes import values_hidden_by_write
 from dynamo.core.objects.touches import is_touch, state_after_touch
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.support.backoff import next_pause_s
+from dynamo.core.support.backoff import next_backoff_s
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context, Siblings, join_contexts
 from dynamo.errors import BadRequest, NotReady, Overloaded, StorageError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
-from dynamo.node.requests.writes.detached_actors import DetachedActors
+from dynamo.node.requests.writes.detached_actors import DetachedWriteCache
 from dynamo.node.stores.stores import Stores
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.objects import MakeState
@@ -118,7 +118,7 @@ class VersionGenerator:
         """
         self._objects = stores.objects
         self.on_detached: list[Callable[[bytes], None]] = []
-        self._detached_actors = DetachedActors(self._objects.dot_generator.draw_extra_actor)
+        self._detached_actors = DetachedWriteCache(self._objects.dot_generator.draw_extra_actor)
         self._clock_s = ctx.clock_s
         self._cluster_ms = time.synchronised_now_ms
         self._engine = stores.engine
@@ -132,7 +132,7 @@ class VersionGenerator:
         self._pause_s = PAUSE_S_MIN
         self._is_paused_for_space = False
 
-    def state_after(
+    def state_after_put(
         self, put: PutChange, state: Siblings, actor: Actor, minted_count: int
     ) -> Siblings:
         """The state of the local copy after a write.
@@ -159,7 +159,7 @@ class VersionGenerator:
             held = state.merge(known := self.known(put.key))
             value, context = apply_conflict_policy(known, value, context, put.conflicts)
         if put.context and put.conflicts is Conflicts.LATEST and not put.is_blind:
-            put.hidden = hidden_by_write(held, value, put.context, self._cluster_ms)
+            put.hidden = values_hidden_by_write(held, value, put.context, self._cluster_ms)
         after = state_after_write(state, actor, minted_count, value, context, put.conflicts)
         self._check_size(put, state, after)
         return after
@@ -176,7 +176,7 @@ class VersionGenerator:
             Overloaded: too many writes wait for a disk that works. No key has changed then. The
                 same holds if a `MakeState` raises.
         """
-        if self._is_paused_for_space and not self._objects.space.is_low:
+        if self._is_paused_for_space and not self._objects.space.is_below_half_target:
             self._is_paused_for_space, self._paused_until_s = False, -math.inf
         if self._clock_s() < self._paused_until_s:
             return []
@@ -186,8 +186,8 @@ class VersionGenerator:
                 self._pause_s = PAUSE_S_MIN
             else:
                 self._paused_until_s = self._clock_s() + self._pause_s
-                self._is_paused_for_space = self._objects.space.is_low
-                self._pause_s = next_pause_s(self._pause_s, PAUSE_S_MIN, PAUSE_S_MAX)
+                self._is_paused_for_space = self._objects.space.is_below_half_target
+                self._pause_s = next_backoff_s(self._pause_s, PAUSE_S_MIN, PAUSE_S_MAX)
             on_stored(error)
 
         try:
@@ -220,7 +220,7 @@ class VersionGenerator:
         """
         if is_touch(put.value):
             raise NotReady("a touch needs a primary that holds the key's newest value")
-        make_state, replaces_for_good = partial(self.state_after, put), put.replaces_all_values
+        make_state, replaces_for_good = partial(self.state_after_put, put), put.replaces_all_values
         known = self.known(put.key)
         return self.change_without_local_copy(
             put.key, known, make_state, check, replaces_for_good=replaces_for_good
@@ -252,7 +252,9 @@ class VersionGenerator:
             return after
 
         actors = self._detached_actors
-        (actors.replace if replaces_for_good else actors.write)(key, checked)
+        (actors.make_replacing_write if replaces_for_good else actors.make_remembered_write)(
+            key, checked
+        )
         return encoded
 
     def discard_unsent(self, key: bytes, state: bytes) -> bool:
@@ -266,7 +268,7 @@ class VersionGenerator:
         """
         return self._detached_actors.discard_unsent(key, state)
 
-    def forget(self, key: bytes) -> None:
+    def forget_detached_writes(self, key: bytes) -> None:
         """Forget a key's writes made without a local copy, which may be outdated by now."""
         self._detached_actors.forget(key)
 
@@ -274,7 +276,7 @@ class VersionGenerator:
         """Whether this node remembers writes that it made without a local copy and may resend."""
         return len(self._detached_actors) > 0
 
-    def on_return(self) -> None:
+    def forget_all_detached_writes(self) -> None:
         """Forget all writes made without a local copy, because a possible primary is back."""
         self._detached_actors.forget_all()
 

@@ -166,7 +166,7 @@ class SlowPathWrite:
         self.route = route
         # Each node that was asked, with the primary that it stands in for, if any.
         self._waiting: dict[NodeId, NodeId | None] = dict(route.slots)
-        self._tally = tally_of(route, quorum)
+        self._tally = new_write_tally(route, quorum)
         self.done: asyncio.Future[None] = ctx.loop.create_future()
 
     @property
@@ -198,7 +198,7 @@ class SlowPathWrite:
     def _is_settled(self) -> bool:
         return self._tally.all_replied and not self._hints_awaited
 
-    def check_stand_in_space(self, state: bytes) -> None:
+    def replace_self_if_hint_full(self, state: bytes) -> None:
         """Before sending: if this node is a stand-in without space for the hint, choose another.
 
         Raises:
@@ -495,7 +495,7 @@ class SlowPathWrite:
             self.done.set_exception(DeadlineExceeded(acks=self.acks))
 
 
-def tally_of(route: Route, quorum: WriteQuorum) -> Tally:
+def new_write_tally(route: Route, quorum: WriteQuorum) -> Tally:
     """The tally of a write that is about to be sent.
 
     Raises:

@@ -64,7 +64,7 @@ class _FrameHead(NamedTuple):
     body_checksum: bytes
 
 
-def empty_file(salt: bytes) -> bytes:
+def empty_log_file_bytes(salt: bytes) -> bytes:
     """A log file without frames."""
     return (_MAGIC + salt).ljust(2 * BLOCK_BYTES, b"\0")
 

@@ -12,12 +12,12 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from dynamo.errors import Corrupted, NoDiskSpace
-from dynamo.storage.disk.files import FULL_FSYNC, NO_SPACE_CODES, fsync_path, sync_directory
+from dynamo.storage.disk.files import FULL_FSYNC, NO_SPACE_CODES, fsync_descriptor, sync_directory
 from dynamo.storage.disk.lmdb_store import CheckpointPosition
 from dynamo.storage.disk.log.frames import (
     BLOCK_BYTES,
     LogSegment,
-    empty_file,
+    empty_log_file_bytes,
     encode_frame,
     read_generation,
 )
@@ -77,9 +77,9 @@ def create_log(store: Path, salt: bytes) -> None:
     """
     for name in LOG_FILES:
         with (store / name).open("wb") as file:
-            file.write(empty_file(salt))
+            file.write(empty_log_file_bytes(salt))
             file.flush()
-            fsync_path(file.fileno())
+            fsync_descriptor(file.fileno())
     sync_directory(store)
 
 
@@ -132,7 +132,7 @@ class LogWriter:
         with suppress(NoDiskSpace):  # a node must be able to start on a full disk
             _write(self._files[self.position.generation % 2], found.content[last : self.end], last)
         for file in self._files:
-            fsync_path(file)
+            fsync_descriptor(file)
 
     def append(self, body: bytes, *, use_spare: bool = False) -> None:
         """Write a frame, durably. After an error, the next frame takes its place.
@@ -150,7 +150,7 @@ class LogWriter:
         self.has_failed_frame = True
         _write(self._files[turn], data, self.end)
         if self._needs_flush:
-            fsync_path(self._files[turn])
+            fsync_descriptor(self._files[turn])
         self.end, self.has_failed_frame = end, False
 
     def rotate(self) -> None:

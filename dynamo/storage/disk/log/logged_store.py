@@ -50,8 +50,8 @@ class LogLimits(NamedTuple):
 
     Attributes:
         bytes_max: the size of a generation's frames.
-        keys_max: the most keys in a generation's memtable, counted as by `Memtable.weight`. A key
-            takes about 150 bytes of memory besides its data.
+        keys_max: the most keys in a generation's memtable, counted as by
+            `Memtable.weighted_key_count`. A key takes about 150 bytes of memory besides its data.
         rest_s: the idle time after which a checkpoint begins. Also the pause between attempts to
             open the log, or to close one whose content does not fit into LMDB.
     """
@@ -89,13 +89,13 @@ class LoggedStore:
         self._checkpoint: Checkpoint | None = None
         self._is_stuck = False
         self._retry_at_s = -math.inf
-        if store.position.is_open:
+        if store.position.has_log:
             self._recover()
         else:
             remove_log(path)
 
     @property
-    def is_settled(self) -> bool:
+    def needs_no_idle_checkpoint(self) -> bool:
         """Whether no idle checkpoint is needed: the log is empty, or the disk has failed."""
         has_work = self._is_stuck or any(memtable.keys for memtable in self.overlay.memtables)
         return self.failure is not None or not has_work
@@ -111,14 +111,14 @@ class LoggedStore:
 
     def advance_idle_checkpoint(self) -> None:
         """While idle, start or finish a checkpoint, so that the log gets empty. Never raises."""
-        if self._log is None or self.is_settled:
+        if self._log is None or self.needs_no_idle_checkpoint:
             return
         try:
             if not self._is_stuck:
                 with suppress(NoDiskSpace):
                     if self._await_checkpoint(self._log, -1) and self.overlay.memtables[0].keys:
                         self._rotate(self._log)
-                    elif self.is_settled and self._store.space.has_large_reservation:
+                    elif self.needs_no_idle_checkpoint and self._store.space.has_large_reservation:
                         self._store.space.release()
                     return
             self._close_log(self._log)
@@ -173,7 +173,7 @@ class LoggedStore:
 
     def _write_directly(self, batches: Sequence[Batch]) -> Errors:
         half = len(batches) // 2
-        if half and sum(map(len, batches)) > self._store.space.keys_at_once_max:
+        if half and sum(map(len, batches)) > self._store.space.keys_per_transaction_max:
             return [*self._write_directly(batches[:half]), *self._write_directly(batches[half:])]
         try:
             self._store.write(_changes_of(batches), use_reserve=False)
@@ -223,7 +223,10 @@ class LoggedStore:
     def _fill_fraction(self, log: LogWriter) -> float:
         """How full the current log file or memtable is, whichever is fuller; 1 at its limit."""
         limits = self._limits
-        return max(log.end / limits.bytes_max, self.overlay.memtables[0].weight / limits.keys_max)
+        return max(
+            log.end / limits.bytes_max,
+            self.overlay.memtables[0].weighted_key_count / limits.keys_max,
+        )
 
     def _rotate(self, log: LogWriter) -> None:
         (full,) = self.overlay.memtables

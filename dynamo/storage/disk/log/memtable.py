@@ -80,7 +80,7 @@ class Memtable:
         self.apply(batches)
 
     @property
-    def weight(self) -> int:
+    def weighted_key_count(self) -> int:
         """The number of keys, in which each delete counts `_DELETE_WEIGHT` times."""
         return self.keys + (_DELETE_WEIGHT - 1) * self._deletes
 

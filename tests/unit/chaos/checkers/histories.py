@@ -19,13 +19,13 @@ from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
     ClusterSample,
-    HeldValue,
     Operation,
     Outcome,
     Placement,
     RecordedFault,
     ReplicaState,
     SelfTestResult,
+    StoredSibling,
     TimeBounds,
     Trial,
     TrialEvent,
@@ -130,7 +130,7 @@ class Told:
 
     def ends(
         self,
-        *values: Operation | str | HeldValue,
+        *values: Operation | str | StoredSibling,
         tombstones: int = 0,
         key: str = "k",
         on: Iterable[str] = PRIMARIES,
@@ -138,10 +138,10 @@ class Told:
     ) -> None:
         """What nodes held of a key in the end; the last word on a node counts."""
         held = [
-            value if isinstance(value, HeldValue) else HeldValue(text=text_of(value))
+            value if isinstance(value, StoredSibling) else StoredSibling(text=text_of(value))
             for value in values
         ]
-        held += [HeldValue(text="", deleted=True, modified_at_ms=i) for i in range(tombstones)]
+        held += [StoredSibling(text="", deleted=True, modified_at_ms=i) for i in range(tombstones)]
         for node in on:
             self.states[key, node] = ReplicaState(
                 node=node,
@@ -183,15 +183,15 @@ def placed(key: str) -> Placement:
     return Placement(bucket="b", key=key, primaries=PRIMARIES, stand_ins=NODES[3:])
 
 
-def text_of(value: Operation | str | HeldValue) -> str:
+def text_of(value: Operation | str | StoredSibling) -> str:
     if isinstance(value, Operation):
         return value.written or ""
     return value if isinstance(value, str) else value.text
 
 
-def stamped(write: Operation, modified_at_ms: int) -> HeldValue:
+def stamped(write: Operation, modified_at_ms: int) -> StoredSibling:
     """A value that was kept, with its time."""
-    return HeldValue(text=text_of(write), modified_at_ms=modified_at_ms)
+    return StoredSibling(text=text_of(write), modified_at_ms=modified_at_ms)
 
 
 def sample(at_s: float, **figures: float) -> ClusterSample:

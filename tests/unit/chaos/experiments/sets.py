@@ -10,11 +10,11 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
     ClusterSample,
-    HeldValue,
     Operation,
     Outcome,
     RecordedFault,
     ReplicaState,
+    StoredSibling,
     Trial,
 )
 from chaos.checkers.recordings.values import TaggedValue
@@ -88,7 +88,7 @@ class Sets:
         """What all primaries hold, and when that was written by the clock; the first by default."""
         stamps = stamped_ms or range(len(writes), 0, -1)
         values = tuple(
-            HeldValue(text=text_of(write), modified_at_ms=at_ms)
+            StoredSibling(text=text_of(write), modified_at_ms=at_ms)
             for write, at_ms in zip(writes, stamps, strict=True)
         )
         self.states += [

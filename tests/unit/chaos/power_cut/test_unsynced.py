@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from chaos.clusters.real.power_cut import (
-    build_library,
+    build_preload_library,
     command_with_sync_tracking,
     roll_back_unsynced_writes,
 )
@@ -339,16 +339,16 @@ def test_a_process_whose_copies_cannot_be_kept_ends(machine):
 def test_without_a_compiler_it_says_what_to_install(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(PowerError, match="apt install"):
-        build_library(tmp_path / "cache")
+        build_preload_library(tmp_path / "cache")
 
 
 def test_a_library_that_cannot_be_loaded_is_not_built(tmp_path):
     with pytest.raises(PowerError):
-        build_library(tmp_path / "a b")
+        build_preload_library(tmp_path / "a b")
 
 
 def test_it_is_built_once(tmp_path, monkeypatch):
-    built = build_library(tmp_path / "cache")
+    built = build_preload_library(tmp_path / "cache")
     monkeypatch.setenv("PATH", "")
-    assert build_library(tmp_path / "cache") == built
+    assert build_preload_library(tmp_path / "cache") == built
     assert os.listdir(built.parent) == [built.name]

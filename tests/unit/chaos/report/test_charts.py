@@ -19,7 +19,7 @@ from chaos.report.charts.lanes import draw_request_diagram, label_request
 from chaos.report.charts.staleness import confidence_interval
 from chaos.report.charts.timeline import draw_timeline
 from chaos.report.style import ANSWERED, Chart, chart_style
-from chaos.report.times import choose_counted_windows, fault_spans, make_bins, sides_of
+from chaos.report.times import choose_availability_windows, fault_spans, make_bins, sides_of
 from tests.unit.chaos.report.synthetic import MODES, cap_dots, judgement_of, recording_of
 
 RECORDING, NOTES = recording_of(rate=60)
@@ -98,12 +98,12 @@ def test_faults_that_overlap_are_one_span_and_an_open_one_lasts_to_the_end() -> 
 
 def test_the_window_of_a_fault_begins_when_the_nodes_know() -> None:
     trial = with_faults(fault("cut", 2, 9), marks=(TrialEvent(name="settled", at_s=3.5),))
-    assert choose_counted_windows(trial).spans == (Window(3.5, 9),)
+    assert choose_availability_windows(trial).spans == (Window(3.5, 9),)
 
 
 def test_between_faults_nothing_is_counted_as_during_them() -> None:
     marks = (TrialEvent(name="settled", at_s=3.5),)
-    counted_in = choose_counted_windows(
+    counted_in = choose_availability_windows(
         with_faults(fault("kill", 2, 4), fault("kill", 8, 9), marks=marks)
     )
     assert [counted_in.contains(at_s) for at_s in (1, 3, 6, 8.5, 10)] == [

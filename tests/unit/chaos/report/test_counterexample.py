@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome, Verdict, verdict_of_run
-from chaos.checkers.recordings.recording import HeldValue
+from chaos.checkers.recordings.recording import StoredSibling
 from chaos.checkers.rules import convergence, integrity, lost_writes, quorum_intersection
 from chaos.checkers.rules.standard import check_standard_rules
 from chaos.report.counterexample import find_counterexamples
@@ -107,7 +107,7 @@ def test_replicas_that_differ_name_the_odd_node_and_what_differs():
     told = Told()
     write = told.write("x")
     told.ends(write)
-    told.ends(HeldValue(text=write.written, modified_at_ms=5), on=["n2"])
+    told.ends(StoredSibling(text=write.written, modified_at_ms=5), on=["n2"])
     [one] = find_counterexamples(*judged(told, convergence.check))
     assert one.facts["node"] == "n2"
     assert "metadata" in one.facts["held in the end"]

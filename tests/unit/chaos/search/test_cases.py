@@ -6,7 +6,7 @@ from chaos.errors import SettingError
 from chaos.faults.fault import Fault
 from chaos.faults.kinds import KINDS
 from chaos.simulation.requests import SeenRequest
-from chaos.testing.runs.cases import Case, FaultInterval, parse_replay
+from chaos.testing.runs.cases import FaultCase, FaultInterval, parse_replay
 from chaos.testing.search.drawing import draw_case
 from chaos.testing.search.shrinking import shrink
 
@@ -103,4 +103,4 @@ def test_a_wrong_replay_is_refused(text):
 
 
 def test_a_run_without_faults_can_be_replayed():
-    assert parse_replay(f"{Case(7)} #ab", NODES) == (Case(7), "ab")
+    assert parse_replay(f"{FaultCase(7)} #ab", NODES) == (FaultCase(7), "ab")

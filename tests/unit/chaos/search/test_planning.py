@@ -5,14 +5,21 @@ from itertools import count
 import pytest
 
 from chaos.simulation.requests import SeenRequest
-from chaos.testing.runs.cases import CallerFault, Case, FaultInterval, Outcome, Run, parse_replay
+from chaos.testing.runs.cases import (
+    CallerFault,
+    FaultCase,
+    FaultInterval,
+    RunOutcome,
+    RunResult,
+    parse_replay,
+)
 from chaos.testing.search.placements import SEARCHED_KINDS, FaultPlanner
 from chaos.testing.search.report import format_coverage
 from chaos.testing.search.search import Search
 from chaos.testing.search.settings import POSSIBLE_KINDS, SearchSettings
 
 NODES = SearchSettings().node_names
-BASELINE = Case(0)
+BASELINE = FaultCase(0)
 
 
 def make_run(texts, case=BASELINE, *, fails=False, **fields):
@@ -27,7 +34,7 @@ def make_run(texts, case=BASELINE, *, fails=False, **fields):
         )
         for at, (node, verb, key) in enumerate(map(str.split, texts))
     ]
-    return Run(
+    return RunResult(
         case=case,
         requests=work,
         work=work,
@@ -38,7 +45,7 @@ def make_run(texts, case=BASELINE, *, fails=False, **fields):
             if one.at_request <= len(work)
         ],
         digest="ab",
-        outcome=Outcome(AssertionError(), ("AssertionError",)) if fails else Outcome(),
+        outcome=RunOutcome(AssertionError(), ("AssertionError",)) if fails else RunOutcome(),
     )
 
 
@@ -53,7 +60,7 @@ def test_each_kind_is_tried_at_each_request_and_can_be_replayed(kind, nodes):
     assert {each[0].fault.kind for each in placements} == {kind}
     assert {each[0].at_request for each in placements} >= {1, 2, 3}
     for each in placements:
-        assert parse_replay(str(Case(0, each)), nodes)[0].faults == each
+        assert parse_replay(str(FaultCase(0, each)), nodes)[0].faults == each
 
 
 def test_splits_follow_the_primaries_and_the_next_reader():

@@ -5,15 +5,21 @@ from itertools import count
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.checkers.recordings.recording import Action, HeldValue, Operation, Outcome, ReplicaState
+from chaos.checkers.recordings.recording import (
+    Action,
+    Operation,
+    Outcome,
+    ReplicaState,
+    StoredSibling,
+)
 from chaos.checkers.recordings.values import TaggedValue
 from chaos.workloads.elements import (
     LostElement,
     cart_outcome,
     decode_elements,
     encode_elements,
-    find_changes,
-    set_outcome,
+    find_element_changes,
+    outcome_of_set,
     values_on_primaries,
 )
 
@@ -86,7 +92,7 @@ def test_a_value_that_is_not_whole_carries_nothing() -> None:
 
 def test_what_homes_hold_is_what_is_there_and_tombstones_and_others_are_not() -> None:
     def state(key: str, text: str, *, primary: bool = True, deleted: bool = False) -> ReplicaState:
-        values = (HeldValue(text=text, deleted=deleted),)
+        values = (StoredSibling(text=text, deleted=deleted),)
         return ReplicaState(
             node="n1", bucket="b", key=key, primary=primary, digest="d", values=values
         )
@@ -107,7 +113,7 @@ def test_a_change_is_told_from_what_the_write_was_based_on() -> None:
     second = story.write("2")
     read = story.read(first, second)
     story.write("1 3", based_on=read)
-    *_, change = find_changes(story.operations)
+    *_, change = find_element_changes(story.operations)
     assert change.added == {"3"}
     assert change.removed == {"2"}
 
@@ -117,7 +123,7 @@ def test_a_set_that_keeps_all_has_lost_nothing() -> None:
     first = story.write("1")
     read = story.read(first)
     last = story.write("1 2", based_on=read)
-    outcome = set_outcome(story.operations, [last])
+    outcome = outcome_of_set(story.operations, [last])
     assert outcome.acknowledged == outcome.survivors == outcome.sent == {"1", "2"}
     assert not outcome.lost | outcome.present_unacknowledged
     assert outcome.losses == ()
@@ -132,7 +138,7 @@ def test_a_lost_addition_is_told_with_who_missed_it_and_what_hid_it() -> None:
     last = story.write("1 3", based_on=other)
     story.read(kept)
     story.read(last)
-    outcome = set_outcome(story.operations, [last])
+    outcome = outcome_of_set(story.operations, [last])
     assert outcome.lost == {"2"}
     assert outcome.losses == (LostElement(element="2", write=3, missed_by=6, hidden_by=4),)
     assert round(outcome.lost_percent, 1) == 33.3
@@ -141,7 +147,7 @@ def test_a_lost_addition_is_told_with_who_missed_it_and_what_hid_it() -> None:
 def test_a_loss_that_nobody_read_is_a_loss() -> None:
     story = Story()
     story.write("1")
-    outcome = set_outcome(story.operations, [])
+    outcome = outcome_of_set(story.operations, [])
     assert outcome.losses == (LostElement(element="1", write=0),)
 
 
@@ -150,7 +156,7 @@ def test_what_nobody_was_told_of_is_neither_lost_nor_acknowledged() -> None:
     story.write("1", outcome=INFO)
     unknown = story.write("2", outcome=INFO)
     story.write("3", outcome=FAIL)
-    outcome = set_outcome(story.operations, [unknown])
+    outcome = outcome_of_set(story.operations, [unknown])
     assert outcome.sent == {"1", "2", "3"}
     assert outcome.present_unacknowledged == {"2"}
     assert not outcome.acknowledged | outcome.lost
@@ -162,13 +168,13 @@ def test_an_element_is_its_first_writers_and_not_those_who_carry_it_on() -> None
     unknown = story.write("1", outcome=INFO)
     read = story.read(unknown)
     last = story.write("1 2", based_on=read)
-    outcome = set_outcome(story.operations, [last])
+    outcome = outcome_of_set(story.operations, [last])
     assert outcome.acknowledged == {"2"}
     assert outcome.present_unacknowledged == {"1"}
 
 
 def test_a_set_to_which_nothing_was_added_is_empty() -> None:
-    outcome = set_outcome([], [])
+    outcome = outcome_of_set([], [])
     assert outcome.lost_percent == 0.0
 
 

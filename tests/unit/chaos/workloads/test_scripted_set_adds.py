@@ -5,7 +5,7 @@ from random import Random
 
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.workloads.clients.lab_client import LabClient, RequestLog
-from chaos.workloads.elements import decode_elements, set_outcome
+from chaos.workloads.elements import decode_elements, outcome_of_set
 from chaos.workloads.scripted_set_adds import ScriptedSetAdds
 from tests.unit.chaos.little_store import little_store
 
@@ -32,4 +32,4 @@ async def test_a_round_is_over_when_every_client_has_had_its_turns() -> None:
     written = [(op.client, op.key) for op in history.operations() if op.is_write]
     assert written == [("a1", "k0"), ("a1", "k2"), ("b1", "k1"), ("b1", "k0")]
     of_k0 = [op for op in history.operations() if op.key == "k0"]
-    assert set_outcome(of_k0, held).acknowledged == decode_elements(held) == {"1", "4"}
+    assert outcome_of_set(of_k0, held).acknowledged == decode_elements(held) == {"1", "4"}

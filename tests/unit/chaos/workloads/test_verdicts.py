@@ -20,7 +20,7 @@ from chaos.checkers.rules import (
     sibling_sets,
 )
 from chaos.workloads.blind import BlindWrites
-from chaos.workloads.bulk import BulkWrites
+from chaos.workloads.bulk import PreloadedSiblings
 from chaos.workloads.claims import NameClaims
 from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from chaos.workloads.multi_key import BulkReadsAndWrites, KeyLists
@@ -131,7 +131,7 @@ async def test_a_store_that_cuts_long_values_is_convicted(
 
 
 async def test_all_nodes_write_as_much_of_the_bulk_and_every_write_is_recorded(trial: Try) -> None:
-    bulk = BulkWrites(MODE, keys=30, each=4)
+    bulk = PreloadedSiblings(MODE, keys=30, each=4)
     await trial.run(bulk, steps=0)
     operations = trial.history.operations()
     assert {(op.note, op.outcome) for op in operations} == {(PRELOAD, Outcome.OK)}
@@ -150,7 +150,7 @@ async def test_a_store_that_drops_few_writes_is_convicted(trial: Try) -> None:
         return web.Response(status=204) if is_dropped else None
 
     trial.store.instead = drops_one_in_50
-    bulk = BulkWrites(MODE, keys=30, each=4)
+    bulk = PreloadedSiblings(MODE, keys=30, each=4)
     await trial.run(bulk, steps=10)
     assert lost_writes.RULE.name in trial.broken(bulk)
 

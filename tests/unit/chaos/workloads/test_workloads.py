@@ -14,12 +14,12 @@ from chaos.errors import ClusterError
 from chaos.experiments.catalogue import index
 from chaos.experiments.trial.plan import PARTITIONS
 from chaos.workloads.blind import UNSETTLED_MAX, BlindWrites
-from chaos.workloads.bulk import BulkWrites
+from chaos.workloads.bulk import PreloadedSiblings
 from chaos.workloads.cart import ITEMS_MAX, ShoppingCarts
 from chaos.workloads.claims import NameClaims
 from chaos.workloads.clients.lab_client import LabClient, RequestLog
 from chaos.workloads.deletes import Deletes
-from chaos.workloads.elements import cart_outcome, decode_elements, set_outcome
+from chaos.workloads.elements import cart_outcome, decode_elements, outcome_of_set
 from chaos.workloads.multi_key import LongKeyLists
 from chaos.workloads.registers import UNKNOWN_MAX, Registers
 from chaos.workloads.set_add import SetAdd
@@ -42,7 +42,7 @@ ALL: dict[str, Callable[[], Workload]] = {
     "deletes": lambda: Deletes(MODE),
     "blind": lambda: BlindWrites(MODE),
     "claims": lambda: NameClaims(MODE),
-    "bulk": lambda: BulkWrites(MODE, keys=4, each=2),
+    "bulk": lambda: PreloadedSiblings(MODE, keys=4, each=2),
 }
 
 
@@ -204,7 +204,7 @@ async def test_a_store_with_siblings_loses_no_element_however_clients_race(
 ) -> None:
     work = SetAdd(MODE)
     await walk(work, list(clients.values()), steps=50)
-    outcome = set_outcome(of_key(history, "k0"), values(store, work, "k0"))
+    outcome = outcome_of_set(of_key(history, "k0"), values(store, work, "k0"))
     assert len(outcome.acknowledged) == len(outcome.survivors) == 100
     assert outcome.losses == ()
     assert store.siblings == 2, "they did race"
@@ -215,7 +215,7 @@ async def test_a_store_where_the_last_write_wins_loses_what_raced(
 ) -> None:
     work = SetAdd(LWW)
     await walk(work, list(clients.values()), steps=50)
-    outcome = set_outcome(of_key(history, "k0"), values(store, work, "k0"))
+    outcome = outcome_of_set(of_key(history, "k0"), values(store, work, "k0"))
     assert len(outcome.acknowledged) == 100
     assert outcome.lost
     assert any(loss.hidden_by is not None for loss in outcome.losses)
@@ -226,7 +226,7 @@ async def test_with_a_lock_nothing_races_and_nothing_is_lost(
 ) -> None:
     work = SetAdd(LWW, lock=asyncio.Lock())
     await walk(work, list(clients.values()), steps=50)
-    outcome = set_outcome(of_key(history, "k0"), values(store, work, "k0"))
+    outcome = outcome_of_set(of_key(history, "k0"), values(store, work, "k0"))
     assert len(outcome.survivors) == 100
     operations = history.operations()
     assert [op.action for op in operations] == [Action.GET, Action.PUT] * 100

@@ -37,8 +37,8 @@ def test_a_failed_endpoint_is_pinged_after_its_pause() -> None:
     endpoints = EndpointSelector([A, B], rest_s=2)
     endpoints.record_outcome(A, 10.0, answered=False)
     endpoints.record_outcome(B, 10.0, answered=True)
-    assert endpoints.due_for_ping(11.9) == []
-    assert endpoints.due_for_ping(12.0) == [A]
+    assert endpoints.urls_due_for_ping(11.9) == []
+    assert endpoints.urls_due_for_ping(12.0) == [A]
 
 
 def test_an_observation_is_current_for_a_moment() -> None:

@@ -62,7 +62,7 @@ class Cluster:
     async def ask(self, request: ClientRequest) -> tuple[str, float]:
         """Who answered, and after how many seconds."""
         start_s = asyncio.get_running_loop().time()
-        url = await self.failover.first_answer(
+        url = await self.failover.send_with_failover(
             request,
             start_s + self.timeout_s,
             lambda attempt: self.nodes[attempt.url].answer(attempt),

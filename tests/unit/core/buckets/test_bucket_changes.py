@@ -12,9 +12,9 @@ from dynamo.core.buckets.bucket_changes import (
     BucketChanges,
     bucket_of_fact_name,
     decode_changes,
+    empty_bucket_changes,
     encode_changes,
-    join_changes,
-    no_changes,
+    merge_bucket_change_facts,
 )
 from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
 from dynamo.core.cluster.facts import FACT_BYTES_MAX, Fact, Revision, encode_fact
@@ -30,7 +30,7 @@ NAME = b"p\7defaultb"
 def joined(*changes):
     first, *others = (encode_changes(BUCKET, each) for each in changes)
     for other in others:
-        first = join_changes(first, other)
+        first = merge_bucket_change_facts(first, other)
     return decode_changes(first).properties()
 
 
@@ -43,19 +43,19 @@ def stored_before(properties, number, by=N1):
 
 
 def test_simultaneous_changes_of_different_properties_are_all_kept():
-    was = no_changes(N1).with_properties({"n_val": 4}, N1)
+    was = empty_bucket_changes(N1).with_properties({"n_val": 4}, N1)
     one, other = was.with_properties({"r": 1}, N1), was.with_properties({"w": 2, "n_val": 5}, N2)
     assert joined(one, other) == {"n_val": 5, "r": 1, "w": 2}
 
 
 def test_the_later_change_of_a_property_wins():
-    first = no_changes(N3).with_properties({"r": 3}, N3)
+    first = empty_bucket_changes(N3).with_properties({"r": 3}, N3)
     second = first.with_properties({"r": 1}, N1)
     assert joined(second, first) == {"r": 1}
 
 
 def test_a_reset_drops_earlier_changes_only():
-    was = no_changes(N1).with_properties({"r": 1, "w": 1}, N1)
+    was = empty_bucket_changes(N1).with_properties({"r": 1, "w": 1}, N1)
     reset = was.after_reset(N2)
     assert joined(was, reset) == {}
     assert joined(was, reset.with_properties({"w": 2}, N1)) == {"w": 2}
@@ -63,8 +63,8 @@ def test_a_reset_drops_earlier_changes_only():
 
 def test_two_nodes_that_reuse_a_revision_after_a_lost_disk_agree():
     one, other = (
-        no_changes(N1).with_properties({"r": 1}, N1),
-        no_changes(N1).with_properties({"r": 2, "w": 1}, N1),
+        empty_bucket_changes(N1).with_properties({"r": 1}, N1),
+        empty_bucket_changes(N1).with_properties({"r": 2, "w": 1}, N1),
     )
     assert joined(one, other) == joined(other, one) == {"r": 2, "w": 1}
 
@@ -91,10 +91,17 @@ def _facts(draw):
 @settings(max_examples=sized(100, thorough=1500))
 @given(_facts(), _facts(), _facts())
 def test_the_join_is_commutative_associative_and_idempotent_to_the_byte(a, b, c):
-    ab = join_changes(a, b)
-    assert ab == join_changes(b, a)
-    assert join_changes(ab, c) == join_changes(a, join_changes(b, c))
-    assert join_changes(ab, a) == join_changes(ab, b) == join_changes(ab, ab) == ab
+    ab = merge_bucket_change_facts(a, b)
+    assert ab == merge_bucket_change_facts(b, a)
+    assert merge_bucket_change_facts(ab, c) == merge_bucket_change_facts(
+        a, merge_bucket_change_facts(b, c)
+    )
+    assert (
+        merge_bucket_change_facts(ab, a)
+        == merge_bucket_change_facts(ab, b)
+        == merge_bucket_change_facts(ab, ab)
+        == ab
+    )
     assert ab.version == max(a.version, b.version)
 
 
@@ -116,7 +123,7 @@ def test_facts_of_format_2_are_read():
 def test_properties_replaced_in_format_2_do_not_come_back():
     """In format 2, a reset was a later body without the properties."""
     replaced, later = stored_before(b'{"w":1}', 1), stored_before(b'{"r":1}', 3, N2)
-    assert decode_changes(join_changes(later, replaced)).properties() == {"r": 1}
+    assert decode_changes(merge_bucket_change_facts(later, replaced)).properties() == {"r": 1}
 
 
 # -- bounds --------------------------------------------------------------------------------------
@@ -125,14 +132,14 @@ def test_properties_replaced_in_format_2_do_not_come_back():
 def test_joined_changes_are_bounded_and_equal_on_all_nodes():
     large = {by: {by: "x" * (BODY_BYTES_MAX - 100)} for by in map(NodeId, "abcdefgh")}
     facts = [
-        encode_changes(BUCKET, no_changes(by).with_properties(given, by))
+        encode_changes(BUCKET, empty_bucket_changes(by).with_properties(given, by))
         for by, given in large.items()
     ]
     held = list(facts)
     rng = random.Random(1)
     for _ in range(200):
         one, other = rng.sample(range(len(held)), 2)
-        held[one] = held[other] = join_changes(held[one], held[other])
+        held[one] = held[other] = merge_bucket_change_facts(held[one], held[other])
     assert len(set(held)) == 1
     assert len(encode_fact(held[0])) < FACT_BYTES_MAX
     assert decode_changes(held[0]).properties()
@@ -140,7 +147,10 @@ def test_joined_changes_are_bounded_and_equal_on_all_nodes():
 
 def test_the_size_of_changes_does_not_depend_on_node_names():
     sizes = {
-        no_changes(by).with_properties({"r": 1}, by).with_properties({"w": 1}, by).size_bytes
+        empty_bucket_changes(by)
+        .with_properties({"r": 1}, by)
+        .with_properties({"w": 1}, by)
+        .size_bytes
         for by in (N1, NodeId("n" * 64))
     }
     assert len(sizes) == 1
@@ -189,4 +199,4 @@ def test_any_bytes_are_changes_or_refused(body):
 
 
 def test_the_name_of_a_fact_contains_the_bucket():
-    assert bucket_of_fact_name(encode_changes(BUCKET, no_changes(N1)).name) == BUCKET
+    assert bucket_of_fact_name(encode_changes(BUCKET, empty_bucket_changes(N1)).name) == BUCKET

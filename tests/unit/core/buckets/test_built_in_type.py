@@ -20,7 +20,7 @@ def test_it_is_strict_has_the_default_n_val_and_can_be_loosened():
     assert registry.properties_of(DATABASE).sloppy_quorum
     assert not registry.properties_of(Bucket(b"redis", b"1")).sloppy_quorum
     with pytest.raises(BadRequest, match="built-in"):
-        registry.creation_fact(b"redis", {}, N1)
+        registry.type_creation_fact(b"redis", {}, N1)
 
 
 @pytest.mark.parametrize("shows", [False, True])
@@ -28,7 +28,7 @@ def test_it_is_listed_only_by_a_node_that_serves_redis_clients(shows):
     registry = PropertyRegistry({}, {}, shows_built_in=shows)
     registry.add_built_in_redis_type()
     assert (
-        (b"redis" in registry.activity_by_type())
+        (b"redis" in registry.active_flag_by_type())
         is (Bucket(b"redis", b"") in registry.properties_in_use())
         is shows
     )
@@ -36,23 +36,23 @@ def test_it_is_listed_only_by_a_node_that_serves_redis_clients(shows):
 
 def test_a_type_of_the_settings_stays_as_it_is():
     registry = PropertyRegistry({"redis": {"n_val": 5}}, {})
-    before = registry.properties_of(DATABASE), registry.n_vals(), registry.activity_by_type()
+    before = registry.properties_of(DATABASE), registry.n_vals(), registry.active_flag_by_type()
     registry.add_built_in_redis_type()
     assert (
         registry.properties_of(DATABASE),
         registry.n_vals(),
-        registry.activity_by_type(),
+        registry.active_flag_by_type(),
     ) == before
 
 
 @pytest.mark.parametrize("is_active", [False, True])
 def test_a_created_type_stays_as_it_is_in_whichever_order_facts_come(is_active):
     old, early = PropertyRegistry({}, {}), PropertyRegistry({}, {})
-    fact = old.creation_fact(b"redis", {"n_val": 5}, N1)
+    fact = old.type_creation_fact(b"redis", {"n_val": 5}, N1)
     old.apply(old.decode(fact))
     if is_active:
-        old.apply(old.decode(fact := old.activation_fact(b"redis", N1)))
-    before = old.properties_of(DATABASE), old.n_vals(), old.activity_by_type()
+        old.apply(old.decode(fact := old.type_activation_fact(b"redis", N1)))
+    before = old.properties_of(DATABASE), old.n_vals(), old.active_flag_by_type()
     old.add_built_in_redis_type()
     early.add_built_in_redis_type()
     early.apply(early.decode(fact))
@@ -60,5 +60,5 @@ def test_a_created_type_stays_as_it_is_in_whichever_order_facts_come(is_active):
         assert (
             registry.properties_of(DATABASE),
             registry.n_vals(),
-            registry.activity_by_type(),
+            registry.active_flag_by_type(),
         ) == before

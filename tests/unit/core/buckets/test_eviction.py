@@ -7,14 +7,14 @@ from dynamo.core.buckets.property_rules import (
     DEFAULTS,
     change_errors,
     coerce_properties,
-    creation_errors,
+    type_creation_errors,
 )
 
 
 @pytest.mark.parametrize("policy", EvictionPolicy)
 def test_a_policy_can_be_set(policy):
     given = {"eviction": policy.value}
-    assert not creation_errors(given)
+    assert not type_creation_errors(given)
     assert not change_errors(DEFAULTS, given, typed=False)
     assert eviction_of(given) is policy
 
@@ -22,7 +22,7 @@ def test_a_policy_can_be_set(policy):
 @pytest.mark.parametrize("wrong", ["allkeys-lru", "", True, None, 1, [], {}])
 def test_any_other_value_is_refused_and_evicts_nothing_if_it_was_stored_before(wrong):
     given = {"eviction": wrong}
-    assert "allkeys-random" in creation_errors(given)["eviction"]
+    assert "allkeys-random" in type_creation_errors(given)["eviction"]
     assert "eviction" in change_errors(DEFAULTS, given, typed=False)
     assert coerce_properties(given) == (given, {})
     assert eviction_of(given) is EvictionPolicy.NONE

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.core.buckets import property_registry
-from dynamo.core.buckets.bucket_changes import join_changes
+from dynamo.core.buckets.bucket_changes import merge_bucket_change_facts
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.buckets.property_registry import (
     CHANGED_BUCKETS_MAX,
@@ -250,7 +250,7 @@ def full(*, types: bool = False) -> PropertyRegistry:
     """A registry that is full to the last byte; with `types`, it has an inactive type."""
     kept = registry()
     if types:
-        kept.apply(kept.decode(kept.creation_fact(b"later", {}, N1)))
+        kept.apply(kept.decode(kept.type_creation_fact(b"later", {}, N1)))
     large: dict[str, object] = {"foo": "x" * 60_000}
     for i in range(REGISTRY_BYTES_MAX // 60_000 + 1):
         try:
@@ -271,7 +271,7 @@ def test_the_total_size_of_properties_and_types_is_bounded() -> None:
     with pytest.raises(BadRequest):
         kept.change_fact(PLAIN, {"n_val": 4}, N1)
     with pytest.raises(BadRequest):
-        kept.creation_fact(b"new", {"n_val": 4}, N1)
+        kept.type_creation_fact(b"new", {"n_val": 4}, N1)
     reset = kept.reset_fact(Bucket(b"default", b"0"), N1)
     assert reset is not None
     kept.apply(kept.decode(reset))
@@ -283,7 +283,7 @@ def test_a_full_registry_accepts_changes_that_need_no_more_space() -> None:
     kept = full(types=True)
     first = Bucket(b"default", b"0")
     change(kept, first, {"foo": "y" * 60_000})
-    kept.apply(kept.decode(kept.activation_fact(b"later", N1)))
+    kept.apply(kept.decode(kept.type_activation_fact(b"later", N1)))
     assert of(kept, Bucket(b"later", b"b")).n_val == 3
 
 
@@ -332,7 +332,7 @@ def test_books_with_the_same_facts_are_equal(
         facts.append(fact)
     for kept in books.values():
         shuffled.shuffle(facts)
-        known = FactRegistry(joins={PROPERTIES: join_changes})
+        known = FactRegistry(joins={PROPERTIES: merge_bucket_change_facts})
         for fact in facts:
             if known.merge(fact):
                 kept.apply(kept.decode(known.join_with_known(fact)))
@@ -562,8 +562,8 @@ def test_the_rw_of_a_bucket_applies_to_deletes_once_it_is_set(where: str) -> Non
     kept = registry({"t": {"w": "all"} | ({"rw": "quorum"} if where == "settings" else {})})
     if where == "created type":
         kept = registry({})
-        kept.apply(kept.decode(kept.creation_fact(b"t", {"w": "all", "rw": "quorum"}, N1)))
-        kept.apply(kept.decode(kept.activation_fact(b"t", N1)))
+        kept.apply(kept.decode(kept.type_creation_fact(b"t", {"w": "all", "rw": "quorum"}, N1)))
+        kept.apply(kept.decode(kept.type_activation_fact(b"t", N1)))
     elif where != "settings":
         assert of(kept, TYPED).delete_quorums()[1].w == 3
         change(kept, TYPED if where == "bucket" else TYPE, {"rw": "quorum"})

@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dynamo.core.buckets.property_registry import TYPES_MAX, PropertyRegistry
-from dynamo.core.buckets.property_rules import TYPE_DEFAULTS, creation_errors
+from dynamo.core.buckets.property_rules import TYPE_DEFAULTS, type_creation_errors
 from dynamo.core.cluster.facts import Fact, FactRegistry
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.errors import BadRequest, CodecError, ConfigError
@@ -25,13 +25,13 @@ def taken(registry: PropertyRegistry, fact: Fact) -> Fact:
 
 def created(**given: object) -> PropertyRegistry:
     registry = PropertyRegistry({}, {})
-    taken(registry, registry.creation_fact(CARTS, given, N1))
+    taken(registry, registry.type_creation_fact(CARTS, given, N1))
     return registry
 
 
 def activated(**given: object) -> PropertyRegistry:
     registry = created(**given)
-    taken(registry, registry.activation_fact(CARTS, N2))
+    taken(registry, registry.type_activation_fact(CARTS, N2))
     return registry
 
 
@@ -46,10 +46,10 @@ def n_val(registry: PropertyRegistry, bucket: Bucket) -> int | None:
 def test_a_created_type_is_known_but_not_active() -> None:
     registry = created(n_val=5)
     assert (registry.properties_of(TYPE), registry.properties_of(BUCKET)) == (None, None)
-    known = registry.known_properties_of(BUCKET)
+    known = registry.properties_even_if_inactive(BUCKET)
     assert known is not None
     assert (known.n_val, known.everything["active"]) == (5, False)
-    assert registry.activity_by_type() == {b"default": True, CARTS: False}
+    assert registry.active_flag_by_type() == {b"default": True, CARTS: False}
     assert registry.validate_changes(BUCKET, {"n_val": 2}) == {"": "no_type"}
 
 
@@ -64,19 +64,19 @@ def test_an_activated_type_has_the_properties_of_its_creation() -> None:
         "active": True,
         "claimant": N1,
     }
-    assert registry.known_properties_of(BUCKET) is properties
-    assert registry.activity_by_type() == {b"default": True, CARTS: True}
+    assert registry.properties_even_if_inactive(BUCKET) is properties
+    assert registry.active_flag_by_type() == {b"default": True, CARTS: True}
 
 
 def test_a_type_can_be_created_anew_until_it_is_active() -> None:
     registry = created(n_val=5)
-    taken(registry, registry.creation_fact(CARTS, {"r": 1}, N2))
-    known = registry.known_properties_of(TYPE)
+    taken(registry, registry.type_creation_fact(CARTS, {"r": 1}, N2))
+    known = registry.properties_even_if_inactive(TYPE)
     assert known is not None
     assert (known.n_val, known.r, known.everything["claimant"]) == (3, 1, N2)
-    taken(registry, registry.activation_fact(CARTS, N1))
+    taken(registry, registry.type_activation_fact(CARTS, N1))
     with pytest.raises(BadRequest):
-        registry.creation_fact(CARTS, {}, N1)
+        registry.type_creation_fact(CARTS, {}, N1)
 
 
 def test_changes_of_an_active_type_apply_to_its_buckets() -> None:
@@ -97,7 +97,7 @@ def test_changes_that_arrive_before_their_type_apply_later() -> None:
     taken(registry, of_bucket)
     taken(registry, change)
     assert registry.properties_of(BUCKET) is None
-    taken(registry, told.activation_fact(CARTS, N1))
+    taken(registry, told.type_activation_fact(CARTS, N1))
     properties = registry.properties_of(BUCKET)
     assert properties is not None
     assert (properties.n_val, properties.r, properties.w) == (5, 1, 1)
@@ -105,11 +105,11 @@ def test_changes_that_arrive_before_their_type_apply_later() -> None:
 
 def test_a_type_in_the_settings_takes_precedence() -> None:
     registry = PropertyRegistry({"carts": {"n_val": 2}}, {}, claimant=N2)
-    taken(registry, activated(n_val=5).activation_fact(CARTS, N1))
+    taken(registry, activated(n_val=5).type_activation_fact(CARTS, N1))
     properties = registry.properties_of(TYPE)
     assert properties is not None
     assert (properties.n_val, properties.everything["claimant"]) == (2, N2)
-    assert not registry.is_created_at_run_time(CARTS)
+    assert not registry.is_type_created_at_run_time(CARTS)
 
 
 # -- refusals ------------------------------------------------------------------------------------
@@ -139,9 +139,9 @@ def test_a_type_in_the_settings_takes_precedence() -> None:
 def test_a_type_with_invalid_properties_is_refused_with_an_error_for_each(
     given: dict[str, object], names: set[str]
 ) -> None:
-    assert creation_errors(given).keys() == names
+    assert type_creation_errors(given).keys() == names
     with pytest.raises(BadRequest):
-        PropertyRegistry({}, {}).creation_fact(CARTS, given, N1)
+        PropertyRegistry({}, {}).type_creation_fact(CARTS, given, N1)
 
 
 def test_a_consistent_type_is_strict_and_stays_so() -> None:
@@ -159,29 +159,29 @@ def test_a_consistent_type_is_strict_and_stays_so() -> None:
 @pytest.mark.parametrize("name", [b"default", b"any"])
 def test_a_reserved_name_is_refused(name: bytes) -> None:
     with pytest.raises(BadRequest):
-        PropertyRegistry({}, {}).creation_fact(name, {}, N1)
+        PropertyRegistry({}, {}).type_creation_fact(name, {}, N1)
 
 
 def test_a_type_in_the_settings_cannot_be_created_or_activated() -> None:
     registry = PropertyRegistry({"carts": {"active": False}}, {})
     with pytest.raises(BadRequest):
-        registry.creation_fact(CARTS, {}, N1)
+        registry.type_creation_fact(CARTS, {}, N1)
     with pytest.raises(BadRequest):
-        registry.inactive_type_fact(CARTS)
+        registry.created_type_fact(CARTS)
 
 
 def test_an_unknown_type_cannot_be_activated() -> None:
     with pytest.raises(BadRequest):
-        PropertyRegistry({}, {}).inactive_type_fact(b"\xffo")
+        PropertyRegistry({}, {}).created_type_fact(b"\xffo")
 
 
 def test_the_number_of_types_is_bounded_but_not_how_often_one_is_created() -> None:
     registry = PropertyRegistry({}, {})
     for i in range(TYPES_MAX):
-        taken(registry, registry.creation_fact(b"t%d" % i, {}, N1))
+        taken(registry, registry.type_creation_fact(b"t%d" % i, {}, N1))
     with pytest.raises(BadRequest):
-        registry.creation_fact(b"another", {}, N1)
-    assert registry.creation_fact(b"t7", {"n_val": 1}, N1)
+        registry.type_creation_fact(b"another", {}, N1)
+    assert registry.type_creation_fact(b"t7", {"n_val": 1}, N1)
 
 
 @pytest.mark.parametrize("name", ["write_once", "consistent"])
@@ -227,9 +227,9 @@ def test_books_with_the_same_facts_have_the_same_types(
         registry = books[node]
         try:
             if step == "create":
-                facts.append(taken(registry, registry.creation_fact(CARTS, given_, node)))
-            elif step == "activate" and registry.is_created_at_run_time(CARTS):
-                facts.append(taken(registry, registry.activation_fact(CARTS, node)))
+                facts.append(taken(registry, registry.type_creation_fact(CARTS, given_, node)))
+            elif step == "activate" and registry.is_type_created_at_run_time(CARTS):
+                facts.append(taken(registry, registry.type_activation_fact(CARTS, node)))
                 was_active = True
             elif step == "change" and registry.properties_of(TYPE) is not None:
                 facts.append(taken(registry, registry.change_fact(TYPE, given_, node)))
@@ -246,7 +246,7 @@ def test_books_with_the_same_facts_have_the_same_types(
         for fact in facts:
             if known.merge(fact):
                 taken(registry, fact)
-        properties = registry.known_properties_of(TYPE)
+        properties = registry.properties_even_if_inactive(TYPE)
         shown.add(None if properties is None else str(sorted(properties.everything.items())))
         assert (registry.properties_of(BUCKET) is not None) == was_active
     assert len(shown) == 1

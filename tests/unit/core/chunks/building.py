@@ -1,7 +1,12 @@
 """Builds the states of large collections, for tests of what stores and carries them."""
 
 from dynamo.core.chunks.edits import edit_trie
-from dynamo.core.chunks.heads import CHUNKED, TrieRoots, encode_head_body, roots_of_siblings
+from dynamo.core.chunks.heads import (
+    CHUNKED,
+    TrieRoots,
+    encode_head_body,
+    root_chunk_ids_in_siblings,
+)
 from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
 from dynamo.core.datatypes.versions import pack
@@ -23,4 +28,4 @@ def chunked_hash(fields, *, after=EMPTY, actor=b"builder1", leaf_bytes=64):
     seen = {**after.version_vector(), actor: after.version_vector().get(actor, 0) + 1}
     value = Value(body=body, content_type=CHUNKED, datatype_state=pack((seen, None)))
     state = after.write(actor, encode_value(value), after.version_vector(), 0)
-    return state, workspace.new_chunks_under(roots_of_siblings(state))
+    return state, workspace.new_chunks_under(root_chunk_ids_in_siblings(state))

@@ -7,7 +7,7 @@ import pytest
 from dynamo.core.chunks import budget
 from dynamo.core.chunks import workspace as workspace_module
 from dynamo.core.chunks.edits import edit_trie
-from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace
 from dynamo.core.datatypes import join, updates
 from dynamo.core.datatypes import operations as op
@@ -47,12 +47,12 @@ class Key(ChunksInMemory):
         workspace = self.workspace = ChunkWorkspace(self)
         workspace.pauses_commands = may_pause
         self.state, results, *_ = finished(workspace, attempt)
-        self |= workspace.new_chunks_under(roots_of_siblings(self.state))
+        self |= workspace.new_chunks_under(root_chunk_ids_in_siblings(self.state))
         return results
 
     @property
     def root(self):
-        return join.content_of(join.values_of(self.state), 1, ChunkWorkspace(self)).root
+        return join.content_of(join.decoded_siblings_of(self.state), 1, ChunkWorkspace(self)).root
 
 
 @pytest.fixture(autouse=True)

@@ -6,7 +6,7 @@ from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace, WorkSli
 from dynamo.core.datatypes import join, updates
 from dynamo.core.datatypes import operations as op
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.members.chunked import first_dot
+from dynamo.core.datatypes.members.chunked import lowest_dot_in_tree
 from dynamo.core.versioning.siblings import EMPTY
 from tests.unit.core.chunks.twins import finished
 
@@ -30,5 +30,5 @@ def test_it_does_not_continue_from_the_members_of_a_key_that_has_expired_meanwhi
         after(old, 99, adding(range(500)))
     list(paused.value.slices)
     new = finished(workspace, lambda: after(old, 101, adding(range(500))))
-    root = join.content_of(join.values_of(new), 101, workspace).root
-    assert (len(root.children), first_dot(root)) == (500, (ACTOR, 2))
+    root = join.content_of(join.decoded_siblings_of(new), 101, workspace).root
+    assert (len(root.children), lowest_dot_in_tree(root)) == (500, (ACTOR, 2))

@@ -8,9 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.chunks import edits, trie
-from dynamo.core.chunks.chunk import children_of, decode_chunk
+from dynamo.core.chunks.chunk import child_chunk_ids, decode_chunk
 from dynamo.core.chunks.edits import edit_trie
-from dynamo.core.chunks.heads import CHUNKED, roots_of_encoded
+from dynamo.core.chunks.heads import CHUNKED, root_chunk_ids_in_encoded
 from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.values import Value
@@ -76,9 +76,9 @@ def test_keys_that_are_prefixes_of_each_other_need_no_deep_stack():
 
 def test_the_roots_of_a_state_reach_all_its_chunks():
     state, chunks = chunked_hash({b"%d" % at: b"text" for at in range(100)})
-    reached = roots_of_encoded(encode_siblings(state))
+    reached = root_chunk_ids_in_encoded(encode_siblings(state))
     for chunk_id in reached:
-        reached += children_of(chunks[chunk_id])
+        reached += child_chunk_ids(chunks[chunk_id])
     assert len(chunks) > 16
     assert sorted(reached) == sorted(chunks)
 
@@ -86,5 +86,8 @@ def test_the_roots_of_a_state_reach_all_its_chunks():
 def test_a_plain_object_with_the_content_type_of_a_head_has_no_roots():
     value = Value(body=b"x", content_type=CHUNKED, expires_at_ms=5)
     assert (
-        roots_of_encoded(encode_siblings(EMPTY.write(b"a" * 8, encode_value(value), {}, 0))) == []
+        root_chunk_ids_in_encoded(
+            encode_siblings(EMPTY.write(b"a" * 8, encode_value(value), {}, 0))
+        )
+        == []
     )

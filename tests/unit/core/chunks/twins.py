@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from unittest.mock import patch
 
 from dynamo.core.chunks import workspace as workspace_module
-from dynamo.core.chunks.heads import roots_of_siblings
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import ChunksInMemory, ChunkWorkspace, WorkSliceExceeded
 from dynamo.core.datatypes import bulk, editor, join, updates
 from dynamo.core.datatypes import operations as op
@@ -124,7 +124,7 @@ class Twins:
 
         plain = after(self.states[at][0], None)
         chunked = finished(workspace, lambda: after(self.states[at][1], workspace))
-        self.chunks.update(workspace.new_chunks_under(roots_of_siblings(chunked.state)))
+        self.chunks.update(workspace.new_chunks_under(root_chunk_ids_in_siblings(chunked.state)))
         if [one.number for one in plain.results] != [one.number for one in chunked.results]:
             raise Broken("the results differ")
         self.states[at] = plain.state, chunked.state
@@ -133,7 +133,7 @@ class Twins:
 
     def compare(self, at):
         workspace, now_ms = self.workspaces[at], self.now_ms
-        plain, chunked = map(join.values_of, self.states[at])
+        plain, chunked = map(join.decoded_siblings_of, self.states[at])
         expected = join.content_of(plain, now_ms)
         found = finished(workspace, lambda: join.content_of(chunked, now_ms, workspace))
         ours, theirs = (

@@ -14,8 +14,8 @@ from dynamo.core.cluster.facts import (
     FactRegistry,
     decode_fact,
     encode_fact,
-    encode_first_batch,
-    fits_one_batch,
+    encode_one_gossip_batch,
+    fits_one_gossip_batch,
 )
 from dynamo.errors import CodecError, ProtocolError
 
@@ -82,7 +82,7 @@ def exchange(one: FactRegistry, other: FactRegistry, bytes_max: int) -> int:
         for encoded in given:
             other.merge(decode_fact(encoded))
         known = (other.get(name) for name in wanted)
-        answer = encode_first_batch((fact for fact in known if fact is not None), bytes_max)
+        answer = encode_one_gossip_batch((fact for fact in known if fact is not None), bytes_max)
         facts = [decode_fact(encoded) for encoded in answer]
         for fact in facts:
             one.merge(fact)
@@ -140,13 +140,13 @@ def test_a_peer_that_does_not_send_announced_facts_ends_the_exchange() -> None:
 
 def test_a_piece_is_bounded_but_has_at_least_one_fact() -> None:
     small = [Fact(b"p%d" % number, b"1", b"") for number in range(PIECE_FACTS_MAX + 1)]
-    assert len(encode_first_batch(small)) == PIECE_FACTS_MAX
+    assert len(encode_one_gossip_batch(small)) == PIECE_FACTS_MAX
     large = [Fact(b"p%d" % number, b"1", bytes(200_000)) for number in range(9)]
-    assert len(encode_first_batch(large)) == PIECE_BYTES_MAX // 200_000
-    assert len(encode_first_batch(large, bytes_max=10)) == 1
-    assert fits_one_batch(encode_first_batch(large))
-    assert not fits_one_batch([encode_fact(fact) for fact in large])
-    assert not fits_one_batch([encode_fact(fact) for fact in small])
+    assert len(encode_one_gossip_batch(large)) == PIECE_BYTES_MAX // 200_000
+    assert len(encode_one_gossip_batch(large, bytes_max=10)) == 1
+    assert fits_one_gossip_batch(encode_one_gossip_batch(large))
+    assert not fits_one_gossip_batch([encode_fact(fact) for fact in large])
+    assert not fits_one_gossip_batch([encode_fact(fact) for fact in small])
 
 
 @given(_FACTS, _FACTS)

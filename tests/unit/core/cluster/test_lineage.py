@@ -29,7 +29,7 @@ def drawn(size: int = START_BYTES) -> bytes:
 
 def started(lineage: Lineage, times: int = 1) -> Lineage:
     for _ in range(times):
-        lineage = lineage.after_start(drawn())
+        lineage = lineage.with_new_process_start(drawn())
     return lineage
 
 
@@ -43,16 +43,16 @@ def test_a_copy_and_its_original_do_not_know_each_others_starts(
 ) -> None:
     at_copying = started(new(), before)
     one, other = started(at_copying, original), started(at_copying, copy)
-    assert one.lacks_start(other.last_start)
-    assert other.lacks_start(one.last_start)
-    assert not one.lacks_start(at_copying.last_start)
-    assert not other.lacks_start(at_copying.last_start)
+    assert one.lacks_process_start(other.last_start)
+    assert other.lacks_process_start(one.last_start)
+    assert not one.lacks_process_start(at_copying.last_start)
+    assert not other.lacks_process_start(at_copying.last_start)
 
 
 @given(st.lists(st.booleans(), max_size=12), st.data())
 def test_a_state_is_behind_all_later_marks_however_it_goes_on(restarts, data):
     def after(lineage, is_restart):
-        return started(lineage) if is_restart else lineage.after_tick()
+        return started(lineage) if is_restart else lineage.with_run_counter_raised()
 
     history = list(accumulate(restarts, after, initial=new()))
     at = data.draw(st.integers(0, len(restarts)))
@@ -63,13 +63,13 @@ def test_a_state_is_behind_all_later_marks_however_it_goes_on(restarts, data):
 
 
 def test_a_directory_is_not_behind_after_an_earlier_release_has_dropped_its_counts():
-    before = new().after_tick().after_tick()
+    before = new().with_run_counter_raised().with_run_counter_raised()
     assert not started(replace(before, ticks={})).is_behind(before.last_point)
 
 
 def test_unknown_starts_and_those_of_other_directories_are_ignored() -> None:
-    assert not new().lacks_start(new().last_start)
-    assert not new().lacks_start(b"")
+    assert not new().lacks_process_start(new().last_start)
+    assert not new().lacks_process_start(b"")
 
 
 def test_a_detached_copy_recognizes_nodes_of_the_original_cluster() -> None:
@@ -78,15 +78,15 @@ def test_a_detached_copy_recognizes_nodes_of_the_original_cluster() -> None:
     assert is_start_of_original(original.last_start, copy.originals)
     assert is_start_of_original(started(original).last_start, copy.originals)
     assert not is_start_of_original(copy.last_start, copy.originals)
-    assert not copy.lacks_start(original.last_start)
+    assert not copy.lacks_process_start(original.last_start)
     # Nodes that know it by a start on a copy belong to the copies, not to the original.
     known = without_start_number(original.last_start)
     assert not is_start_of_original(known, copy.originals)
-    assert not copy.lacks_start(known)
-    assert original.lacks_start(known)
+    assert not copy.lacks_process_start(known)
+    assert original.lacks_process_start(known)
     assert not original.is_behind(LineagePoint(known)), "it would stop for a copy"
     assert original.is_behind(started(original).last_point)
-    assert started(OF_FORMAT_2).lacks_start(without_start_number(b""))
+    assert started(OF_FORMAT_2).lacks_process_start(without_start_number(b""))
     of_copy = started(copy.after_detach(drawn(ID_BYTES)))
     assert is_start_of_original(original.last_start, of_copy.originals)
     assert is_start_of_original(copy.last_start, of_copy.originals)
@@ -98,7 +98,7 @@ def test_the_lineage_of_a_directory_is_bounded() -> None:
     )
     anew = started(full)
     assert len(anew.starts) == 1
-    assert not anew.lacks_start(full.last_start), "the node would be refused for its age"
+    assert not anew.lacks_process_start(full.last_start), "the node would be refused for its age"
     copy = full
     for _ in range(2 * ORIGINALS_MAX):
         copy = copy.after_detach(drawn(ID_BYTES))

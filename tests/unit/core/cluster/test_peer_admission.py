@@ -8,8 +8,8 @@ from dynamo.core.cluster.peer_admission import (
     MembershipStatement,
     PeerRelation,
     encode_node_id_set,
-    has_caught_up,
     is_own_disk_replaced,
+    knows_peer_epoch_and_removals,
     must_stop_after_split,
     relation_of,
 )
@@ -87,6 +87,6 @@ def test_one_of_two_rivals_yields_and_never_the_larger(size, other_size):
 
 def test_a_node_has_caught_up_when_it_knows_the_placement_and_all_removals():
     theirs = standing("xy", epoch=3)
-    assert has_caught_up(standing("xyz", epoch=3), theirs)
-    assert not has_caught_up(standing("x", epoch=4), theirs)
-    assert not has_caught_up(standing("xy", epoch=2), theirs)
+    assert knows_peer_epoch_and_removals(standing("xyz", epoch=3), theirs)
+    assert not knows_peer_epoch_and_removals(standing("x", epoch=4), theirs)
+    assert not knows_peer_epoch_and_removals(standing("xy", epoch=2), theirs)

@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.core.commands.scripts import run_script
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.join import content_of, decoded_siblings_of
 from dynamo.core.datatypes.operations import Add, AddInteger, Script, SetText, Touch, Update
 from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS, UpdateContext, state_after_update
 from dynamo.core.users.permissions import Permission
@@ -30,7 +30,7 @@ def swap(*arguments):
 
 
 def shown(*states):
-    return content_of(values_of(states[0].merge(states[1])), 0).value
+    return content_of(decoded_siblings_of(states[0].merge(states[1])), 0).value
 
 
 def test_a_loser_cannot_release_the_lock_of_a_winner_that_has_not_confirmed_yet():

@@ -102,11 +102,13 @@ def draw(rng, names, number, now_ms):
 
 
 def read(state, now_ms):
-    return join.content_of(join.values_of(state), now_ms)
+    return join.content_of(join.decoded_siblings_of(state), now_ms)
 
 
 def is_dead(state, now_ms):
-    return len(state) and not any(value.is_alive(now_ms) for value in join.values_of(state))
+    return len(state) and not any(
+        value.is_alive(now_ms) for value in join.decoded_siblings_of(state)
+    )
 
 
 class Replica:

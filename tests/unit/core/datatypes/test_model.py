@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from dynamo.core.datatypes.content import Text
-from dynamo.core.datatypes.join import join, values_of
+from dynamo.core.datatypes.join import decoded_siblings_of, join
 from dynamo.core.datatypes.versions import decode_version
 from tests.planted import datatype_bugs as bugs
 from tests.search import sized
@@ -86,7 +86,7 @@ def test_the_join_is_commutative_associative_and_idempotent():
         expected = model.read(whole, world.now_ms)
         for a, b, c in itertools.permutations(states):
             assert model.read(a.merge(b.merge(c)).merge(a), world.now_ms) == expected
-        versions = [decode_version(value) for value in values_of(whole)]
+        versions = [decode_version(value) for value in decoded_siblings_of(whole)]
         if len(versions) == 1:
             assert in_any_order(join(versions * 2, world.now_ms)) == in_any_order(expected)
             continue

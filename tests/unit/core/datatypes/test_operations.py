@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.core.datatypes import hyperloglog, updates
 from dynamo.core.datatypes.content import Kind, parse_number
-from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.join import content_of, decoded_siblings_of
 from dynamo.core.datatypes.operations import (
     Add,
     AddInteger,
@@ -53,7 +53,7 @@ class Copy:
 
     @property
     def content(self):
-        return content_of(values_of(self.state), NOW_MS)
+        return content_of(decoded_siblings_of(self.state), NOW_MS)
 
     @property
     def value(self):
@@ -252,7 +252,7 @@ def test_only_the_shortest_form_of_a_number_is_one(text):
 def test_damaged_content_is_a_codec_error_or_other_content():
     copy, rng = Copy(), Random(2)
     copy.run(Add(MAP, (b"x",), (b"s_set",)), AddInteger(MAP, 1, (b"n_counter",)), level=2)
-    [value] = values_of(copy.state)
+    [value] = decoded_siblings_of(copy.state)
     refused = 0
     for _ in range(500):
         damaged = bytearray(value.body)
@@ -284,7 +284,7 @@ def test_a_plain_write_keeps_an_expired_sibling_that_has_removed_a_member():
     adding.run(Add(SET, (b"new",)), Touch(None))
     state = removing.merged(adding).state
     state = state.supersede(context_of_expired_values(state, lambda: NOW_MS + 1))
-    assert content_of(values_of(state), NOW_MS + 1).value == [b"kept", b"new"]
+    assert content_of(decoded_siblings_of(state), NOW_MS + 1).value == [b"kept", b"new"]
 
 
 @pytest.mark.parametrize("condition", ["later", "sooner"])
@@ -307,7 +307,7 @@ def test_at_level_2_nothing_is_stored_that_its_nodes_cannot_read():
     copy = Copy()
     copy.run(SetText(b"1", "missing", NOW_MS + 1), level=2)
     copy.run(AddInteger(STRING, 1), Touch(9000), now_ms=NOW_MS + 1, level=2)
-    [value] = values_of(copy.state)
+    [value] = decoded_siblings_of(copy.state)
     run = [2, copy.actor, 2, 1, 1]
     assert msgpack.unpackb(value.body) == ["string", [[run], {}], NOW_MS + 1, 9000, None]
     assert msgpack.unpackb(value.datatype_state) == {copy.actor: 2}
@@ -318,7 +318,7 @@ def test_siblings_of_level_2_keep_their_values_and_expiry():
     setting, counting = Copy(b"a"), Copy(b"b")
     setting.run(SetText(b"10", expires_at_ms=5000), level=2)
     counting.run(AddInteger(STRING, 1), level=2)
-    values = values_of(setting.merged(counting).state)
+    values = decoded_siblings_of(setting.merged(counting).state)
     shown = [content_of(values, now_ms) for now_ms in (4999, 5000)]
     assert [(one.value, one.expires_at_ms) for one in shown] == [(b"11", None), (b"1", None)]
 
@@ -347,7 +347,7 @@ def test_an_add_beside_a_ttl_expires_with_the_key_unless_it_comes_after(add_at_m
     adding = Copy(b"b", expiring.state)
     expiring.run(Touch(2000))
     adding.run(Add(SET, (b"new",)), now_ms=add_at_ms)
-    content = content_of(values_of(expiring.merged(adding).state), 9000)
+    content = content_of(decoded_siblings_of(expiring.merged(adding).state), 9000)
     assert (content and content.value) == left
 
 
@@ -379,7 +379,7 @@ def test_a_late_extension_of_the_old_value_does_not_replace_a_claim_that_has_won
     extending.run(Touch(None))
     assert claiming.run(claim, now_ms=2001) == [1]
     claiming.run(claiming.updated.confirm, now_ms=2002)
-    assert content_of(values_of(claiming.merged(extending).state), 2003).value == value
+    assert content_of(decoded_siblings_of(claiming.merged(extending).state), 2003).value == value
 
 
 def test_the_longest_ttl_counts_although_the_only_field_is_replaced():

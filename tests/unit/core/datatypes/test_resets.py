@@ -5,7 +5,7 @@ import itertools
 import pytest
 
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.join import content_of, decoded_siblings_of
 from dynamo.core.datatypes.merging.resets import KEPT_MS
 from dynamo.core.datatypes.operations import (
     AddInteger,
@@ -40,7 +40,7 @@ def regions(count=2, *, deletes_win=False):
 
 
 def resets(replica):
-    return [reset for value in values_of(replica.state) for reset in resets_of(value)]
+    return [reset for value in decoded_siblings_of(replica.state) for reset in resets_of(value)]
 
 
 def test_an_actor_forgets_the_resets_of_its_runs_once_it_has_seen_them():
@@ -153,7 +153,7 @@ def test_no_order_of_the_siblings_extends_an_incarnation_that_the_extension_has_
     a.take(b.state)
     b.run(hit(256), 16_501, touch=[Touch(26_001)])
     a.run(hit(4096), 17_002)
-    values = values_of(a.state.merge(b.state))
+    values = decoded_siblings_of(a.state.merge(b.state))
     assert content_of(values, 17_002).value == content_of(values[::-1], 17_002).value == b"4353"
 
 

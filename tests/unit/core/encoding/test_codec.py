@@ -13,12 +13,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dynamo.core.chunks.heads import CHUNKED, roots_of_encoded
+from dynamo.core.chunks.heads import CHUNKED, root_chunk_ids_in_encoded
 from dynamo.core.encoding.codec import (
     CONTEXT_ACTORS_MAX,
     CONTEXT_COUNTER_MAX,
     UNDECIDED,
-    bind_context,
+    bind_context_to_key,
     clock_of,
     decode_clock,
     decode_context,
@@ -30,7 +30,7 @@ from dynamo.core.encoding.codec import (
     encoded_context_of,
     index_entries,
     is_single_plain_value,
-    recorded_death_ms,
+    latest_stored_expiry_ms,
     supersedes,
 )
 from dynamo.core.ids import ACTOR_BYTES, Actor
@@ -109,7 +109,7 @@ def test_a_context_survives_its_encoding(context: dict[Actor, int], kind: type) 
 
 @given(states, st.sampled_from([b"", b"key hash"]))
 def test_the_context_of_a_state_is_encoded_as_any_other(state, key_hash):
-    expected = bind_context(encode_context(state.context()), key_hash)
+    expected = bind_context_to_key(encode_context(state.context()), key_hash)
     assert encoded_context_of(state, key_hash) == expected
 
 
@@ -447,17 +447,17 @@ def test_the_written_death_agrees_with_decoding(state: Siblings) -> None:
     may_record_delete = any(one.datatype_state.startswith(LEVEL_4_MARKS) for one in values)
     if may_record_delete and instants and len(values) > 1:
         wanted = UNDECIDED
-    assert recorded_death_ms(encode_siblings(state)) == wanted
+    assert latest_stored_expiry_ms(encode_siblings(state)) == wanted
 
 
 @given(st.one_of(anything, damaged(valued_states.map(encode_siblings))))
 def test_the_written_death_never_raises(data: bytes) -> None:
-    assert isinstance(recorded_death_ms(data), int | None)
+    assert isinstance(latest_stored_expiry_ms(data), int | None)
 
 
 @given(states)
 def test_malformed_values_are_no_tombstones(state: Siblings) -> None:
-    if recorded_death_ms(encode_siblings(state)) == 0:
+    if latest_stored_expiry_ms(encode_siblings(state)) == 0:
         with contextlib.suppress(CodecError):
             assert all(decode_value(value).deleted for _, value in state.dots())
 
@@ -465,7 +465,11 @@ def test_malformed_values_are_no_tombstones(state: Siblings) -> None:
 @given(valued_states.map(encode_siblings) | damaged(single_states) | single_states)
 def test_a_plain_state_has_no_death_no_index_entries_and_no_chunks(data: bytes) -> None:
     if is_single_plain_value(data):
-        assert (recorded_death_ms(data), index_entries(data), roots_of_encoded(data)) == (
+        assert (
+            latest_stored_expiry_ms(data),
+            index_entries(data),
+            root_chunk_ids_in_encoded(data),
+        ) == (
             None,
             [],
             [],
@@ -485,8 +489,8 @@ def test_a_usual_value_is_plain_until_it_needs_another_table(usual: Value) -> No
 
 
 def test_a_state_without_values_never_dies() -> None:
-    assert recorded_death_ms(b"") is None
-    assert recorded_death_ms(encode_siblings(EMPTY.supersede({A: 3}))) is None
+    assert latest_stored_expiry_ms(b"") is None
+    assert latest_stored_expiry_ms(encode_siblings(EMPTY.supersede({A: 3}))) is None
 
 
 def small_states():
@@ -537,4 +541,4 @@ def test_a_decoded_value_is_a_frozen_value():
 def test_concurrent_writes_must_be_decoded_for_their_death_only_if_one_dies(winner, wanted):
     x, y = (encode_value(one, policy=Conflicts.LATEST) for one in (Value(body=b"x"), winner))
     state = EMPTY.write(A, x, {}, 0).write(B, y, {}, 0)
-    assert recorded_death_ms(encode_siblings(state)) == wanted
+    assert latest_stored_expiry_ms(encode_siblings(state)) == wanted

@@ -65,14 +65,16 @@ def test_every_reader_sees_in_a_compressed_value_what_it_sees_in_the_plain_one(v
     )
     for read in (codec.is_tombstone, codec.has_expiry_or_datatype, codec.split_header_and_body):
         assert read(small) == read(plain)
-    for read in (codec.recorded_death_ms, codec.index_entries, codec.is_single_plain_value):
+    for read in (codec.latest_stored_expiry_ms, codec.index_entries, codec.is_single_plain_value):
         assert read(encode_siblings(state_of(small))) == read(encode_siblings(state_of(plain)))
 
 
 @given(repetitive, st.booleans(), st.integers(0, 2**53), st.none() | st.integers(0, 2**53))
 def test_new_times_change_nothing_else(value, compress, now_ms, at_ms):
     changed = replace(value, modified_at_ms=now_ms, expires_at_ms=at_ms)
-    encoded = codec.with_times(encode_value(value, compress=compress), now_ms, at_ms)
+    encoded = codec.with_write_and_expiry_times(
+        encode_value(value, compress=compress), now_ms, at_ms
+    )
     assert encoded == encode_value(changed, compress=compress)
 
 

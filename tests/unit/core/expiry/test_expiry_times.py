@@ -52,7 +52,7 @@ class Replica:
         )
 
     def shown(self, now_ms):
-        view = views.view_of(self.state, self.policy, lambda: now_ms)
+        view = views.object_view_of(self.state, self.policy, lambda: now_ms)
         return {value.body for _, value in view.values if not value.deleted}
 
     def bodies(self):

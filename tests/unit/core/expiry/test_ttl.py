@@ -5,7 +5,7 @@ import math
 import pytest
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
-from dynamo.core.buckets.property_rules import creation_errors
+from dynamo.core.buckets.property_rules import type_creation_errors
 from dynamo.core.cluster.cluster_time import ClockOffset, compute_clock_agreement
 from dynamo.core.expiry.ttl import TTL_S_MAX, Lifetime
 from dynamo.core.ids import Bucket
@@ -28,7 +28,7 @@ def test_a_ttl_of_0_never_expires_and_any_other_lasts_a_millisecond():
 
 @pytest.mark.parametrize("given", BAD)
 def test_an_invalid_property_is_refused_when_it_is_set(given):
-    assert creation_errors(given).keys() == given.keys()
+    assert type_creation_errors(given).keys() == given.keys()
     assert (
         PropertyRegistry({}, {}).validate_changes(Bucket(b"default", b"b"), given).keys()
         == given.keys()

@@ -14,5 +14,5 @@ def test_keys_may_be_dropped_only_once_their_flush_is_on_disk():
         generations.next_generation(generations.current_generation(bucket)).to_fact()
     )
     assert not generations.first_unflushed_generation(bucket)
-    generations.note_stored(fact)
+    generations.record_fact_on_disk(fact)
     assert generations.first_unflushed_generation(bucket)

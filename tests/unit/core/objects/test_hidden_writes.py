@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.core.encoding.codec import encode_value
 from dynamo.core.objects.conflicts import state_after_write
-from dynamo.core.objects.hidden_writes import hidden_by_merge, hidden_by_write
+from dynamo.core.objects.hidden_writes import values_hidden_by_merge, values_hidden_by_write
 from dynamo.core.objects.touches import make_touch_marker, state_after_touch
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
@@ -28,12 +28,14 @@ def written(state, actor, at_ms, value=VALUE):
 
 
 def by_write(state, context, value=VALUE):
-    hidden = hidden_by_write(state, encoded(value), context, lambda: NOW_MS)
+    hidden = values_hidden_by_write(state, encoded(value), context, lambda: NOW_MS)
     return [one.modified_at_ms for one in hidden]
 
 
 def by_merge(held, incoming):
-    return [one.modified_at_ms for one in hidden_by_merge(held, held.merge(incoming), NOW_MS)]
+    return [
+        one.modified_at_ms for one in values_hidden_by_merge(held, held.merge(incoming), NOW_MS)
+    ]
 
 
 FIRST = written(EMPTY, A, 1)

@@ -5,7 +5,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.encoding.codec import decode_value, encode_siblings, encode_value, with_times
+from dynamo.core.encoding.codec import (
+    decode_value,
+    encode_siblings,
+    encode_value,
+    with_write_and_expiry_times,
+)
 from dynamo.core.objects.conflicts import (
     Liveness,
     context_of_hidden_values,
@@ -101,5 +106,9 @@ def test_the_policy_changes_no_field_that_an_earlier_release_decodes(policy, siz
     value = Value(body=b"", content_type="t" * size, expires_at_ms=5)
     encoded = encode_value(value, policy=policy)
     assert msgpack.unpackb(encoded[4:]) == msgpack.unpackb(encode_value(value)[4:])
-    for one in (encoded, with_times(encoded, 1, None), encode_value(decode_value(encoded))):
+    for one in (
+        encoded,
+        with_write_and_expiry_times(encoded, 1, None),
+        encode_value(decode_value(encoded)),
+    ):
         assert decode_value(one).policy is (policy if size < 256 else None)

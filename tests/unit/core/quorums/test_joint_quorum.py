@@ -103,7 +103,7 @@ def test_not_found_needs_a_quorum_of_both_sets(old, new, order, basic_quorum, da
         if tally.verdict is not QuorumVerdict.PENDING:
             break
     assert tally.verdict is not QuorumVerdict.PENDING
-    if tally.has_only_not_found:
+    if tally.failed_only_by_not_found:
         assert not calls["record_success"]
         assert min(len(old & calls["record_not_found"]), len(new & calls["record_not_found"])) >= 2
     else:

@@ -98,6 +98,6 @@ def test_one_machine_alone_does_not_decide_that_a_key_is_missing(sets, notfound_
     tally.record_not_found("a2")
     assert tally.verdict is QuorumVerdict.PENDING
     getattr(tally, last)("b1")
-    assert (tally.verdict is QuorumVerdict.MET or tally.has_only_not_found) == (
+    assert (tally.verdict is QuorumVerdict.MET or tally.failed_only_by_not_found) == (
         last == "record_not_found"
     )

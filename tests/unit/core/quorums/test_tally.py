@@ -109,7 +109,7 @@ def test_not_found_counts_only_with_notfound_ok() -> None:
     assert tally.verdict is QuorumVerdict.PENDING, "the third may have it"
     tally.record_not_found("c")
     assert tally.verdict is QuorumVerdict.LOST
-    assert tally.has_only_not_found
+    assert tally.failed_only_by_not_found
 
 
 def test_basic_quorum_gives_up_at_a_majority_without_the_key() -> None:
@@ -127,7 +127,7 @@ def test_failure_among_missing_answers_is_not_only_not_found() -> None:
     tally.record_not_found("a")
     tally.record_failure("b")
     assert tally.verdict is QuorumVerdict.LOST
-    assert not tally.has_only_not_found
+    assert not tally.failed_only_by_not_found
 
 
 def test_empty_stand_ins_do_not_count_while_a_primary_is_silent() -> None:
@@ -269,4 +269,4 @@ def test_lost_read_that_found_something_is_not_only_not_found() -> None:
     tally.record_not_found("b")
     tally.record_not_found("c")
     assert tally.verdict is QuorumVerdict.LOST
-    assert not tally.has_only_not_found
+    assert not tally.failed_only_by_not_found

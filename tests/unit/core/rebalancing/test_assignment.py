@@ -9,7 +9,7 @@ import pytest
 from dynamo.core.cluster.ring import PARTITIONS_MAX
 from dynamo.core.cluster.zones import failure_domains_of
 from dynamo.core.rebalancing.assignment import MemberWeightAndDomains, assign_partitions
-from dynamo.core.rebalancing.balance import SlotTable, fair_loads
+from dynamo.core.rebalancing.balance import ReplicaSlotTable, fair_loads
 from tests.unit.core.rebalancing.sizes import IS_THOROUGH, seeds
 
 
@@ -109,8 +109,10 @@ def test_load_follows_weight_as_far_as_distinct_nodes_and_zones_allow(weights, z
 
 
 def test_the_most_partitions_are_dealt_evenly_with_the_work_of_a_thousand(monkeypatch):
-    takeovers, take = [], SlotTable.replace_holder
-    monkeypatch.setattr(SlotTable, "replace_holder", lambda *what: takeovers.append(take(*what)))
+    takeovers, take = [], ReplicaSlotTable.replace_holder
+    monkeypatch.setattr(
+        ReplicaSlotTable, "replace_holder", lambda *what: takeovers.append(take(*what))
+    )
     six = born(equal(6), PARTITIONS_MAX)
     seven = assign_partitions(six, equal(7), 3)
     assert len(takeovers) < 5000

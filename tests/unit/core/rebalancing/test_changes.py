@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from dynamo.core.cluster.placement import PlacementRole
-from dynamo.core.cluster.replica_counts import settled_counts
+from dynamo.core.cluster.replica_counts import unchanging_replica_counts
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.transitions import abort_moves, begin_rebalance, finish_moves
 from dynamo.errors import BadRequest
@@ -162,7 +162,7 @@ def test_a_node_needs_space_for_its_share_whatever_one_other_node_holds(held_byt
 
 
 def test_keys_that_went_with_a_disk_do_not_hide_the_loss_of_keys_with_more_replicas():
-    placement = replace(SIX, counts=settled_counts({b"one": 1, b"two": 2, b"three": 3}))
+    placement = replace(SIX, counts=unchanging_replica_counts({b"one": 1, b"two": 2, b"three": 3}))
     wiped, dead, _ = placement.replicas[0]
     lost = sum(dead == nodes[0] or [*nodes[:2]] == [wiped, dead] for nodes in placement.replicas)
     survey = surveyed(placement, silent=[dead], **{wiped: {"refills": True}})

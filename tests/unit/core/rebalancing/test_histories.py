@@ -7,13 +7,17 @@ from dataclasses import astuple, replace
 import pytest
 
 from dynamo.core.cluster.placement import PlacementRole, decode_placement
-from dynamo.core.cluster.replica_counts import NVals, ReplicaCountOverrides, bucket_entry_of
+from dynamo.core.cluster.replica_counts import (
+    NVals,
+    ReplicaCountOverrides,
+    lookup_by_bucket_or_type,
+)
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Bucket, encode_bucket, type_prefix
 from dynamo.core.rebalancing import next_placement as due_module
 from dynamo.core.rebalancing import transitions, waves
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
-from dynamo.core.rebalancing.next_placement import due_placement
+from dynamo.core.rebalancing.next_placement import next_automatic_placement
 from dynamo.core.rebalancing.report import move_status_of, preview_of
 from dynamo.errors import BadRequest
 from tests.unit.core.rebalancing.clusters import BUCKET, N_IS_3, SEAT, TYPE, born, surveyed
@@ -35,7 +39,7 @@ def sets_of(placement, n_vals):
     overrides = ReplicaCountOverrides(placement.counts, n_vals, is_moving=bool(placement.resizing))
     sets = {}
     for bucket in BUCKETS:
-        if n := bucket_entry_of(n_vals.now, bucket):
+        if n := lookup_by_bucket_or_type(n_vals.now, bucket):
             for partition in PARTITIONS:
                 preference = ring.preference_list(
                     partition, n, overrides.override_for(bucket + b"k", n)
@@ -86,7 +90,7 @@ class History:
 
     def follow(self, survey):
         overdue = self.now.joining_members - survey.progress_by_node.keys()
-        after = due_placement(
+        after = next_automatic_placement(
             survey,
             self.n_vals[-1],
             may_admit=True,

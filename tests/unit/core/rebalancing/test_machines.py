@@ -9,7 +9,7 @@ from dynamo.core.cluster.placement import PlacementRole, decode_placement
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.move_progress import MoveProgress, decode_progress, encode_progress
-from dynamo.core.rebalancing.next_placement import due_placement
+from dynamo.core.rebalancing.next_placement import next_automatic_placement
 from dynamo.core.rebalancing.report import move_status_of, preview_of
 from dynamo.errors import BadRequest
 from tests.unit.core.rebalancing.clusters import (
@@ -29,7 +29,7 @@ def on_machines(count, machines):
 
 
 def next_of(survey):
-    return due_placement(survey, N_IS_3, may_admit=True, may_switch_some=True)
+    return next_automatic_placement(survey, N_IS_3, may_admit=True, may_switch_some=True)
 
 
 def asking(**fields):

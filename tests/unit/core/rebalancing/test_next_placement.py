@@ -7,7 +7,7 @@ import pytest
 from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.cluster.replica_counts import NVals
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
-from dynamo.core.rebalancing.next_placement import due_placement
+from dynamo.core.rebalancing.next_placement import next_automatic_placement
 from dynamo.core.rebalancing.transitions import abort_moves, begin_rebalance
 from tests.unit.core.rebalancing.clusters import (
     BUCKET,
@@ -28,7 +28,9 @@ ALL = range(32)
 
 
 def next_of(survey, n_vals=N_IS_3, **how):
-    return due_placement(survey, n_vals, **{"may_admit": True, "may_switch_some": True} | how)
+    return next_automatic_placement(
+        survey, n_vals, **{"may_admit": True, "may_switch_some": True} | how
+    )
 
 
 def test_neither_a_node_that_is_down_nor_other_settings_move_anything():

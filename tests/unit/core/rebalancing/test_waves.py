@@ -10,7 +10,7 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.move_progress import ChunkProgress
-from dynamo.core.rebalancing.next_placement import due_placement
+from dynamo.core.rebalancing.next_placement import next_automatic_placement
 from dynamo.core.rebalancing.report import move_status_of
 from dynamo.core.rebalancing.waves import WAVE_COPIES_MIN, split_into_waves
 from tests.unit.core.rebalancing.clusters import COPY_BYTES, N_IS_3, TYPE, born, seats, surveyed
@@ -19,7 +19,7 @@ WAVE_COPIES = 5
 
 
 def following(placement, n_vals=N_IS_3, *, may_switch_some=True, **how):
-    return due_placement(
+    return next_automatic_placement(
         surveyed(placement, **how),
         n_vals,
         may_admit=True,

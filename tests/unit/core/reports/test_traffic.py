@@ -1,7 +1,7 @@
 from dynamo.core.reports.traffic import (
     COUNTED_KEYS_MAX,
     REQUESTS_MAX,
-    FrequentKeys,
+    FrequentKeyCounter,
     NodeNotableRequest,
     NodeTraffic,
     traffic_of,
@@ -9,7 +9,7 @@ from dynamo.core.reports.traffic import (
 
 
 def test_a_hot_key_is_found_among_any_number_of_others_in_bounded_memory():
-    keys = FrequentKeys()
+    keys = FrequentKeyCounter()
     for number in range(20_000):
         keys.add("hot" if number % 20 == 0 else number)
         assert len(keys.counts) <= COUNTED_KEYS_MAX

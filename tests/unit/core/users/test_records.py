@@ -124,16 +124,18 @@ def test_a_name_must_be_free_and_fit_a_login(name):
 @pytest.mark.parametrize("count", [1, 3, 1000])
 def test_a_rate_allows_its_count_at_once_and_then_as_many_in_each_period(count):
     rates = RateLimiter(1.0)
-    assert [rates.try_acquire("a", count, 5.0) for _ in range(count)] == [0.0] * count
-    assert rates.try_acquire("a", count, 5.0) == pytest.approx(1 / count)
-    assert not rates.try_acquire("b", count, 5.0)
-    allowed = sum(not rates.try_acquire("a", count, 5.0 + step / 5000) for step in range(1, 10_001))
+    assert [rates.acquire_or_get_wait_s("a", count, 5.0) for _ in range(count)] == [0.0] * count
+    assert rates.acquire_or_get_wait_s("a", count, 5.0) == pytest.approx(1 / count)
+    assert not rates.acquire_or_get_wait_s("b", count, 5.0)
+    allowed = sum(
+        not rates.acquire_or_get_wait_s("a", count, 5.0 + step / 5000) for step in range(1, 10_001)
+    )
     assert allowed == 2 * count
 
 
 def test_rates_keep_a_bounded_number_of_subjects():
     rates = RateLimiter(1.0)
     for subject in range(SUBJECTS_MAX + 1):
-        rates.try_acquire(subject, 1, 0.0)
-    assert rates.try_acquire(SUBJECTS_MAX, 1, 0.0)
-    assert not rates.try_acquire(0, 1, 0.0)
+        rates.acquire_or_get_wait_s(subject, 1, 0.0)
+    assert rates.acquire_or_get_wait_s(SUBJECTS_MAX, 1, 0.0)
+    assert not rates.acquire_or_get_wait_s(0, 1, 0.0)

@@ -20,8 +20,8 @@ from dynamo.core.versioning import stamps
 from dynamo.core.versioning.siblings import EMPTY
 
 OWN, OTHER = stamps.cluster_tag("eu", 1), stamps.cluster_tag("us", 1)
-FIRST = stamps.term_after(b"", 9)
-SECOND = stamps.term_after(FIRST, 1)
+FIRST = stamps.next_paxos_term(b"", 9)
+SECOND = stamps.next_paxos_term(FIRST, 1)
 
 
 def of_set(instant_us, base=b"", cluster=OWN):

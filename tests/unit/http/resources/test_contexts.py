@@ -7,7 +7,7 @@ import pytest
 
 from dynamo import Client, UsageWarning
 from dynamo.api.contexts import ContextBinder, context_for_key
-from dynamo.core.encoding.codec import bind_context, decode_context, encode_context
+from dynamo.core.encoding.codec import bind_context_to_key, decode_context, encode_context
 from dynamo.core.ids import Key
 from dynamo.core.versioning.siblings import ShortContext
 from tests.unit.http.talk import serving
@@ -46,7 +46,7 @@ async def test_a_delete_with_it_stores_nothing_and_says_so(talk, path):
 @pytest.mark.parametrize(("key_hash", "statuses"), [(b"", (204, 200)), (b"anothers", (409, 200))])
 async def test_the_same_dots_count_unbound_but_not_from_another_key(talk, key_hash, statuses):
     dots = decode_context(base64.b64decode(await stored(talk, ANN)))
-    context = base64.b64encode(bind_context(encode_context(dots), key_hash)).decode()
+    context = base64.b64encode(bind_context_to_key(encode_context(dots), key_hash)).decode()
     told = await talk.put(ANN, X_Riak_Vclock=context, X_Riak_If_Not_Modified=context)
     assert (told.status, (await talk.get(ANN)).status) == statuses
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.datatypes.join import content_of, values_of
+from dynamo.core.datatypes.join import content_of, decoded_siblings_of
 from dynamo.core.datatypes.updates import MEMBERS_MAX, UpdateContext, state_after_update
 from dynamo.core.datatypes.versions import DEPTH_MAX
 from dynamo.core.versioning.siblings import EMPTY
@@ -101,7 +101,7 @@ def test_any_json_is_refused_or_makes_a_key_of_the_bucket_s_kind(kind, said):
     except BadRequest:
         return
     state = state_after_update(EMPTY, b"a" * 8, 0, update, UpdateContext(0, 0, 0, 3), 2**20).state
-    assert content_of(values_of(state), 0).kind == kind
+    assert content_of(decoded_siblings_of(state), 0).kind == kind
 
 
 async def test_fields_that_are_emptied_stay_and_one_that_is_removed_and_updated_begins_anew():

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from dynamo.http.server.heads import LargeHeadBudget
 from dynamo.http.server.reader import RequestReader
-from dynamo.http.server.shedding import method_of_plain_request
+from dynamo.http.server.shedding import method_of_simple_request
 
 EPOCH = 7
 
@@ -35,18 +35,18 @@ def request(lines, body="", start="PUT /buckets/b/keys/k?w=2 HTTP/1.1"):
 
 def test_what_common_clients_send_is_plain():
     lines = [*PLAIN_LINES, "content-length: 2", "X-Dynamo-Epoch: 7"]
-    assert method_of_plain_request(request(lines, "ab"), EPOCH) == "PUT"
-    assert method_of_plain_request(request([], start="GET /riak/b/k HTTP/1.1"), EPOCH) == "GET"
+    assert method_of_simple_request(request(lines, "ab"), EPOCH) == "PUT"
+    assert method_of_simple_request(request([], start="GET /riak/b/k HTTP/1.1"), EPOCH) == "GET"
 
 
 @pytest.mark.parametrize("line", OTHER_LINES, ids=range(len(OTHER_LINES)))
 def test_a_header_that_needs_a_decision_is_left_to_the_parser(line):
-    assert method_of_plain_request(request([line]), EPOCH) is None
+    assert method_of_simple_request(request([line]), EPOCH) is None
 
 
 @pytest.mark.parametrize("start", ["GET /ping HTTP/1.1", "GET /riak/b/k HTTP/1.0"])
 def test_other_paths_and_versions_are_left_to_the_parser(start):
-    assert method_of_plain_request(request([], start=start), EPOCH) is None
+    assert method_of_simple_request(request([], start=start), EPOCH) is None
 
 
 @settings(max_examples=500)
@@ -62,7 +62,7 @@ def test_other_paths_and_versions_are_left_to_the_parser(start):
 )
 def test_the_parser_reads_a_plain_request_as_exactly_one(lines, body):
     data = request(lines, body)
-    if method := method_of_plain_request(data, EPOCH):
+    if method := method_of_simple_request(data, EPOCH):
         reader = RequestReader(LargeHeadBudget(), lambda: None)
         reader.feed(data)
         [read] = reader.requests

@@ -21,7 +21,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import Pacer
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
-from dynamo.node.stores.catch_up import CatchUpTracker
+from dynamo.node.stores.catch_up import BulkTransferTracker
 from dynamo.node.streaming.state_puller import StatePuller
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.caller import OnReply
@@ -109,7 +109,7 @@ class Node:
         self.trees = MerkleTrees(engine, PARTITIONS, RING.partition_of, lambda bucket: 3)
         self.objects = ObjectStore(engine, RING.partition_of, random.Random(me), [self.trees])
         self.answers = HashTreeRequestHandler(
-            view, self.trees, self.counters, CatchUpTracker(lambda: 0.0)
+            view, self.trees, self.counters, BulkTransferTracker(lambda: 0.0)
         )
         hints = HintStore(engine, RING.partition_of, bytes_max=2**20, queued_bytes_max=2**20)
         self.peer: Node | InvalidPeer | None = None
@@ -151,7 +151,7 @@ class Node:
 
     def trees_equal(self, other: "Node") -> bool:
         question = ReadTrees(3, BITS, [1])
-        return self.answers.digests(question) == other.answers.digests(question)
+        return self.answers.tree_digests(question) == other.answers.tree_digests(question)
 
     async def load(self) -> None:
         self.trees.begin_load(range(PARTITIONS))
@@ -197,7 +197,7 @@ async def pair(names: Sequence[bytes]) -> tuple[Node, Node, Traffic]:
 @pytest.mark.slow
 async def test_the_cost_depends_on_the_keys_that_differ_and_not_on_all_keys() -> None:
     one, other, traffic = await pair(KEYS)
-    await one.anti_entropy.exchange(N2)
+    await one.anti_entropy.compare_and_repair(N2)
     # Equal replicas: one question and one hash.
     assert traffic.counts == {"messages": 1, "objects": 0, "hashes": 1}
     differing = random.Random(1).sample(KEYS, 10)
@@ -205,15 +205,15 @@ async def test_the_cost_depends_on_the_keys_that_differ_and_not_on_all_keys() ->
         await (one if number % 2 else other).merge(name, NEW)
     traffic.counts.clear()
     traffic.bytes = 0
-    assert not await one.anti_entropy.exchange(N2)
+    assert not await one.anti_entropy.compare_and_repair(N2)
     assert all(node.objects.get(name) == NEW for node in (one, other) for name in differing)
     assert traffic.counts["hashes"] <= 200
     assert traffic.counts["entries"] <= 20
     assert traffic.counts["objects"] == 10
     assert traffic.bytes <= 10_000
     traffic.counts.clear()
-    assert not await one.anti_entropy.exchange(N2)
-    assert not await other.anti_entropy.exchange(N1)
+    assert not await one.anti_entropy.compare_and_repair(N2)
+    assert not await other.anti_entropy.compare_and_repair(N1)
     assert traffic.counts == {"messages": 2, "objects": 0, "hashes": 2}
 
 
@@ -227,7 +227,7 @@ async def test_a_replica_with_nothing_gets_everything_at_the_cost_of_a_few_hashe
     for start in range(0, 3000, 500):
         await asyncio.gather(*(one.merge(name, OLD) for name in KEYS[start : start + 500]))
     rounds = 1
-    while await other.anti_entropy.exchange(N1):
+    while await other.anti_entropy.compare_and_repair(N1):
         rounds += 1
     assert rounds == 4
     assert all(other.objects.get(name) == OLD for name in KEYS[:3000])
@@ -254,7 +254,7 @@ async def test_however_small_the_messages_two_replicas_end_equal(
             await node.merge(name, rng.choice([OLD, NEW, written(B)]))
     rounds = 0
     while not one.trees_equal(other):
-        await one.anti_entropy.exchange(N2)
+        await one.anti_entropy.compare_and_repair(N2)
         rounds += 1
         assert rounds < 30
     for name in names:
@@ -353,7 +353,7 @@ async def test_invalid_answers_end_the_exchange_and_change_nothing(
     peer = InvalidPeer(TreeDigests(digests, absent, [3, -1, 0, 2**63, *range(5)]), keys)
     node.peer = peer
     before = [node.objects.get(name) for name in KEYS[:10]]
-    await node.anti_entropy.exchange(N2)
+    await node.anti_entropy.compare_and_repair(N2)
     assert peer.asked < 1000
     assert [node.objects.get(name) for name in KEYS[:10]] == before
 
@@ -379,7 +379,7 @@ async def test_a_report_counts_a_replica_with_an_invalid_answer_as_silent(
 
         def answer(self, request: Request, respond: Respond) -> None:
             assert isinstance(request, ReadTrees)
-            respond(replace(other.answers.read_digests(request), absent=absent))
+            respond(replace(other.answers.answer_digest_request(request), absent=absent))
 
     node.peer = Padded(TreeDigests([], b"", []), TreeKeys([], [], b""))
     view = ClusterView(N1, PARTITIONS, PropertyRegistry({}, {}))

@@ -121,7 +121,7 @@ async def told(scan):
     live = []
     contested = []
     while not scan.ended:
-        some = await scan.advance()
+        some = await scan.read_next_keys()
         live += some.live
         contested += some.contested
     assert len({*live, *contested}) == len(live) + len(contested), "a key was told twice"
@@ -223,7 +223,7 @@ async def test_a_scan_has_a_deadline():
     )
     now_s = 10.0
     with pytest.raises(DeadlineExceeded):
-        await scan.advance()
+        await scan.read_next_keys()
 
 
 @pytest.mark.parametrize(

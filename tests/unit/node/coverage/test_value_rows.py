@@ -45,7 +45,7 @@ class Node:
 def test_joined_starts_are_a_set(starts, sought, head_bytes):
     joined, head = EncodedTermSet(starts), sought[:head_bytes]
     assert (sought in joined) == (sought in starts)
-    assert set(joined.beginning_with(head)) == {one for one in starts if one.startswith(head)}
+    assert set(joined.terms_beginning_with(head)) == {one for one in starts if one.startswith(head)}
 
 
 def test_rows_follow_the_state_and_the_time():

@@ -74,5 +74,5 @@ def test_the_hash_of_the_members_depends_on_their_records_only() -> None:
     assert one.members_hash == other.members_hash
     member = one.membership.get(NodeId("n2"))
     assert member is not None
-    one.publish_own_record(member.as_removed())
+    one.publish_member_record(member.as_removed())
     assert one.members_hash != other.members_hash

@@ -19,7 +19,7 @@ async def test_newest_facts_are_loaded_after_a_restart() -> None:
     disk = SimulatedDisk()
     registry = FactRegistry([OLD, Fact(b"mn2", b"1", b"x")])
     memory = FactStore(MemoryEngine(disk), registry)
-    memory.save(b"mn2")
+    memory.save_in_background(b"mn2")
     registry.merge(NEW)
     await memory.save_durably(b"mn1")
     loaded = FactStore(MemoryEngine(disk), FactRegistry()).load()
@@ -56,7 +56,7 @@ async def test_fact_that_could_not_be_stored_is_stored_later(
     engine = MemoryEngine(disk)
     memory = FactStore(engine, FactRegistry([OLD, Fact(b"mn2", b"1", b"x")]))
     engine.fail_next_commit(CommitFault.FULL)
-    memory.save(b"mn1")
+    memory.save_in_background(b"mn1")
     async with asyncio.timeout(5):
         await memory.retry_unsaved_facts()
         await memory.save_durably(b"mn2")

@@ -14,7 +14,7 @@ from chaos.simulation.world import until
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import Bucket
-from dynamo.core.merkle import HashTree, digest_of, leaf_count_of, position_of
+from dynamo.core.merkle import HashTree, digest_of, key_position_in_tree, leaf_count_of
 from dynamo.node.pacing import Pacer
 from dynamo.node.repair import scrubber
 from dynamo.node.repair.scrubber import Scrubber
@@ -102,7 +102,7 @@ class Kept:
                 tree = trees.setdefault(
                     (partition, self.trees.n_of(name)), HashTree(leaf_count_of(PARTITIONS))
                 )
-                tree.toggle_digest(position_of(name), digest_of(name, clock_of(held)))
+                tree.toggle_digest(key_position_in_tree(name), digest_of(name, clock_of(held)))
         return {of: leaves(tree) for of, tree in trees.items()}
 
     def indexed(self) -> dict[bytes | None, int | None]:

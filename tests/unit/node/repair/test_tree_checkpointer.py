@@ -174,7 +174,7 @@ def test_listings_merge_the_journal_with_the_index_on_the_disk():
         held = [name in listed for name in MANY]
         assert [*map(index.has_entry, MANY)] == [*map(bool, index.digests(MANY))] == held
         first = [name for name in MANY if RING.partition_of(name) == 0]
-        assert index.digests_in(0, first) == index.digests(first)
+        assert index.digests_in_partition(0, first) == index.digests(first)
 
     run(scenario, 2**20)
 

@@ -20,7 +20,7 @@ async def test_every_metric_that_the_reports_read_by_name_exists():
     async with front_end() as redis, talking(node := redis.node) as talk:
         node.statistics.add(process_metrics())
         names = set()
-        node.reports.recorder.read = lambda name: names.add(name) or 0
+        node.reports.recorder.read_metric = lambda name: names.add(name) or 0
         await talk.get("/admin/health")
         stats = (await talk.get("/stats")).text
     assert names > set(EventCounts.__struct_fields__)

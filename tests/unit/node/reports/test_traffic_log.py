@@ -15,7 +15,9 @@ from dynamo.node.requests.observers import SlowOrFailedRequest
 )
 def test_a_failed_write_says_if_it_may_have_taken_effect(kind, definite, is_open):
     log, error = TrafficLog(lambda: 0.0), DeadlineExceeded(definite=definite)
-    log.on_notable(SlowOrFailedRequest(Key(b"default", b"b", b"k"), kind, 1.0, error, Receipt()))
+    log.record_slow_or_failed(
+        SlowOrFailedRequest(Key(b"default", b"b", b"k"), kind, 1.0, error, Receipt())
+    )
     (told,) = log.report().notable
     assert told.error.startswith(str(error))
     assert (told.error != str(error)) is is_open

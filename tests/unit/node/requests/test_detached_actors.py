@@ -4,7 +4,7 @@ import itertools
 
 from dynamo.core.ids import Actor
 from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
-from dynamo.node.requests.writes.detached_actors import DetachedActors
+from dynamo.node.requests.writes.detached_actors import DetachedWriteCache
 
 
 class _Detached:
@@ -12,7 +12,7 @@ class _Detached:
 
     def __init__(self, bytes_max: int = 10_000) -> None:
         numbers = itertools.count(1)
-        self._detached = DetachedActors(
+        self._detached = DetachedWriteCache(
             lambda: next(numbers).to_bytes(8, "big"), bytes_max=bytes_max
         )
 
@@ -26,7 +26,7 @@ class _Detached:
         def update(state: Siblings, actor: Actor, minted_count: int) -> Siblings:
             return state.write(actor, value, context, minted_count)
 
-        return self._detached.write(key, update)
+        return self._detached.make_remembered_write(key, update)
 
 
 def test_hot_key_keeps_one_actor_however_often_it_is_written() -> None:

@@ -119,23 +119,27 @@ async def test_a_read_of_a_moving_partition_asks_those_that_keep_it():
 
 @pytest.mark.parametrize("slots", [(), (Slot(N1),)])
 def test_nobody_is_chosen_if_too_few_can_be_reached(slots):
-    assert PeerLatencies(N5, lambda _: "").choose_among(slots, 2, {N1, N2}) is None
+    assert PeerLatencies(N5, lambda _: "").choose_replicas_among(slots, 2, {N1, N2}) is None
 
 
 def test_a_node_that_gives_a_partition_up_reads_its_copy_but_does_not_count():
     slots = route((), new=(N4, N2, N3)).slots
-    assert PeerLatencies(N1, lambda _: "").choose_among(slots, 2, {N2, N3}) == (N1, [N2, N3], [N4])
+    assert PeerLatencies(N1, lambda _: "").choose_replicas_among(slots, 2, {N2, N3}) == (
+        N1,
+        [N2, N3],
+        [N4],
+    )
 
 
 def test_a_read_of_a_moving_partition_does_not_rely_on_a_slow_peer():
     latencies = PeerLatencies(N1, lambda _: "")
     latencies.record_answer(N3, 0.002)
     latencies.record_overdue(N2)
-    assert latencies.choose_among(ROUTE.slots, 2, {N1, N2}) is None
+    assert latencies.choose_replicas_among(ROUTE.slots, 2, {N1, N2}) is None
     latencies.record_answer(N2, 0.003, was_overdue=True)
-    assert latencies.choose_among(ROUTE.slots, 2, {N1, N2}) == (N1, [N2], [N3])
+    assert latencies.choose_replicas_among(ROUTE.slots, 2, {N1, N2}) == (N1, [N2], [N3])
     latencies.record_answer(N2, 0.005)
-    assert latencies.choose_among(ROUTE.slots, 2, {N1, N2}) is None
+    assert latencies.choose_replicas_among(ROUTE.slots, 2, {N1, N2}) is None
 
 
 @pytest.mark.parametrize(
@@ -167,13 +171,13 @@ def test_another_zone_is_asked_only_if_it_is_much_quicker_or_the_own_is_overdue(
     latencies = PeerLatencies(N3, {N1: "far", N2: "near", N3: "near"}.get)
     latencies.record_answer(N1, 0.002)
     latencies.record_answer(N2, 0.003)
-    assert latencies.choose(ROUTE.slots, 2) == (N3, [N2], [N1])
+    assert latencies.choose_replicas(ROUTE.slots, 2) == (N3, [N2], [N1])
     latencies.record_overdue(N2)
-    assert latencies.choose(ROUTE.slots, 2).witnesses == [N1]
+    assert latencies.choose_replicas(ROUTE.slots, 2).witnesses == [N1]
     latencies.record_answer(N2, 0.003, was_overdue=True)
-    assert latencies.choose(ROUTE.slots, 2).witnesses == [N2]
+    assert latencies.choose_replicas(ROUTE.slots, 2).witnesses == [N2]
     latencies.record_answer(N2, 0.005)
-    assert latencies.choose(ROUTE.slots, 2).witnesses == [N1]
+    assert latencies.choose_replicas(ROUTE.slots, 2).witnesses == [N1]
 
 
 def test_the_p95_ignores_rare_and_old_delays():

@@ -7,7 +7,9 @@ from dynamo.node.requests.observers import NOTABLE_PER_S_MAX, RequestObservers
 def test_a_flood_of_slow_requests_hides_neither_a_failure_nor_the_next_second():
     now_s = 5.0
     observers = RequestObservers(None, None, lambda: now_s, None)
-    assert sum(observers.may_report(None) for _ in range(1000)) == NOTABLE_PER_S_MAX
-    assert observers.may_report(DeadlineExceeded())
+    assert (
+        sum(observers.count_and_check_report_limit(None) for _ in range(1000)) == NOTABLE_PER_S_MAX
+    )
+    assert observers.count_and_check_report_limit(DeadlineExceeded())
     now_s += 1
-    assert observers.may_report(None)
+    assert observers.count_and_check_report_limit(None)

@@ -56,7 +56,7 @@ class _Node:
     async def write(self, body: bytes = b"v") -> bytes | None:
         """Write blindly to the own copy, and wait for the commit."""
         ended: asyncio.Future[StorageError | None] = asyncio.get_running_loop().create_future()
-        update = partial(self.versions.state_after, _new(body))
+        update = partial(self.versions.state_after_put, _new(body))
         if states := self.versions.change_own_copies([(KEY, update)], ended.set_result):
             await ended
         return states[0] if states else None
@@ -142,7 +142,7 @@ async def test_detached_writes_share_an_actor_until_a_node_returns() -> None:
     first = _actors(node.write_detached(_new()))
     assert _actors(node.write_detached(_new())) == first
     assert {len(actor) for actor in first} == {ACTOR_BYTES}
-    node.versions.on_return()
+    node.versions.forget_all_detached_writes()
     assert not _actors(node.write_detached(_new())) & first
 
 
@@ -153,7 +153,7 @@ async def test_detached_writes_are_reported_and_kept_until_forgotten() -> None:
     for _ in range(2):
         node.write_detached(_new())
     assert (node.detached, node.versions.has_writes_without_local_copy()) == ([KEY, KEY], True)
-    node.versions.forget(KEY)
+    node.versions.forget_detached_writes(KEY)
     assert not node.versions.has_writes_without_local_copy()
 
 
@@ -179,7 +179,7 @@ async def test_blind_writes_without_a_copy_do_not_pile_up_where_one_value_is_sho
     for number in range(4):
         keep_hint(node, _new(b"%d" % number + bytes(size), conflicts=conflicts))
         if number == 1:
-            node.versions.on_return()
+            node.versions.forget_all_detached_writes()
     [(_, value)] = node.others.dots()
     assert decode_value(value).body[:1] == b"3"
 
@@ -190,7 +190,7 @@ async def test_outages_add_nothing_to_the_clock_where_one_value_is_shown(conflic
     for number in range(20):
         state = node.write_detached(_new(b"%d" % number, conflicts=conflicts))
         at_primaries = at_primaries.merge(decode_siblings(state))
-        node.versions.on_return()
+        node.versions.forget_all_detached_writes()
     assert len(at_primaries.version_vector()) == 1
     assert [decode_value(value).body for _, value in at_primaries.dots()] == [b"19"]
 
@@ -199,7 +199,7 @@ async def test_outages_add_nothing_to_the_clock_where_one_value_is_shown(conflic
 async def test_a_write_in_a_later_outage_leaves_what_has_ended_an_older_value(end):
     node, ending = _Node(), encode_value(Value(body=b"", **end))
     first = decode_siblings(node.write_detached(PutChange(KEY, ending, {}, Conflicts.LATEST)))
-    node.versions.on_return()
+    node.versions.forget_all_detached_writes()
     second = decode_siblings(node.write_detached(_new(conflicts=Conflicts.LATEST)))
     assert len(first.merge(second)) == 2
 
@@ -228,7 +228,7 @@ async def test_limits_of_a_key_hold_without_a_copy_too():
         keep_hint(node, _new())
     with pytest.raises(BadRequest):
         node.write_detached(_new())
-    node.versions.on_return()
+    node.versions.forget_all_detached_writes()
     with pytest.raises(BadRequest):
         node.write_detached(_new())
     keep_hint(node, _new(bytes(9_000), context=node.others.context()))

@@ -220,7 +220,7 @@ SLOTS_OF_ME = (Slot(N1), Slot(ME, N2), Slot(N4, N3))
 async def test_a_full_coordinator_is_replaced_by_the_next_stand_in():
     replicas = Replicas()
     write = _write(replicas, SLOTS_OF_ME, stand_ins=(ME, N4, N5), check_free_space=full, w=3)
-    write.check_stand_in_space(b"state")
+    write.replace_self_if_hint_full(b"state")
     write.start(b"state", stored_by=None)
     assert sorted(replicas.names()) == [N1, N4, N5]
     assert replicas.request_to(N5) == hint_for(N2)
@@ -230,7 +230,7 @@ async def test_a_write_that_needs_the_hint_of_a_full_coordinator_is_refused():
     replicas = Replicas()
     write = _write(replicas, SLOTS_OF_ME, check_free_space=full, w=3)
     with pytest.raises(QuorumError) as caught:
-        write.check_stand_in_space(b"state")
+        write.replace_self_if_hint_full(b"state")
     error = caught.value
     assert (error.what, error.needed, error.got, error.definite) == ("W", 3, 2, True)
     assert error.reason
@@ -240,7 +240,7 @@ async def test_a_write_that_needs_the_hint_of_a_full_coordinator_is_refused():
 async def test_a_full_coordinator_writes_if_the_other_nodes_are_enough():
     replicas = Replicas()
     write = _write(replicas, SLOTS_OF_ME, check_free_space=full, w=2)
-    write.check_stand_in_space(b"state")
+    write.replace_self_if_hint_full(b"state")
     write.start(b"state", stored_by=None)
     assert replicas.names() == [N1, N4]
     for node in (N1, N4):

@@ -1,11 +1,11 @@
 """Hints that never end do not keep anti-entropy away for ever."""
 
-from dynamo.node.stores.catch_up import HINTS_S_MAX, CatchUpTracker
+from dynamo.node.stores.catch_up import HINTS_S_MAX, BulkTransferTracker
 
 
 def test_a_steady_flow_of_hints_leaves_anti_entropy_about_half_of_the_time():
     active = []
-    catch_up_tracker = CatchUpTracker(lambda: len(active))
+    catch_up_tracker = BulkTransferTracker(lambda: len(active))
     while len(active) < 10 * HINTS_S_MAX:
         catch_up_tracker.note_hints()
         active.append(catch_up_tracker.is_active)

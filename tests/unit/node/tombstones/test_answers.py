@@ -9,7 +9,12 @@ from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, CodecError, DynamoError
-from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, TombstoneState, digest_of
+from dynamo.node.tombstones.answers import (
+    KEYS_MAX,
+    PARTITIONS_MAX,
+    TombstoneState,
+    state_clock_digest,
+)
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.tombstones import (
     HeldPartitions,
@@ -32,7 +37,7 @@ from tests.unit.node.tombstone_cluster import (
     key_named,
 )
 
-DIGEST = digest_of(DELETED)
+DIGEST = state_clock_digest(DELETED)
 
 
 async def standing(member: Member, key: bytes, digest: bytes = DIGEST) -> TombstoneState:
@@ -126,7 +131,7 @@ async def test_only_the_clock_of_a_value_is_compared_and_it_is_read_once() -> No
         encode_siblings(EMPTY.write(A, encode_value(Value(body=body)), {}, 0))
         for body in (b"x", b"x" * 2**20)
     )
-    assert digest_of(small) == digest_of(large) != digest_of(None)
+    assert state_clock_digest(small) == state_clock_digest(large) != state_clock_digest(None)
     await member.store(key, large)
     reads: list[bytes] = []
     get = member.engine.get
@@ -136,7 +141,7 @@ async def test_only_the_clock_of_a_value_is_compared_and_it_is_read_once() -> No
         return get(table, key)
 
     member.engine.get = counted_get  # type: ignore[method-assign]
-    assert await standing(member, key, digest_of(small)) is not TombstoneState.OTHER
+    assert await standing(member, key, state_clock_digest(small)) is not TombstoneState.OTHER
     assert len(reads) == 1
 
 
@@ -210,11 +215,11 @@ async def test_only_tombstones_with_the_given_digest_are_collected() -> None:
     assert await collect(member, [], []) == TombstonesKept([])
     assert await collect(member, [key], [DIGEST]) == TombstonesKept([])  # nothing is held of it
     await member.store(key, LIVE)
-    assert await collect(member, [key], [digest_of(LIVE)]) == TombstonesKept([key])
+    assert await collect(member, [key], [state_clock_digest(LIVE)]) == TombstonesKept([key])
     assert member.objects.get(key) == LIVE
     deleted = key_named(b"other")
     await member.store(deleted, DELETED)
-    assert await collect(member, [deleted], [digest_of(LIVE)]) == TombstonesKept([deleted])
+    assert await collect(member, [deleted], [state_clock_digest(LIVE)]) == TombstonesKept([deleted])
     assert await collect(member, [deleted, deleted], [DIGEST] * 2) == TombstonesKept([])
     assert member.objects.get(deleted) is None
 

@@ -232,7 +232,7 @@ async def test_a_process_that_restarted_since_the_last_round_delays_collection()
 
 async def test_a_change_of_members_since_the_last_round_blocks() -> None:
     cluster = await deleted_everywhere()
-    cluster.owner.view.publish_own_record(replace(record(NAMES[4]), incarnation=2))
+    cluster.owner.view.publish_member_record(replace(record(NAMES[4]), incarnation=2))
     assert sum((await cluster.owner.look()).values()) == 1
     assert len(cluster.holders()) == 3
 

@@ -91,11 +91,11 @@ async def test_a_change_of_members_restarts_the_waits_and_joiners_are_asked_too(
     cluster = Cluster()
     await cluster.settle()
     for one in cluster.members.values():
-        one.view.publish_own_record(replace(record(NAMES[4]), incarnation=2))
+        one.view.publish_member_record(replace(record(NAMES[4]), incarnation=2))
     await cluster.round()
     assert settled_s(cluster) is None
     joiner = replace(record(NAMES[0], MemberState.JOINING), node_id=NodeId("n9"))
-    cluster.owner.view.publish_own_record(joiner)
+    cluster.owner.view.publish_member_record(joiner)
     await cluster.round()
     assert cluster.owner.rounds.obstacle.startswith("n9")
 
@@ -105,10 +105,10 @@ async def test_a_removed_node_is_not_asked_once_all_know() -> None:
     gone, last = cluster.others
     for name in NAMES:
         if name not in (gone, last):
-            cluster.members[name].view.publish_own_record(record(gone).as_removed())
+            cluster.members[name].view.publish_member_record(record(gone).as_removed())
     await cluster.round()
     assert cluster.owner.rounds.obstacle.startswith(last)
-    cluster.members[last].view.publish_own_record(record(gone).as_removed())
+    cluster.members[last].view.publish_member_record(record(gone).as_removed())
     await cluster.round()
     assert cluster.owner.rounds.obstacle == ""
     assert cluster.asked[gone, TombstoneClockPoll] == 0

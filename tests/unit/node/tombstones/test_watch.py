@@ -51,14 +51,14 @@ def test_a_partition_is_quiet_if_all_its_keys_are() -> None:
     before = watch.now()
     watch.now_s += 5
     watch.record_key_removal(key(1))
-    assert [watch.is_partition_quiet(p, before) for p in range(PARTITIONS)].count(False) == 1
-    assert not watch.is_partition_quiet(partition_of(key(1)), before)
+    assert [watch.has_no_removal_since(p, before) for p in range(PARTITIONS)].count(False) == 1
+    assert not watch.has_no_removal_since(partition_of(key(1)), before)
 
 
 def test_a_process_has_no_records_of_another() -> None:
     watch = Clocked(process=2)
     assert not watch.is_quiet(key(1), ProcessTimestamp(1, 50_000))
-    assert not watch.is_partition_quiet(0, ProcessTimestamp(1, 50_000))
+    assert not watch.has_no_removal_since(0, ProcessTimestamp(1, 50_000))
 
 
 def test_a_hint_is_recorded_until_it_is_removed() -> None:
@@ -74,7 +74,7 @@ def test_a_hint_is_recorded_until_it_is_removed() -> None:
     watch.record_hint_change(key(1), -1)
     assert not watch.may_have_hints(partition)
     assert not watch.is_quiet(key(1), before)
-    assert not watch.is_partition_quiet(partition, before)
+    assert not watch.has_no_removal_since(partition, before)
 
 
 def test_a_hint_that_is_being_removed_counts_as_held_and_as_removed() -> None:

@@ -45,10 +45,10 @@ def test_files_directories_and_frames_are_flushed_fully(tmp_path, macos):
 
 def test_fsync_stands_in_where_a_full_flush_is_unknown_but_not_where_it_failed(macos):
     macos.code = errno.ENOTSUP
-    files.fsync_path(7)
+    files.fsync_descriptor(7)
     macos.code = errno.EIO
     with pytest.raises(OSError, match="Input/output"):
-        files.fsync_path(8)
+        files.fsync_descriptor(8)
     assert macos.plain == [7]
 
 

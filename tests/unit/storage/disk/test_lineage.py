@@ -29,8 +29,8 @@ def test_every_start_is_noted(tmp_path):
     second = record_process_start(LineageFile(tmp_path), DRAWN[::-1])
     assert LineageFile(tmp_path).read() == second
     assert second.directory == first.directory
-    assert not second.lacks_start(first.last_start)
-    assert first.lacks_start(second.last_start)
+    assert not second.lacks_process_start(first.last_start)
+    assert first.lacks_process_start(second.last_start)
 
 
 def test_a_detached_lineage_survives_its_file(tmp_path):
@@ -44,11 +44,12 @@ def test_a_detached_lineage_survives_its_file(tmp_path):
 async def test_lineage_points_survive_the_file_and_a_later_write_wins_over_a_save(tmp_path):
     store = LineageFile(tmp_path)
     ticked = replace(
-        record_process_start(store, DRAWN).after_tick(), seen={"n2": LineagePoint(DRAWN, 7)}
+        record_process_start(store, DRAWN).with_run_counter_raised(),
+        seen={"n2": LineagePoint(DRAWN, 7)},
     )
-    await store.save(ticked)
+    await store.write_async(ticked)
     assert store.read() == ticked
-    saving = asyncio.create_task(store.save(ticked.after_tick()))
+    saving = asyncio.create_task(store.write_async(ticked.with_run_counter_raised()))
     await asyncio.sleep(0)
     store.write(refused := replace(ticked, shut_out="it is old"))
     await saving

@@ -9,7 +9,7 @@ import pytest
 
 from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_check import DATA_FILE
-from dynamo.storage.disk.lmdb_copy import Snapshot
+from dynamo.storage.disk.lmdb_copy import LmdbSnapshot
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.engine import PutRow
 from dynamo.storage.tables import Table
@@ -69,8 +69,8 @@ def process(program, store):
 def copy(store, to, *, compact=False):
     """Its size."""
     to.mkdir()
-    with Snapshot(store, compact=compact) as held:
-        size = (to / DATA_FILE).write_bytes(b"".join(held.chunks()))
+    with LmdbSnapshot(store, compact=compact) as held:
+        size = (to / DATA_FILE).write_bytes(b"".join(held.read_data_file_pieces()))
         size += sum((to / name).write_bytes(content) for name, content in held.log.items())
         assert size <= held.bytes_max
     return size
@@ -116,8 +116,8 @@ async def test_a_copy_that_is_given_up_holds_nothing_back(tmp_path):
     assert await committed(engine, PutRow(Table.OBJECTS, b"k", b"v" * 10**7)) is None
     await engine.close()
     for compact in (False, True):
-        with Snapshot(tmp_path, compact=compact) as held:
-            assert next(held.chunks())
+        with LmdbSnapshot(tmp_path, compact=compact) as held:
+            assert next(held.read_data_file_pieces())
     engine = LmdbEngine(tmp_path)  # LMDB refuses a store that this process has open
     await engine.close()
 
@@ -137,4 +137,4 @@ async def test_a_reader_that_was_killed_does_not_let_the_store_grow(tmp_path):
 
 def test_a_store_that_is_not_there_is_said_to_be_missing(tmp_path):
     with pytest.raises(StorageError, match=str(tmp_path)):
-        Snapshot(tmp_path, compact=False)
+        LmdbSnapshot(tmp_path, compact=False)

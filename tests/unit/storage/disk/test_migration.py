@@ -14,10 +14,10 @@ from dynamo.storage.hints.hint_format import (
     LEDGER_STORAGE_KEY,
     HintCounts,
     HintRow,
-    row_storage_key,
+    order_row_storage_key,
     seal_hint,
-    seal_ledger,
-    seal_row,
+    seal_hint_counts,
+    seal_order_row,
     target_prefix,
 )
 from dynamo.storage.hints.hints import HintStore
@@ -49,8 +49,8 @@ def store_as_format_3(path):
                 row = HintRow(target, sequence, sequence, 1_000, len(name) + len(held), name)
                 storage_key = old_storage_key(target, name)
                 writing.put(storage_key, seal_hint(storage_key, row, held), db=hints)
-                writing.put(row_storage_key(target, sequence), seal_row(row), db=order)
-            writing.put(LEDGER_STORAGE_KEY, seal_ledger(HintCounts(stored=len(HELD))), db=meta)
+                writing.put(order_row_storage_key(target, sequence), seal_order_row(row), db=order)
+            writing.put(LEDGER_STORAGE_KEY, seal_hint_counts(HintCounts(stored=len(HELD))), db=meta)
 
 
 def old_storage_key(target, name):
@@ -102,7 +102,7 @@ async def test_unreadable_hints_are_accounted_for_after_the_move(tmp_path, name,
     flip_a_bit(tmp_path, OLD_TABLE, old_storage_key(N1, name))
     if with_row:
         sequence = list(HELD).index((N1, name)) + 1
-        flip_a_bit(tmp_path, b"hint_order", row_storage_key(N1, sequence))
+        flip_a_bit(tmp_path, b"hint_order", order_row_storage_key(N1, sequence))
     move(tmp_path)
     engine, store = await opened(tmp_path)
     assert len(store.rows(N1, 0, 10)) == 4 - with_row

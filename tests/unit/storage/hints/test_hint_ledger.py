@@ -17,7 +17,12 @@ from dynamo.core.encoding.codec import clock_of, decode_siblings, encode_sibling
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import HintsFull
-from dynamo.storage.hints.hint_format import HintCounts, unseal_hint, unseal_ledger, unseal_row
+from dynamo.storage.hints.hint_format import (
+    HintCounts,
+    unseal_hint,
+    unseal_hint_counts,
+    unseal_order_row,
+)
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
@@ -92,7 +97,7 @@ class Keeper(RuleBasedStateMachine):
         state = self.store.get(*place)
         if state is not None:
             self.owed.get(place, set()).difference_update(_values(state))
-            self.on_loop(lambda: self.store.drop(*place, state, lambda error: None))
+            self.on_loop(lambda: self.store.remove_delivered(*place, state, lambda error: None))
 
     @rule(place=some_place)
     def expire(self, place):
@@ -137,13 +142,13 @@ class Keeper(RuleBasedStateMachine):
 
     def rows(self):
         found = self.disk.scan(Table.HINT_ORDER, b"", None, 1_000)
-        return [unseal_row(place, sealed) for place, sealed in found]
+        return [unseal_order_row(place, sealed) for place, sealed in found]
 
     @invariant()
     def the_ledger_adds_up(self):
         held = len(self.disk.scan(Table.HINTS, b"", None, 1_000))
         sealed = self.disk.get(Table.META, b"hints")
-        counts = HintCounts() if sealed is None else unseal_ledger(sealed, held=0)
+        counts = HintCounts() if sealed is None else unseal_hint_counts(sealed, held=0)
         assert counts.stored == counts.delivered + counts.superseded + counts.expired + held
         counts = self.store.counts
         gone = counts.delivered + counts.superseded + counts.expired

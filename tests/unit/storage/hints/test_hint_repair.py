@@ -9,7 +9,7 @@ import pytest
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.errors import HintsFull
-from dynamo.storage.hints.hint_format import unseal_hint, unseal_row
+from dynamo.storage.hints.hint_format import unseal_hint, unseal_order_row
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.tables import Table
@@ -43,7 +43,7 @@ async def test_what_is_left_is_whole_and_everything_is_accounted_for(seed):
         if held is not None:
             tolds.append(Told())
             if rng.random() < 0.5:
-                store.drop(target, name, held, tolds[-1])
+                store.remove_delivered(target, name, held, tolds[-1])
             else:
                 store.expire(target, name, clock_of(held), tolds[-1])
 
@@ -75,7 +75,7 @@ async def test_what_is_left_is_whole_and_everything_is_accounted_for(seed):
 
     assert all(told.is_told for told in tolds)
     records = [unseal_hint(*pair)[0] for pair in disk.scan(Table.HINTS, b"", None, 100)]
-    rows = [unseal_row(*pair) for pair in disk.scan(Table.HINT_ORDER, b"", None, 100)]
+    rows = [unseal_order_row(*pair) for pair in disk.scan(Table.HINT_ORDER, b"", None, 100)]
     assert sorted(records) == sorted(rows)
     counts = store.counts
     gone = counts.delivered + counts.superseded + counts.expired

@@ -18,7 +18,7 @@ from dynamo.errors import (
     StorageError,
 )
 from dynamo.storage.engine import DeleteRow
-from dynamo.storage.hints.hint_format import HintCounts, hint_storage_key, row_storage_key
+from dynamo.storage.hints.hint_format import HintCounts, hint_storage_key, order_row_storage_key
 from dynamo.storage.hints.hint_quota import TARGETS_MAX
 from dynamo.storage.hints.hints import BATCH_BYTES_MAX, HintStore
 from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
@@ -57,7 +57,7 @@ class Opened:
 
     async def drop(self, target, key, delivered):
         told = Told()
-        self.store.drop(target, key, delivered, told)
+        self.store.remove_delivered(target, key, delivered, told)
         assert not told.is_told
         assert await told.error() is None
 
@@ -291,7 +291,7 @@ async def test_a_hint_that_goes_is_told_before_the_disk_has_lost_it():
 async def test_a_hint_whose_key_cannot_be_read_is_told_as_one_without():
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
-    rot(opened, Table.HINT_ORDER, row_storage_key(N1, 1))
+    rot(opened, Table.HINT_ORDER, order_row_storage_key(N1, 1))
     told = []
     HintStore(opened.engine, partition_of, on_change=lambda *change: told.append(change))
     assert told == [(b"", 1)]
@@ -470,7 +470,7 @@ async def test_what_replaces_a_hint_that_is_delivered_meanwhile_stays_within_the
     held = state(A, b"x" * 100)
     await opened.merge(N1, key(b"01"), held)
     await opened.merge(N1, key(b"02"), held)
-    opened.store.drop(N1, key(b"01"), held, Told())
+    opened.store.remove_delivered(N1, key(b"01"), held, Told())
     await opened.merge(N1, key(b"01"), superseding(held, b"y" * 50))
     assert opened.store.total_bytes <= 2 * SIZE_BYTES
 
@@ -626,7 +626,7 @@ async def test_a_row_that_cannot_be_read_is_repaired_by_its_record():
     keys = [key(b"1"), key(b"2"), key(b"3")]
     for encoded in keys:
         await opened.merge(N1, encoded, state(A, b"x"))
-    rot(opened, Table.HINT_ORDER, row_storage_key(N1, 2))
+    rot(opened, Table.HINT_ORDER, order_row_storage_key(N1, 2))
     opened = Opened(opened.disk)
     assert opened.order(N1) == [keys[0], keys[2]]
     await opened.settle()
@@ -648,7 +648,7 @@ async def test_a_hint_whose_record_and_row_rot_is_accounted_for_once(first):
     opened = Opened()
     await opened.merge(N1, K, state(A, b"1"))
     rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
-    rot(opened, Table.HINT_ORDER, row_storage_key(N1, 1))
+    rot(opened, Table.HINT_ORDER, order_row_storage_key(N1, 1))
 
     def look(what):
         if what == "row":
@@ -668,7 +668,7 @@ async def test_a_hint_whose_record_and_row_rot_is_accounted_for_once(first):
 
 def rot_whole(opened, encoded, sequence):
     rot(opened, Table.HINTS, storage_key_of_hint(N1, encoded))
-    rot(opened, Table.HINT_ORDER, row_storage_key(N1, sequence))
+    rot(opened, Table.HINT_ORDER, order_row_storage_key(N1, sequence))
 
 
 async def test_one_look_repairs_all_that_cannot_be_read_and_keeps_the_rest():
@@ -678,7 +678,7 @@ async def test_one_look_repairs_all_that_cannot_be_read_and_keeps_the_rest():
         await opened.merge(N1, encoded, state(A, b"x"))
     rot_whole(opened, LONG, 1)
     rot_whole(opened, K, 2)
-    rot(opened, Table.HINT_ORDER, row_storage_key(N1, 3))
+    rot(opened, Table.HINT_ORDER, order_row_storage_key(N1, 3))
     rot(opened, Table.HINTS, storage_key_of_hint(N1, keys[3]))
     opened.order(N1)
     await opened.settle()
@@ -705,7 +705,7 @@ async def test_a_hint_that_cannot_be_read_speaks_of_nothing_and_goes():
     await opened.merge(N1, K, state(A, b"1"))
     await opened.merge(N1, key(b"2"), state(A, b"2"))
     rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
-    opened.disk.apply(DeleteRow(Table.HINT_ORDER, row_storage_key(N1, 1)))
+    opened.disk.apply(DeleteRow(Table.HINT_ORDER, order_row_storage_key(N1, 1)))
     opened = Opened(opened.disk)
     assert not opened.store.has_hint(K)
     await opened.settle()
@@ -718,7 +718,7 @@ async def test_a_row_that_rots_is_accounted_for_once_however_often_it_is_met():
     await opened.merge(N1, K, state(A, b"1"))
     await opened.merge(N1, key(b"2"), state(A, b"2"))
     rot(opened, Table.HINTS, storage_key_of_hint(N1, K))
-    rot(opened, Table.HINT_ORDER, row_storage_key(N1, 1))
+    rot(opened, Table.HINT_ORDER, order_row_storage_key(N1, 1))
 
     def look():
         opened.order(N1)

@@ -19,7 +19,7 @@ from dynamo.core.regions.region_config import (
     ShareStage,
     decode_region_record,
 )
-from dynamo.core.reports.regions import Regions, combine_reports
+from dynamo.core.reports.regions import Regions, combine_region_reports
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady
 from dynamo.node.calls import call_all
 from dynamo.node.context import NodeContext
@@ -68,7 +68,7 @@ class RegionCommands(Part):
 
     def _readiness(self, request: ReadChangeReadiness) -> RegionChangeReadiness:
         stores, prefix = self._services.stores, request.prefix
-        if prefix and not (stores.hints.is_empty and stores.refill.is_over):
+        if prefix and not (stores.hints.is_empty and stores.refill.has_all_data):
             raise NotReady("it is still repairing replicas; try again")
         partitions = range(self._view.ring.partitions if prefix else 0)
         holds = any(stores.objects.keys(one, prefix, b"", 1)[0] for one in partitions)
@@ -89,7 +89,7 @@ class RegionCommands(Part):
                 reports.append(msgspec.json.decode(reply.report, type=Regions))
             else:
                 silent.append(str(node))
-        report = combine_reports(self._report(), reports, silent)
+        report = combine_region_reports(self._report(), reports, silent)
         return replace(
             report,
             channels=await channel_shares.channel_share_status(
@@ -97,7 +97,7 @@ class RegionCommands(Part):
             ),
         )
 
-    async def card(self, asked: CardRequest) -> Card:
+    async def make_region_card(self, asked: CardRequest) -> Card:
         """This region's card: the name, addresses and CA that other regions need to link with it.
 
         The first call names the region.
@@ -173,7 +173,9 @@ class RegionCommands(Part):
         """Why a region does not serve all writes acknowledged before `since_s`; "" if it does."""
         if not (channels := self._channels.streams_to_region(region)):
             raise BadRequest(f"nothing is shared with {name}")
-        if left := [one.barriers for one in channels if not one.barriers.has_synced(since_s)]:
+        if left := [
+            one.barriers for one in channels if not one.barriers.check_or_request_sync(since_s)
+        ]:
             return left[0].obstacle or "the comparison has not ended"
         try:
             shares = (await self._link.call(region, RegionShares())).shares

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from msgspec.structs import replace
 
 from dynamo.core.ids import Bucket
-from dynamo.core.regions.changes import agreed_properties_of
+from dynamo.core.regions.changes import conflict_policy_and_datatype
 from dynamo.core.regions.region_config import RegionId, Share
 from dynamo.core.reports.regions import (
     Regions,
@@ -75,7 +75,7 @@ class RegionReporter(Part):
         status = RegionStatus(
             name=known.card.name,
             state=known.state,
-            problem=self._link.contact(region).problem if known.state == "linked" else "",
+            problem=self._link.connection_state(region).problem if known.state == "linked" else "",
             lag_ms=None if lag_s == math.inf else math.ceil(1000 * lag_s),
             queued_keys=sum(len(channel.outbox) for channel in channels),
             compared_ms_ago=longest_time(ago_ms) if ago_ms else None,
@@ -118,7 +118,10 @@ class RegionReporter(Part):
         properties = self._view.properties.properties_of(
             Bucket(*map(str.encode, share.type_and_bucket))
         )
-        if properties and agreed_properties_of(properties) == (share.conflicts, share.datatype):
+        if properties and conflict_policy_and_datatype(properties) == (
+            share.conflicts,
+            share.datatype,
+        ):
             return ""
         name = self._local.config.name
         return f"its conflict policy or data type has changed in {name}: set [cluster] as before"

@@ -109,7 +109,7 @@ class ShareChanger:
         share = changes.draft_share(
             region_config, asked, self._properties(asked), self._rng.randbytes(8)
         )
-        changes.check_claims_takeover(region_config, share, asked)
+        changes.check_conditional_takeover(region_config, share, asked)
         before = region_config.shares.get(share.origin)
         is_growing = before is None or not {*share.among} <= {*before.among}
         offered = {
@@ -203,10 +203,10 @@ class ShareChanger:
                 " regions then refuse, or `--claims each` for one winner in each region"
             )
         for bucket, own in registry.properties_in_use().items():
-            is_part = changes.prefix_of(bucket).startswith(asked.prefix)
-            if is_part and changes.agreed_properties_of(own) != changes.agreed_properties_of(
-                properties
-            ):
+            is_part = changes.key_prefix_of(bucket).startswith(asked.prefix)
+            if is_part and changes.conflict_policy_and_datatype(
+                own
+            ) != changes.conflict_policy_and_datatype(properties):
                 name = bucket.bucket.decode(errors="replace")
                 raise BadRequest(f"the bucket {name!r} treats conflicts unlike its type: reset it")
         return properties
@@ -224,7 +224,7 @@ class ShareChanger:
         except DynamoError as error:
             name, why = (
                 self._local.config.name_of(region),
-                link.contact(region).problem or error,
+                link.connection_state(region).problem or error,
             )
             raise NotReady(f"the region {name} cannot be reached: {why}") from error
         shares = (decode_region_record(encoded, Share) for encoded in held.shares)

@@ -58,7 +58,9 @@ def share_hash_tree(
     """
     if any(trees.trees_of(partition) is None for partition in partitions):
         raise NotReady("the hash trees are being loaded")
-    return CombinedHashTree(trees.trees_for_share(partitions, prefix), leaf_count_of(in_all))
+    return CombinedHashTree(
+        trees.trees_for_shared_prefix(partitions, prefix), leaf_count_of(in_all)
+    )
 
 
 class ComparisonPartner(NamedTuple):
@@ -124,7 +126,7 @@ class RegionAntiEntropy:
         self._rng = ctx.rng
         self._passes_wanted = 0
         self._ending_pass: _FinishedPass | None = None
-        self._window = services.link.contact(region).window
+        self._window = services.link.connection_state(region).window
         self._wake = asyncio.Event()
 
     @property
@@ -150,10 +152,10 @@ class RegionAntiEntropy:
             self._passes_wanted = min(number, self.passes_begun + 1)
             self._wake.set()
 
-    async def step(self) -> None:
+    async def compare_and_sleep(self) -> None:
         """Compare with the other region if it can be reached, then sleep until the next run."""
         self._wake.clear()
-        if not self._link.is_open(self._origin, self._region):
+        if not self._link.can_replicate_to(self._origin, self._region):
             await asyncio.sleep(RETRY_S)
         elif await self._compare(
             is_pass=self._passes_wanted > self.passes_done and not self._ending_pass
@@ -174,7 +176,7 @@ class RegionAntiEntropy:
         owned = [
             partition for partition in held if first_reachable_replica(view, partition) == view.me
         ]
-        is_refilled = self._stores.refill.is_over
+        is_refilled = self._stores.refill.has_all_data
         try:
             await self._flusher.send_generations(self._origin, self._region, is_pass=is_pass)
             await await_commit(
@@ -268,7 +270,7 @@ class RegionAntiEntropy:
         keys: Sequence[bytes] = (),
     ) -> list[int]:
         await self._window.admit(TrafficLane.COMPARISON)
-        if not self._link.is_open(self._origin, self._region, keys):
+        if not self._link.can_replicate_to(self._origin, self._region, keys):
             raise NotReady("the link is closed")
         link, size_bytes = self._link, _DIGEST_BYTES * len(asked) + sum(map(len, keys))
         digests = (
@@ -283,14 +285,19 @@ class RegionAntiEntropy:
     ) -> AsyncIterator[dict[bytes, int]]:
         """Pages of this node's shared keys below some tree nodes, with their digests."""
         trees, tree = self._stores.trees, self._tree(partitions)
-        room_bytes = self._local.page_bytes(self._region)
+        room_bytes = self._local.message_bytes_max(self._region)
         page: dict[bytes, int] = {}
         read = 0
         for span in (span for node in nodes if tree.digest(node) for span in tree.spans(node)):
             partition, after, more = partitions[span.tree], b"", True
             while more:
                 entries, more = await self._stores.objects.steps.run(
-                    trees.index.entries_in_span, partition, span.first, span.last, after, LISTED_MAX
+                    trees.index.entries_between_positions,
+                    partition,
+                    span.first,
+                    span.last,
+                    after,
+                    LISTED_MAX,
                 )
                 for after, key, digest in entries:  # noqa: B007
                     if key is None or digest is None:
@@ -301,7 +308,7 @@ class RegionAntiEntropy:
                         room_bytes -= len(key) + _DIGEST_BYTES
                     if len(page) == LISTED_MAX or room_bytes < 0:
                         yield page
-                        page, room_bytes = {}, self._local.page_bytes(self._region)
+                        page, room_bytes = {}, self._local.message_bytes_max(self._region)
                 if (read := read + 4 + len(entries)) >= LISTED_MAX:
                     await self._ctx.pacer.admit()
                     await asyncio.sleep(read := 0)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from dynamo.core.chunks.heads import bytes_with_chunks, roots_of_encoded
+from dynamo.core.chunks.heads import bytes_with_chunks, root_chunk_ids_in_encoded
 from dynamo.core.ids import decode_key
 from dynamo.core.regions.region_config import RegionId
 from dynamo.core.reports.regions import SlowKey
@@ -59,7 +59,7 @@ class _UnsentKey:
     failures: int = 0
     problem: str = ""
     arrived_bytes: int = 0
-    transfer: pieces.PieceTransfer | CollectionTransfer | None = None
+    transfer: pieces.RegionStateTransfer | CollectionTransfer | None = None
 
 
 class LargeKeySender:
@@ -88,7 +88,7 @@ class LargeKeySender:
         self._link = services.link
         self._origin = origin
         self._region = region
-        self._contact = services.link.contact(region)
+        self._contact = services.link.connection_state(region)
         self._tasks = tasks
         self._rng = ctx.rng
         self._sender = ctx.rng.getrandbits(63)
@@ -159,7 +159,9 @@ class LargeKeySender:
     def _due_keys(self, keys: dict[bytes, _UnsentKey]) -> Iterator[bytes]:
         """The next key that is due, and as many more as fit the current congestion window."""
         now_s, free_bytes, count = self._ctx.clock_s(), self._contact.window.size_bytes, 0
-        for key, one in keys.items() if self._link.is_open(self._origin, self._region) else ():
+        for key, one in (
+            keys.items() if self._link.can_replicate_to(self._origin, self._region) else ()
+        ):
             if one.due_s <= now_s:
                 free_bytes, count = free_bytes - one.size_bytes, count + 1
                 if count > KEYS_MAX or (free_bytes < 0 and count > 1):
@@ -208,7 +210,7 @@ class LargeKeySender:
                 self._give_up(key)
                 return
             page = RegionPut(self._origin, [key], [state])
-            if roots_of_encoded(state):
+            if root_chunk_ids_in_encoded(state):
                 sent = CollectionTransfer(
                     ctx, self._services, self._region, page, waiting.arrived_bytes
                 )
@@ -219,8 +221,8 @@ class LargeKeySender:
                     self._region, page, TrafficLane.LARGE, is_paced=waiting.is_paced
                 )
             else:
-                first = pieces.first_piece(self._origin, key, state, self._sender)
-                waiting.transfer = pieces.PieceTransfer(
+                first = pieces.make_opening_piece(self._origin, key, state, self._sender)
+                waiting.transfer = pieces.RegionStateTransfer(
                     ctx, self._services.stores, self._local, self._link, self._region, first, state
                 )
                 is_sent = await waiting.transfer.run(is_paced=waiting.is_paced)
@@ -245,7 +247,7 @@ class LargeKeySender:
         Another node may have sent it.
         """
         digest = state_digest(key, await self._local.run_step(self._read, key, waiting))
-        if not (digest and self._link.is_open(self._origin, self._region, [key])):
+        if not (digest and self._link.can_replicate_to(self._origin, self._region, [key])):
             return False
         try:
             held = await self._link.call(self._region, RegionReadDigests(self._origin, "", [key]))

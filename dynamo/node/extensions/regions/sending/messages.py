@@ -125,5 +125,5 @@ class RegionPubSubBridge(Part):
         shared = self._shared_messages(request.batch, asked.node)
         self._dropped_count += len(request.batch.messages) - len(shared.messages)
         if shared.messages:
-            self._broker.relay(shared)
+            self._broker.relay_from_region(shared)
         asked.respond(DONE)

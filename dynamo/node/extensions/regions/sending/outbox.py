@@ -13,7 +13,7 @@ from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Final
 
-from dynamo.core.chunks.heads import bytes_with_chunks, roots_of_encoded
+from dynamo.core.chunks.heads import bytes_with_chunks, root_chunk_ids_in_encoded
 from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
@@ -71,7 +71,7 @@ class Outbox:
             tasks,
             lambda since_s: self.require_resync(since_s, self._clock_s()),
         )
-        self._window = services.link.contact(region).window
+        self._window = services.link.connection_state(region).window
         self._local = services.local
         self._link = services.link
         self._origin = origin
@@ -128,12 +128,12 @@ class Outbox:
         else:
             self._resync_since_s = max(self._resync_since_s, at_s)
 
-    async def step(self) -> None:
+    async def send_queued_keys(self) -> None:
         """Wait for keys, and send them until `PAGES_MAX` pages are in flight."""
         await self._wake.wait()
         await asyncio.sleep(LINGER_S)
         self._wake.clear()
-        if not self._link.is_open(self._origin, self._region):
+        if not self._link.can_replicate_to(self._origin, self._region):
             await asyncio.sleep(RETRY_S)
             self._wake.set()
             return
@@ -171,7 +171,7 @@ class Outbox:
             await self._local.prefetch(keys)
             await self._window.admit(lane)
             states = await self._local.run_step(self._read, keys)
-            if not self._link.is_open(self._origin, self._region, keys):
+            if not self._link.can_replicate_to(self._origin, self._region, keys):
                 return False
             page = RegionPut(self._origin, [], [])
             keys = keys[len(states) :]
@@ -179,7 +179,7 @@ class Outbox:
                 if len(state) > self._window.size_bytes:
                     is_whole &= self._hand_over(key, len(state), since_s, is_paced)
                 elif state:
-                    if key in self.large_keys and not roots_of_encoded(state):
+                    if key in self.large_keys and not root_chunk_ids_in_encoded(state):
                         self.large_keys.on_shrink(key)
                     page.keys.append(key)
                     page.states.append(state)
@@ -191,7 +191,7 @@ class Outbox:
     def _read(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """Read states for the leading keys until a page is full; b"" for keys not held here."""
         states: dict[bytes, bytes] = {}
-        free_bytes = self._local.page_bytes(self._region)
+        free_bytes = self._local.message_bytes_max(self._region)
         for key in keys:
             state = self._local.state_of(key)
             free_bytes -= len(key) + len(state)

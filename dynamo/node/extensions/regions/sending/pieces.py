@@ -29,7 +29,7 @@ from dynamo.errors import BadRequest, DynamoError, NotReady, Overloaded
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
-from dynamo.node.extensions.regions.quorums import quorum_of, too_few_primaries_error
+from dynamo.node.extensions.regions.quorums import too_few_primaries_error, write_quorum_of
 from dynamo.node.extensions.regions.receiving import store_states_from_region
 from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.extensions.regions.services import RegionServices
@@ -55,7 +55,7 @@ STATES_MAX: Final = 1024
 """The most incomplete states that a receiver keeps."""
 
 
-class PieceTransfer:
+class RegionStateTransfer:
     """One attempt to send a large state to another region in pieces.
 
     The state must have been read in the current event loop iteration.
@@ -124,12 +124,12 @@ class PieceTransfer:
     async def _send_pieces(self, is_paced: bool) -> None:
         ctx = self._ctx
         while True:
-            await self._link.contact(self._region).window.admit(TrafficLane.LARGE)
+            await self._link.connection_state(self._region).window.admit(TrafficLane.LARGE)
             if self._problems or self._offset == len(self._state):
                 return
             offset, size_bytes = (
                 self._offset,
-                self._local.page_bytes(self._region, is_paced=is_paced),
+                self._local.message_bytes_max(self._region, is_paced=is_paced),
             )
             data = self._state[offset : offset + size_bytes]
             self._offset += len(data)
@@ -150,7 +150,7 @@ class PieceTransfer:
             ctx.cluster.stragglers_s_max
         ):
             raise NotReady("the state must be read again")
-        if not self._link.is_open(piece.origin, self._region, [piece.key]):
+        if not self._link.can_replicate_to(piece.origin, self._region, [piece.key]):
             raise NotReady("the link is closed")
         self._recorded_s = now_s
         self._stores.watch.record_key_removal(piece.key)
@@ -158,7 +158,7 @@ class PieceTransfer:
         return await self._link.call_in_window(self._region, piece, TrafficLane.LARGE, size_bytes)
 
 
-def first_piece(origin: bytes, key: bytes, state: bytes, sender: int) -> RegionPutPiece:
+def make_opening_piece(origin: bytes, key: bytes, state: bytes, sender: int) -> RegionPutPiece:
     """The piece without data that begins a transfer."""
     return RegionPutPiece(origin, key, sender, checksum_of(state), len(state), 0, b"")
 
@@ -174,7 +174,7 @@ class _PartialState:
     data: bytearray = field(default_factory=bytearray)
 
 
-class PieceAssembler(Part):
+class RegionStateAssembler(Part):
     """Puts the pieces of states together, and has their primaries merge them."""
 
     def __init__(self, ctx: NodeContext, services: RegionServices) -> None:
@@ -192,7 +192,7 @@ class PieceAssembler(Part):
     def forward(self, piece: RegionPutPiece, asked: IncomingCall) -> None:
         """Forward a piece from another region to the key's first reachable primary."""
         ctx, began_s = self._ctx, self._ctx.clock_s()
-        primaries = quorum_of(self._view, piece.key).primaries
+        primaries = write_quorum_of(self._view, piece.key).primaries
         node = next((one for one in primaries if one in self._view.reachable), None)
         if node is None:
             raise too_few_primaries_error(self._local.config.name)

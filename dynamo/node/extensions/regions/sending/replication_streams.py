@@ -46,9 +46,9 @@ class ReplicationStream:
         self.barriers = SyncBarriers(
             ctx, services.view, services.local, services.link, share.origin, region, self.outbox
         )
-        self.tasks.repeat(self.outbox.step, "outbox for a region")
-        self.tasks.repeat(self.anti_entropy.step, "comparing with a region")
-        self.tasks.repeat(self.barriers.step, "flushing to a region")
+        self.tasks.repeat(self.outbox.send_queued_keys, "outbox for a region")
+        self.tasks.repeat(self.anti_entropy.compare_and_sleep, "comparing with a region")
+        self.tasks.repeat(self.barriers.run_barrier_when_needed, "flushing to a region")
 
 
 class ReplicationStreams(Part):
@@ -76,7 +76,7 @@ class ReplicationStreams(Part):
     def __iter__(self) -> Iterator[ReplicationStream]:
         return iter(self._channels.values())
 
-    def follow_config(self) -> list[Tasks]:
+    def match_streams_to_config(self) -> list[Tasks]:
         """Create and drop replication streams to match the region config.
 
         Returns the tasks of the dropped streams, which the caller must close.

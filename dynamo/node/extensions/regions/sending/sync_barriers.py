@@ -56,7 +56,7 @@ class SyncBarriers:
         self._outbox = outbox
         self._ticket = 0, 0.0
 
-    def has_synced(self, since_s: float) -> bool:
+    def check_or_request_sync(self, since_s: float) -> bool:
         """Whether the other region is proven to have all writes acknowledged before `since_s`.
 
         If not, this requests a full comparison (a sync barrier) that will prove it.
@@ -65,13 +65,13 @@ class SyncBarriers:
             self._outbox.require_resync(math.inf, since_s)
         return self.synced_s > since_s
 
-    def has_synced_since_request(self, ticket: int) -> bool:
-        """Like `has_synced`, for the time at which the other region first sent this request id."""
+    def check_or_request_sync_by_id(self, ticket: int) -> bool:
+        """Like `check_or_request_sync`, since the other region first sent this request id."""
         if self._ticket[0] != ticket:
             self._ticket = ticket, self._ctx.clock_s()
-        return self.has_synced(self._ticket[1])
+        return self.check_or_request_sync(self._ticket[1])
 
-    async def step(self) -> None:
+    async def run_barrier_when_needed(self) -> None:
         """Wait until the other region may lack writes, then have all nodes compare with it."""
         await self._outbox.needs_resync.wait()
         await asyncio.sleep(POLL_S / 10)
@@ -121,5 +121,7 @@ class SyncBarriers:
             raise NotReady("partitions have moved meanwhile")
 
     def _check_link(self) -> None:
-        if not self._link.is_open(self._origin, self._region):
-            raise NotReady(self._link.contact(self._region).problem or "the link is closed")
+        if not self._link.can_replicate_to(self._origin, self._region):
+            raise NotReady(
+                self._link.connection_state(self._region).problem or "the link is closed"
+            )

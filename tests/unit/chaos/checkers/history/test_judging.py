@@ -7,8 +7,8 @@ import pytest
 from chaos.checkers.history import orders
 from chaos.checkers.history.judging import (
     LEVELS,
-    HistoryOutcomes,
     HistoryRule,
+    HistoryRuleOutcomes,
     judge_history,
     verdict_for_level,
 )
@@ -26,7 +26,7 @@ def line(client: str, op: str, start: float, end: float, **more: object) -> Line
     return {"client": client, "op": op, **usual, **more}
 
 
-def judged(*lines: Line) -> HistoryOutcomes:
+def judged(*lines: Line) -> HistoryRuleOutcomes:
     return judge_history(read_history("\n".join(map(json.dumps, lines)).encode()))
 
 

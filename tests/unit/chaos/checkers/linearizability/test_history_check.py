@@ -12,7 +12,7 @@ from chaos.checkers.linearizability.history_check import (
     Linearizable,
     NotLinearizable,
     SearchGivenUp,
-    check_each_key,
+    check_each_key_linearizable,
     check_linearizable,
 )
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
@@ -100,7 +100,7 @@ def test_objects_are_checked_each_by_itself() -> None:
     story.get("x", from_s=2, until_s=3, key="good")
     story.put("y", 0, 1, key="bad")
     story.get(from_s=2, until_s=3, key="bad")
-    results = check_each_key(story.operations)
+    results = check_each_key_linearizable(story.operations)
     assert isinstance(results["b", "good"], Linearizable)
     assert isinstance(results["b", "bad"], NotLinearizable)
 

@@ -8,10 +8,10 @@ from chaos.checkers.predictions.availability import (
     Reaches,
     RequestTarget,
     can_be_answered,
-    count_targets,
+    count_requests_by_target,
     predicted_answered_percent,
-    reachability_except,
     reachability_in_trial,
+    reachability_with_cuts,
     reachability_without_nodes,
 )
 from chaos.checkers.recordings.modes import ConsistencyMode
@@ -120,15 +120,15 @@ def test_no_more_nodes_are_asked_than_there_are_replicas() -> None:
 
 
 def test_a_write_is_handed_on_until_a_primary_reaches_enough() -> None:
-    alone = reachability_except({("n1", node) for node in ("n2", "n3", "n4", "n5")})
+    alone = reachability_with_cuts({("n1", node) for node in ("n2", "n3", "n4", "n5")})
     assert _answers(STRICT, WRITE, alone) == "n2 n3 n4 n5"
     assert _answers(STRICT, READ, alone) == "n2 n3 n4 n5"
-    deaf = reachability_except({(node, "n1") for node in ("n2", "n3", "n4", "n5")})
+    deaf = reachability_with_cuts({(node, "n1") for node in ("n2", "n3", "n4", "n5")})
     assert _answers(STRICT, WRITE, deaf) == "n1 n2 n3 n4 n5"
 
 
 def test_a_partial_cut_takes_from_each_coordinator_what_it_does_not_reach() -> None:
-    reaches = reachability_except({("n1", "n2"), ("n2", "n1"), ("n1", "n3"), ("n3", "n1")})
+    reaches = reachability_with_cuts({("n1", "n2"), ("n2", "n1"), ("n1", "n3"), ("n3", "n1")})
     assert _answers(STRICT, READ, reaches) == "n2 n3 n4 n5"
     assert _answers(STRICT, WRITE, reaches) == "n2 n3 n4 n5"
     assert _answers(SLOPPY, WRITE, reaches) == "n1 n2 n3 n4 n5"
@@ -149,7 +149,10 @@ def test_objects_weigh_as_often_as_they_were_asked_for() -> None:
     story.get(from_s=5, until_s=5, key="elsewhere")
     story.put("x", 5, 6, key="away")
     reaches = within(("n1", "n2"), ("n3", "n4", "n5"))
-    reads, writes = count_targets(story.operations, READ), count_targets(story.operations, WRITE)
+    reads, writes = (
+        count_requests_by_target(story.operations, READ),
+        count_requests_by_target(story.operations, WRITE),
+    )
     assert reads[RequestTarget(("b", "k"), "n1")] == 3
     assert predicted_answered_percent(reads, [PRIMARY, away], STRICT, READ, reaches) == 75
     assert predicted_answered_percent(writes, [PRIMARY, away], STRICT, WRITE, reaches) == 0

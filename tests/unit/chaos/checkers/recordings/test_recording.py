@@ -7,7 +7,6 @@ from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     Action,
     ClusterSample,
-    HeldValue,
     Operation,
     Outcome,
     Placement,
@@ -15,6 +14,7 @@ from chaos.checkers.recordings.recording import (
     ReplicaState,
     RunMetadata,
     SelfTestResult,
+    StoredSibling,
     TimeBounds,
     Trial,
     TrialEvent,
@@ -91,7 +91,7 @@ TRIAL = Trial(
             key="k1",
             primary=True,
             digest="d",
-            values=(HeldValue(text="", deleted=True),),
+            values=(StoredSibling(text="", deleted=True),),
         ),
     ),
 )

@@ -8,10 +8,10 @@ import pytest
 from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial, TrialEvent
 from chaos.checkers.recordings.windows import (
     Window,
-    detected_window,
+    detected_fault_window,
     fault_free_window,
     fault_window,
-    undetected_window,
+    undetected_fault_window,
 )
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 
@@ -33,7 +33,7 @@ def edged(began: tuple[float, float], ended: tuple[float, float] | None) -> Reco
 def test_a_trial_without_faults_is_quiet_throughout() -> None:
     calm = trial()
     assert fault_free_window(calm) == Window(0.0, 30.0)
-    assert (fault_window(calm), detected_window(calm), undetected_window(calm)) == (
+    assert (fault_window(calm), detected_fault_window(calm), undetected_fault_window(calm)) == (
         None,
         None,
         None,
@@ -62,13 +62,13 @@ def test_a_fault_that_was_not_taken_back_lasts_to_the_end(
 
 def test_the_fault_is_known_from_the_mark_on() -> None:
     known = trial(fault("cut", 4, 9), marked=marks(broken=4.0, settled=5.5, healed=9.0))
-    assert detected_window(known) == Window(5.5, 9)
-    assert undetected_window(known) == Window(4, 5.5)
+    assert detected_fault_window(known) == Window(5.5, 9)
+    assert undetected_fault_window(known) == Window(4, 5.5)
 
 
 def test_where_nobody_waited_until_it_was_known_there_is_no_such_part() -> None:
     unknown = trial(fault("cut", 4, 9), marked=marks(broken=4.0, healed=9.0))
-    assert (detected_window(unknown), undetected_window(unknown)) == (None, None)
+    assert (detected_fault_window(unknown), undetected_fault_window(unknown)) == (None, None)
 
 
 def test_operations_belong_to_the_window_in_which_they_were_sent() -> None:

@@ -60,22 +60,22 @@ def test_it_agrees_with_trying_every_order():
     for seed in range(2000):
         history = drawn(Random(seed), 8, forgets=0.4).operations
         verdicts[expected := has_order(history)] += 1
-        assert (commands.search_order(history) is None) is expected, seed
+        assert (commands.find_unexplained_reply(history) is None) is expected, seed
     assert min(verdicts[True], verdicts[False]) > 400
 
 
 def test_hundreds_of_unknown_outcomes_do_not_exhaust_it():
-    assert commands.search_order(drawn(Random(1), 600).operations) is None
+    assert commands.find_unexplained_reply(drawn(Random(1), 600).operations) is None
 
 
 def test_commands_that_pile_up_do_not_exhaust_it():
     assert (
-        commands.search_order(
+        commands.find_unexplained_reply(
             drawn(Random(1), 600, verbs=[RedisCommand.TAKE], slow_s=60).operations
         )
         is None
     )
-    assert commands.search_order(drawn(Random(1), 300, slow_s=10).operations) is None
+    assert commands.find_unexplained_reply(drawn(Random(1), 300, slow_s=10).operations) is None
 
 
 def test_an_increment_that_is_missing_in_the_end_breaks_the_rule():

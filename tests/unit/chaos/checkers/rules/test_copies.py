@@ -4,14 +4,14 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import CopyCount
+from chaos.checkers.recordings.recording import KeyHolders
 from chaos.checkers.rules.copies import KEPT_IN_MOVE, ON_W_NODES
 from chaos.checkers.rules.standard import check_standard_rules
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 
 
 def count(at_s, *holders, **others):
-    return CopyCount(bucket="b", key="k", from_s=at_s, until_s=at_s, holders=holders, **others)
+    return KeyHolders(bucket="b", key="k", from_s=at_s, until_s=at_s, holders=holders, **others)
 
 
 def judged(rule, *counts, faults=()):

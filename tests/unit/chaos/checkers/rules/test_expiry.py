@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.expiry import EARLY, LATE, LEASE_S, LONG, SHORT, TOUCH, WRITTEN
 from chaos.checkers.recordings.recording import Action
-from chaos.checkers.rules.expiry import ON_TIME, ONE_HOLDER, check_longest_ttl
+from chaos.checkers.rules.expiry import ON_TIME, ONE_HOLDER, check_longest_ttl_wins
 from chaos.checkers.rules.standard import check_standard_rules
 from chaos.workloads.redis_clients import REDIS
 from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, Told, fault
@@ -94,5 +94,5 @@ def test_a_short_ttl_ends_a_counter_only_if_it_has_seen_the_long_one(short, last
     for note, shown in (LONG, "11"), (SHORT, short):
         told.operations[-1] = replace(told.add(Action.PUT), note=note, shown=(shown,))
     read = replace(told.operations[0], action=Action.GET, note="", shown=(last,))
-    verdict = check_longest_ttl(replace(told.trial(), last_reads=(read,))).verdict
+    verdict = check_longest_ttl_wins(replace(told.trial(), last_reads=(read,))).verdict
     assert (verdict is Verdict.PASS) is is_right

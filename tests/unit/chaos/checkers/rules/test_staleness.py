@@ -12,7 +12,7 @@ from chaos.checkers.rules.staleness import (
     median_and_max,
     reads_in_window,
     staleness_by_side,
-    sum_staleness,
+    summarize_staleness,
 )
 from tests.unit.chaos.checkers.by_hand import LWW, MODES, SIBLINGS, ByHand
 
@@ -179,8 +179,8 @@ def test_stale_reads_are_summed_up_by_mode_and_side_and_window() -> None:
     assert sums[SIBLINGS.name, "A"].percent == 0
     assert sums[SIBLINGS.name, "B"].percent == 50
     assert sums[SIBLINGS.name, "B"].behind_s.maximum == 3
-    assert sum_staleness(reads_in_window(seen, 4, 6)).percent == 100
-    assert sum_staleness(()).percent == 0
+    assert summarize_staleness(reads_in_window(seen, 4, 6)).percent == 100
+    assert summarize_staleness(()).percent == 0
 
 
 @pytest.mark.parametrize(

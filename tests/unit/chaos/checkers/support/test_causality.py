@@ -29,7 +29,7 @@ def test_a_write_is_above_what_its_context_showed_and_above_what_that_replaced()
     order = _order(told)
     assert order.certain_ancestors(z.index) == order.possible_ancestors(z.index) == _are(x, y)
     assert order.certainly_before(_are(x, y, z, unseen)) == _are(x, y)
-    assert order.certainly_replaced() == _are(x)
+    assert order.writes_seen_replaced() == _are(x)
 
 
 def test_a_context_covers_no_more_than_was_shown() -> None:
@@ -63,7 +63,7 @@ def test_deleted_stands_for_the_only_delete_there_was() -> None:
     y = told.write("y", after=read)
     order = _order(told)
     assert order.certain_ancestors(y.index) == _are(x, delete)
-    assert order.certainly_replaced() == _are(x)
+    assert order.writes_seen_replaced() == _are(x)
 
 
 def test_deleted_may_stand_for_any_delete_and_certainly_for_what_all_of_them_replaced() -> None:
@@ -76,9 +76,9 @@ def test_deleted_may_stand_for_any_delete_and_certainly_for_what_all_of_them_rep
     later = told.delete("d3", after=told.read(y))
     failed = told.delete("d4", after=told.read(y), outcome=FAIL, at=(1.0, 1.01))
     order = _order(told)
-    assert order.certainly_covered(read.index) == _are(x)
-    assert order.possibly_covered(read.index) == _are(x, y, first, second)
-    assert not order.possibly_covered(read.index) & _are(later, failed)
+    assert order.writes_certainly_in_context(read.index) == _are(x)
+    assert order.writes_possibly_in_context(read.index) == _are(x, y, first, second)
+    assert not order.writes_possibly_in_context(read.index) & _are(later, failed)
 
 
 def test_a_delete_without_a_context_may_be_above_anything_that_began_before_it_returned() -> None:

@@ -9,8 +9,8 @@ from chaos.experiments.catalogue.frozen_node import (
     MODES,
     TAKEN_IN,
     FrozenNode,
-    can_read_without,
-    can_write_without,
+    can_read_without_node,
+    can_write_without_node,
 )
 from tests.unit.chaos.checkers.histories import INFO, PRIMARIES, Told, fault, marks, placed
 from tests.unit.chaos.experiments.findings import looked, measured, rule
@@ -91,9 +91,9 @@ def test_writes_that_are_first_seen_when_it_goes_on_came_late() -> None:
 def test_a_write_needs_a_coordinator_that_moves_and_enough_others(
     mode: ConsistencyMode, node: str, written: bool
 ) -> None:
-    assert can_write_without(FROZEN, placed("k"), mode, node) is written
+    assert can_write_without_node(FROZEN, placed("k"), mode, node) is written
 
 
 def test_a_read_needs_as_many_other_homes_as_it_asks_for() -> None:
-    assert can_read_without(FROZEN, placed("k"), STRICT)
-    assert not can_read_without(FROZEN, placed("k"), ALL)
+    assert can_read_without_node(FROZEN, placed("k"), STRICT)
+    assert not can_read_without_node(FROZEN, placed("k"), ALL)

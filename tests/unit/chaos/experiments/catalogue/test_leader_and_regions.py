@@ -15,7 +15,7 @@ from chaos.checkers.recordings.recording import (
 )
 from chaos.checkers.rules import web_sessions
 from chaos.cli import main
-from chaos.experiments.catalogue.leader import LeaderComparison, measure_cost
+from chaos.experiments.catalogue.leader import LeaderComparison, measure_fault_cost
 from chaos.experiments.catalogue.regions import LAG, check_loss_within_lag, check_no_request_fails
 from chaos.experiments.runner.judging import find_anomalies
 from chaos.report.charts.costs import draw_costs
@@ -78,7 +78,7 @@ def split_brain(name, **head):
 
 
 def test_each_cost_is_counted_from_what_clients_were_told():
-    cost = measure_cost(split_brain("cut-redis"))
+    cost = measure_fault_cost(split_brain("cut-redis"))
     assert (cost.lost, cost.writes, cost.stale, cost.reads) == (1, 2, 1, 2)
     assert (cost.locks_shared, cost.locks) == (1, 1)
     measured = (cost.near_outage_s, cost.far_outage_s, cost.set_ms)
@@ -96,8 +96,8 @@ def test_an_unconfirmed_write_is_stale_only_if_it_was_seen_before_the_newer_one(
     unconfirmed = asked(SET, "k", 1, "x", of="sessions", outcome=Outcome.INFO)
     rest = asked(SET, "k", 5, "y", of="sessions"), asked(GET, "k", 6, "x", of="sessions")
     seen = asked(GET, "k", 2, "x", of="sessions")
-    assert measure_cost(trial("cut-redis-safe", unconfirmed, *rest)).stale == 0
-    assert measure_cost(trial("cut-redis-safe", unconfirmed, seen, *rest)).stale == 1
+    assert measure_fault_cost(trial("cut-redis-safe", unconfirmed, *rest)).stale == 0
+    assert measure_fault_cost(trial("cut-redis-safe", unconfirmed, seen, *rest)).stale == 1
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import pytest
 
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import CONSISTENT, Conflicts, ConsistencyMode
-from chaos.checkers.recordings.recording import Action, HeldValue, Operation, Outcome, Trial
+from chaos.checkers.recordings.recording import Action, Operation, Outcome, StoredSibling, Trial
 from chaos.checkers.recordings.values import TaggedValue
 from chaos.experiments.catalogue.matrix import (
     MODES,
@@ -15,7 +15,7 @@ from chaos.experiments.catalogue.matrix import (
     SETS,
     Matrix,
     check_set_additions,
-    measure_costs,
+    measure_cap_map_points,
 )
 from tests.unit.chaos.checkers.histories import LWW, SIBLINGS, Told, fault, marks
 from tests.unit.chaos.experiments.recordings import recording
@@ -39,7 +39,9 @@ def sets(*left: str, mode: ConsistencyMode = SIBLINGS) -> Trial:
             after=seen,
             at=(2.0 + number / 10, 2.05 + number / 10),
         )
-    told.ends(*(HeldValue(text=text, modified_at_ms=number) for number, text in enumerate(left)))
+    told.ends(
+        *(StoredSibling(text=text, modified_at_ms=number) for number, text in enumerate(left))
+    )
     made = told.trial()
     return of_workload(made, SETS)
 
@@ -80,7 +82,7 @@ def test_lost_additions_are_counted(
     trial = sets(*left, mode=mode)
     asked = of_workload(sets(*left, mode=mode), REGISTERS).operations[:1]
     both = msgspec.structs.replace(trial, operations=(*trial.operations, renumbered(asked[0], 4)))
-    [cost] = [one for one in measure_costs([both], NO_FAULT) if one.mode == mode.name]
+    [cost] = [one for one in measure_cap_map_points([both], NO_FAULT) if one.mode == mode.name]
     assert cost.lost == 50 * lost
 
 
@@ -108,7 +110,7 @@ def registers(mode: ConsistencyMode, *, stale: bool) -> Trial:
 
 
 def test_what_is_stale_and_unanswered_is_counted_while_the_fault_is_known() -> None:
-    [cost] = measure_costs([registers(SLOPPY, stale=True)], "split")
+    [cost] = measure_cap_map_points([registers(SLOPPY, stale=True)], "split")
     assert (cost.requests, cost.unavailable) == (4, 50.0)
     assert (cost.mode, cost.fault, cost.stale) == ("sloppy 1/1", "split", 100.0)
 
@@ -132,9 +134,9 @@ def test_all_rows_have_their_keys_in_the_same_partitions_which_the_seed_draws() 
 
 
 def test_only_a_promised_zero_has_no_interval() -> None:
-    [loose] = measure_costs([registers(SLOPPY, stale=False)], "split")
-    [strict] = measure_costs([registers(SIBLINGS, stale=False)], "split")
-    [broken] = measure_costs([registers(SIBLINGS, stale=True)], "split")
+    [loose] = measure_cap_map_points([registers(SLOPPY, stale=False)], "split")
+    [strict] = measure_cap_map_points([registers(SIBLINGS, stale=False)], "split")
+    [broken] = measure_cap_map_points([registers(SIBLINGS, stale=True)], "split")
     assert (loose.stale, strict.stale, broken.stale) == (0, 0, 100)
     assert [bool(dot.stale_interval) for dot in (loose, strict, broken)] == [True, False, True]
 
@@ -162,6 +164,8 @@ def test_the_matrix_concludes_from_the_trials_that_there_are() -> None:
 def test_rounds_have_other_keys_and_narrow_the_intervals():
     first, second = Matrix(["split"], calm=False, rounds=2).plan_trials(["drop"], 1)
     assert first.load[0].make_workload().keys != second.load[0].make_workload().keys
-    [one], [four] = (measure_costs([registers(SLOPPY, stale=False)] * n, "split") for n in (1, 4))
+    [one], [four] = (
+        measure_cap_map_points([registers(SLOPPY, stale=False)] * n, "split") for n in (1, 4)
+    )
     assert (four.requests, four.keys) == (4 * one.requests, 4 * one.keys)
     assert four.stale_interval[1] < one.stale_interval[1]

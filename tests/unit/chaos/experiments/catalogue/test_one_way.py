@@ -2,7 +2,7 @@
 
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
-from chaos.checkers.recordings.recording import HeldValue, Outcome, Trial
+from chaos.checkers.recordings.recording import Outcome, StoredSibling, Trial
 from chaos.experiments.catalogue.one_way import ALL, REPLIES, REQUESTS, OneWay, check_applied_once
 from chaos.experiments.runner.judging import AS_PREDICTED, judge_run
 from tests.unit.chaos.checkers.histories import INFO, Told, fault, marks
@@ -21,7 +21,7 @@ def trial(name: str, *, kept: bool = True, twice: bool = False, shown: bool = Fa
     told.write("refused", at=(11.3, 11.4), node="n1", outcome=Outcome.FAIL)
     if shown:
         told.read(lost, at=(13.0, 13.1))
-    again = HeldValue(text=lost.written or "")
+    again = StoredSibling(text=lost.written or "")
     told.ends(*[again] * (kept + twice))
     told.head = {
         "cut": "drop",

@@ -117,5 +117,5 @@ def test_of_keys_whose_search_was_given_up_nothing_is_said(
     made_up = told()
     went_back(made_up, "k1")
     assert rule(conclude(made_up), DECIDED).verdict is Verdict.PASS
-    monkeypatch.setattr(history_check, "check_each_key", give_up)
+    monkeypatch.setattr(history_check, "check_each_key_linearizable", give_up)
     assert rule(conclude(made_up), DECIDED).verdict is Verdict.INVALID

@@ -11,7 +11,7 @@ from chaos.experiments.catalogue.soak_plan import (
     ROUND_S,
     SPARE,
     WORKLOADS,
-    Round,
+    SoakRound,
     draw_rounds,
 )
 from chaos.experiments.trial.plan import NODES
@@ -30,11 +30,11 @@ seeds = st.integers(0, 10**6)
 durations_s = st.floats(10, 300)
 
 
-def rounds_of(seeds_: range, duration_s: float = 60.0) -> list[Round]:
+def rounds_of(seeds_: range, duration_s: float = 60.0) -> list[SoakRound]:
     return [drawn for seed in seeds_ for drawn in draw_rounds(seed, duration_s, CLIENTS)]
 
 
-def faults_of(rounds: list[Round]) -> list[ScheduledFault]:
+def faults_of(rounds: list[SoakRound]) -> list[ScheduledFault]:
     return [each for drawn in rounds for each in drawn.faults]
 
 
@@ -77,7 +77,7 @@ def test_no_round_can_lose_all_copies_of_a_write(seed: int, duration_s: float) -
         if wipes:
             assert len(down(wipes[0])) == 1
             assert all(flow.mode.w >= 2 for flow in drawn.load)
-            assert not drawn.wrong_clocks  # whose witnesses are written with W = 1
+            assert not drawn.clock_fault_count  # whose witnesses are written with W = 1
 
 
 @given(seeds)

@@ -1,7 +1,7 @@
 """What became of additions."""
 
 from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
-from chaos.experiments.measurements.additions import final_values, set_outcomes
+from chaos.experiments.measurements.additions import final_values, outcomes_of_sets
 from tests.unit.chaos.experiments.sets import Kept, Sets
 
 SIBLINGS = Kept(ConsistencyMode(r=2, w=2, sloppy=True))
@@ -25,5 +25,5 @@ def test_of_writes_of_the_same_millisecond_nobody_knows_which_is_shown() -> None
     sets = told()
     one, other = sets.write(LAST, "c1", 1, "1"), sets.write(LAST, "c2", 1, "2")
     sets.ends(LAST, one, other, stamped_ms=[5, 5])
-    [found] = set_outcomes(sets.trial(), LAST.mode)
+    [found] = outcomes_of_sets(sets.trial(), LAST.mode)
     assert not found.lost

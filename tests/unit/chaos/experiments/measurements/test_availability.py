@@ -5,13 +5,13 @@ import pytest
 
 from chaos.checkers.findings import Availability
 from chaos.checkers.outcomes import RuleOutcome, Verdict
-from chaos.checkers.predictions.availability import reachability_except
+from chaos.checkers.predictions.availability import reachability_with_cuts
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Outcome, Trial
 from chaos.checkers.recordings.windows import TAIL_S
 from chaos.checkers.support.arrivals import OVERFULL
 from chaos.experiments.measurements.availability import (
-    check_all_sides_asked,
+    check_all_sides_had_requests,
     latency_quantile_ms,
     measure_availability,
 )
@@ -98,7 +98,7 @@ def test_roaming_clients_are_a_side_of_their_own() -> None:
 def test_who_reached_whom_may_be_told() -> None:
     cut = Cut(mode=STRICT)
     cut.asks("A", GET, KNOWN)
-    lonely = reachability_except({("n1", other) for other in ("n2", "n3", "n4", "n5")})
+    lonely = reachability_with_cuts({("n1", other) for other in ("n2", "n3", "n4", "n5")})
     [row] = measure_availability([cut.trial()], lonely)
     assert row.predicted == 0.0
 
@@ -126,7 +126,7 @@ def test_a_quantile_is_that_of_answered_requests(share: float, ms: float) -> Non
 
 
 def everywhere(trial: Trial) -> RuleOutcome:
-    return check_all_sides_asked(trial, measure_availability([trial]))
+    return check_all_sides_had_requests(trial, measure_availability([trial]))
 
 
 def on_both_sides() -> Cut:

@@ -8,8 +8,8 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, ReplicaState, TimeBounds
 from chaos.experiments.measurements.moves import (
     check_all_answered,
-    check_move,
-    measure_phases,
+    check_rebalancing_ended,
+    measure_requests_by_phase,
     split_into_phases,
 )
 from tests.unit.chaos.checkers.histories import marks
@@ -29,7 +29,7 @@ def trial(*, fails_at_s=11.0, has_moved=True, digest="1"):
 
 
 def test_requests_are_counted_by_phase():
-    findings = check_move([trial()])
+    findings = check_rebalancing_ended([trial()])
     assert [row["answered_percent"] for row in findings.tables[0].records] == [
         100,
         50,
@@ -59,7 +59,7 @@ def test_the_summary_counts_the_same_requests_as_the_phase_of_the_fault():
         "ended": TimeBounds(from_s=20.0, until_s=21.0),
     }
     slow = replace(made.head.faults[0], **edges)
-    findings = measure_phases([replace(made, head=replace(made.head, faults=(slow,)))])
+    findings = measure_requests_by_phase([replace(made, head=replace(made.head, faults=(slow,)))])
     [row] = [row for row in findings.tables[0].records if row["phase"] == "fault"]
     assert (row["time_s"], row["requests"]) == ((9, 21), 3)
     assert observed(findings, "from_s", "until_s") == [(9, 21)]
@@ -76,7 +76,7 @@ def test_a_move_may_begin_before_the_fault_and_outlast_it():
 
 @pytest.mark.parametrize("flaw", [{"has_moved": False}, {"digest": None}])
 def test_a_move_fails_if_it_does_not_end_or_leaves_the_new_node_empty(flaw):
-    assert check_move([trial(**flaw)]).rules[0].verdict is Verdict.FAIL
+    assert check_rebalancing_ended([trial(**flaw)]).rules[0].verdict is Verdict.FAIL
 
 
 @pytest.mark.parametrize(("at_s", "verdict"), [(12.0, Verdict.PASS), (14.0, Verdict.FAIL)])

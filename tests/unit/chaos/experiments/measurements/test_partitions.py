@@ -5,10 +5,10 @@ import pytest
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
 from chaos.experiments.measurements.partitions import (
-    measure_detection,
+    measure_detection_time,
     measure_stale_reads,
     status_changes_per_minute,
-    tabulate_by_node,
+    tabulate_availability_by_node,
 )
 from tests.unit.chaos.checkers.histories import NODES, Told, fault, marks
 from tests.unit.chaos.experiments.findings import looked, measured, rows
@@ -22,7 +22,7 @@ def test_what_a_node_answered_stands_beside_what_it_could() -> None:
     made.asks("A", Action.PUT, [13.0, 14.0], answered=False)
     made.asks("B", Action.PUT, [13.0, 14.0])
     made.asks("B", Action.PUT, [11.0], answered=False)  # nobody knew of the cut then
-    table = tabulate_by_node(made.trial(), "write")
+    table = tabulate_availability_by_node(made.trial(), "write")
     assert [*table.records[0]] == ["asked", "reaches", "strict 2/2"]
     assert rows(table)[0] == ("n1", "n1", (0, 0))
     assert rows(table)[1] == ("n2", "n2 n3 n4 n5", (100, 100))
@@ -69,4 +69,4 @@ def test_what_nobody_knew_of_is_not_measured() -> None:
     told = Told()
     told.head = {"faults": (fault("cut", 10.0, 20.0, "n1->n3"),)}
     assert status_changes_per_minute(told.trial()) is None
-    assert [*measured(measure_detection([told.trial()])).values()] == [None]
+    assert [*measured(measure_detection_time([told.trial()])).values()] == [None]

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from dynamo.errors import Corrupted
 from dynamo.storage.disk.log.frames import (
     BLOCK_BYTES,
-    empty_file,
+    empty_log_file_bytes,
     encode_body,
     encode_frame,
     read_generation,
@@ -28,7 +28,7 @@ BATCHES = [
 
 
 def file_of(batches, generation=GENERATION, over=bytes(10 * BLOCK_BYTES)):
-    content = empty_file(SALT)[:BLOCK_BYTES]
+    content = empty_log_file_bytes(SALT)[:BLOCK_BYTES]
     for batch in batches:
         content += encode_frame(SALT, generation, len(content), 0, encode_body([batch]))
     return content + over[len(content) :]

@@ -12,7 +12,7 @@ import pytest
 
 from dynamo.errors import NoDiskSpace, Overloaded, StartupError, StorageError, if_unused
 from dynamo.storage.disk import lmdb_copy
-from dynamo.storage.disk.lmdb_copy import Snapshot
+from dynamo.storage.disk.lmdb_copy import LmdbSnapshot
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_store import CheckpointPosition, LmdbStore
 from dynamo.storage.disk.log import checkpoint, log_files
@@ -97,7 +97,7 @@ async def test_a_damaged_log_is_neither_opened_nor_copied(crashed, number):
         with pytest.raises(StartupError, match=str(file)):
             LmdbEngine(crashed)
     with pytest.raises(StorageError, match=str(file)):
-        Snapshot(crashed, compact=False)
+        LmdbSnapshot(crashed, compact=False)
 
 
 @pytest.mark.parametrize("name", ["log.0", "log.1"])
@@ -108,12 +108,15 @@ async def test_a_store_does_not_open_without_its_log(crashed, name):
 
 
 async def test_a_backup_has_a_log_that_was_opened_just_as_it_began(crashed, store, monkeypatch):
-    positions, read_position = [CheckpointPosition()], lmdb_copy.read_position
+    positions, read_position = [CheckpointPosition()], lmdb_copy.read_checkpoint_position
     monkeypatch.setattr(
-        lmdb_copy, "read_position", lambda env: (positions or [read_position(env)]).pop()
+        lmdb_copy, "read_checkpoint_position", lambda env: (positions or [read_position(env)]).pop()
     )
-    with Snapshot(crashed, compact=False) as held:
-        for name, content in {"data.mdb": b"".join(held.chunks()), **held.log}.items():
+    with LmdbSnapshot(crashed, compact=False) as held:
+        for name, content in {
+            "data.mdb": b"".join(held.read_data_file_pieces()),
+            **held.log,
+        }.items():
             (store / name).write_bytes(content)
     assert await numbers_in(store) == list(range(20))
 
