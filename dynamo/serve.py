@@ -107,7 +107,7 @@ def serve(path: Path, *, stop_on_eof: bool, process: MachineProcess | None = Non
         signal_when_parent_dies(signal.SIGCONT)
     # Checked first, so that a node that cannot start leaves no data directory behind.
     limits.require_sufficient_limits(settings.node)
-    reserve.require_map_fits_placements(settings.node.map_bytes_max, settings.cluster.partitions)
+    reserve.require_map_above_reserve(settings.node.map_bytes_max, settings.cluster.partitions)
     if process is None:
         require_enough_processes(settings.node, 1)
     require_free_ports(settings.node)

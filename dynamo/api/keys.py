@@ -74,8 +74,9 @@ class MultiKeyRunner:
             timeout_s: one timeout for all keys together. Work that has not begun in time fails
                 with a `definite` error: it had no effect.
             is_read: whether an index is a read. Consecutive reads of a key share one result.
-            order: required if a request may push to a list or publish before the earlier requests
-                have ended. It then raises `PipelineOrderViolation`, and is retried after them.
+            order: keeps list pushes and publishes in the order of their pipeline; required if any
+                request may do either. A request that would do so before the earlier ones have
+                ended raises `PipelineOrderViolation`, and is retried after them.
             at_once: how many keys may be in flight.
             admitted: how many requests the front end has already counted in admission control for
                 this call.

@@ -16,7 +16,7 @@ from itertools import filterfalse
 from typing import Final, TypeVar
 
 from dynamo.storage.engine import Engine
-from dynamo.storage.large_objects import LargeObjectTable, size_and_clock_row_key
+from dynamo.storage.large_objects import LargeObjectSummaries, size_and_clock_row_key
 from dynamo.storage.records import PARTITION_BYTES, unseal_large_record
 from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import TreeIndex
@@ -64,7 +64,7 @@ class ObjectPrefetcher:
 
     Attributes:
         states: keys and states of the large objects that were just fetched, by their storage keys.
-        size_bytes, is_large: see `LargeObjectTable`.
+        size_bytes, is_large: see `LargeObjectSummaries`.
         steps: see `Engine`.
         hint_rows: a function that returns the storage keys at which some keys may have hints, each
             mapped to its key.
@@ -73,7 +73,7 @@ class ObjectPrefetcher:
     def __init__(
         self,
         engine: Engine,
-        large: LargeObjectTable,
+        large: LargeObjectSummaries,
         index: TreeIndex,
         storage_key: Callable[[bytes], bytes],
     ) -> None:

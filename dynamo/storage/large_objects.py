@@ -33,7 +33,7 @@ _PREFIX: Final = b"large:"
 _SIZE_BYTES: Final = 8
 
 
-class LargeObjectTable:
+class LargeObjectSummaries:
     """The size and clock (*head*) of each large object, as a `DerivedTable`. Keys are encoded.
 
     Attributes:

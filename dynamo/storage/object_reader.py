@@ -17,7 +17,7 @@ from dynamo.core.ids import Bucket, decode_key, encode_bucket
 from dynamo.errors import CodecError, Corrupted, StorageError
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine
 from dynamo.storage.fetcher import ObjectPrefetcher
-from dynamo.storage.large_objects import LargeObjectTable
+from dynamo.storage.large_objects import LargeObjectSummaries
 from dynamo.storage.pages import PAGE_BYTES_MAX, Page, read_page
 from dynamo.storage.records import (
     CUT_BYTES,
@@ -65,7 +65,7 @@ class ObjectReader:
             StorageError: the disk cannot be read.
         """
         index = index or TreeIndex(engine, partition_of)
-        self.large = LargeObjectTable(engine, index)
+        self.large = LargeObjectSummaries(engine, index)
         self.fetcher = ObjectPrefetcher(engine, self.large, index, self._storage_key)
         self._fetched = self.fetcher.states
         self.steps = engine.steps

@@ -15,7 +15,8 @@ import dynamo
 from chaos.testing.runs.cases import RunOutcome
 
 _LIBRARIES: Final = (
-    f"{Path(__file__).parents[2]}/",  # `chaos.__file__` may be in a project's package of that name
+    # Not `chaos.__file__`: the user's project may have a package of its own named `chaos`.
+    f"{Path(__file__).parents[2]}/",
     f"{Path(dynamo.__file__).parent}/",
     sysconfig.get_path("stdlib"),
     sysconfig.get_path("scripts"),

@@ -74,12 +74,12 @@ class Lineage:
 
     Attributes:
         directory: its id.
-        originals: ids of the directories that it was copied and detached from.
+        originals: ids of the directories of which it is a copy, recorded by `dynamo detach`.
         starts: the random number of each process start under this id.
         ticks: for each start, the last value of its counter (`LineagePoint.ticks`), if known.
         seen: the last `LineagePoint` that each other node has reported.
-        knows_originals: it was detached, but its store still has the other nodes' start numbers
-            from the original cluster.
+        knows_originals: `dynamo detach` has run, but the store still has the start numbers of the
+            original cluster's nodes.
         shut_out: why no node may start on this directory before `dynamo detach` is run; "" if one
             may.
     """

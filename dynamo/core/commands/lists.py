@@ -29,7 +29,7 @@ from dynamo.core.datatypes.operations import (
     Pop,
     PushElements,
     RemoveElements,
-    SetElement,
+    ReplaceElement,
 )
 
 _NO_KEY: Final = "ERR no such key"
@@ -132,7 +132,7 @@ def lset(caller: CommandCaller, words: Words) -> CommandPlan:
             return OK
         return Failure("ERR index out of range" if outcome.number else _NO_KEY)
 
-    return single_operation_plan(caller, words[1], SetElement(index, words[3]), render)
+    return single_operation_plan(caller, words[1], ReplaceElement(index, words[3]), render)
 
 
 def linsert(caller: CommandCaller, words: Words) -> CommandPlan:

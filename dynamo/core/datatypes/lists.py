@@ -25,9 +25,9 @@ from dynamo.core.datatypes.operations import (
     PushElements,
     Remove,
     RemoveElements,
+    ReplaceElement,
     Result,
     Rotate,
-    SetElement,
 )
 from dynamo.core.datatypes.sorted_sets import pack_members
 from dynamo.errors import BadRequest
@@ -65,7 +65,7 @@ class ListEditor(ContentEditor):
                 return self._rotate(root, operation)
             case InsertElement():
                 return Result(self._insert(root, operation))
-            case SetElement(index, text):
+            case ReplaceElement(index, text):
                 if not -len(root.children) <= index < len(root.children):
                     return Result(-1)
                 self._store({_name_at(self._list_order(), index): text})

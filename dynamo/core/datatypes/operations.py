@@ -264,7 +264,7 @@ class InsertElement(ListOperation, frozen=True):
     is_after: bool
 
 
-class SetElement(ListOperation, frozen=True):
+class ReplaceElement(ListOperation, frozen=True, tag="SetElement"):
     """Replaces an element. Result: 1; 0 if the key is missing; -1 if the index is out of range."""
 
     index: int
@@ -418,7 +418,7 @@ Operation: TypeAlias = (
     | Pop
     | PushElements
     | InsertElement
-    | SetElement
+    | ReplaceElement
     | RemoveElements
     | KeepElements
     | Rotate

@@ -7,8 +7,8 @@ writes, each small enough, can exceed the limit together, and acknowledged write
     get    the answer has the size of the state, and `ReplicaGetPart` fetches it, part by part
 
 The parts are cut from the encoded state and mean nothing alone. Splitting it into smaller valid
-states would be wrong: a replica that has the one in which a value is replaced, and not yet the one
-with its successor, would show neither.
+states would be wrong: one could mark an old value as replaced, while the new value is in another.
+A replica that has only the first would show neither value.
 
 Even the largest state is sent within the time limit for messages, `timeout_s_max`
 (`tombstones/collector.py` relies on this).

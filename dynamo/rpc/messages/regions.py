@@ -37,7 +37,7 @@ class RegionPingReply(Reply):
         mark: the highest rollback counter that all nodes there have stored.
         is_apart: the answering node reaches fewer than half of its region's nodes.
         now_ms: the answering region's cluster time, by which its values expire.
-        offer: a hash of the `SharesReply` that the answering node would send.
+        offer: a hash of the `SharedBucketsReply` that the answering node would send.
     """
 
     origins: Items[bytes]
@@ -55,7 +55,7 @@ class RegionPing(Request[RegionPingReply]):
 
 
 @reply(181)
-class SharesReply(Reply):
+class SharedBucketsReply(Reply):
     """What a region shares with the asker.
 
     Attributes:
@@ -70,7 +70,7 @@ class SharesReply(Reply):
 
 
 @request(161, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
-class RegionShares(Request[SharesReply]):
+class RegionShares(Request[SharedBucketsReply]):
     """Asks what a region shares with the asker."""
 
 

@@ -40,7 +40,7 @@ def reserved_disk_bytes(partitions: int) -> int:
     return max(placement_reserve_bytes(partitions), BYTES_MIN)
 
 
-def require_map_fits_placements(map_bytes_max: int, partitions: int) -> None:
+def require_map_above_reserve(map_bytes_max: int, partitions: int) -> None:
     """Check that a store has at least as much space for data as for placements.
 
     Raises:

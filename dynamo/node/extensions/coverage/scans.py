@@ -188,7 +188,7 @@ class ListingContext:
             ),
         )
 
-    def is_valid(self, page: KeysPage) -> bool:
+    def is_page_valid(self, page: KeysPage) -> bool:
         """Whether a page has only keys that were asked for, and not too many."""
         keys, dead = page.keys, page.dead
         return max(len(keys), len(dead)) <= PAGE_KEYS and all(map(self._is_wanted, keys + dead))
@@ -316,7 +316,7 @@ class PartitionScan:
             return
         if isinstance(reply, StorageError):
             coverage.reasons[node] = str(reply)
-        replica.add_reply(reply, coverage.is_valid)
+        replica.add_reply(reply, coverage.is_page_valid)
         if replica.has_failed:
             coverage.failed.add(node)
         self._wakeup.set()

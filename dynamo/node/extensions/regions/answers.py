@@ -195,9 +195,9 @@ class RegionRequestHandler(Part):
         self._delivered_ms[region] = min(one.at_ms for one in delivered.values())
         self._asked_s[region] = began_s + FRESH_S
 
-    def _answer_shares(self, region: RegionId) -> messages.SharesReply:
+    def _answer_shares(self, region: RegionId) -> messages.SharedBucketsReply:
         shares = (one for one in self._local.config.shares.values() if region in one.among)
-        return messages.SharesReply(
+        return messages.SharedBucketsReply(
             [*map(msgspec.msgpack.encode, shares)], [*self._local.removed_nodes], self._authority()
         )
 

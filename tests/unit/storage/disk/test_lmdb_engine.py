@@ -278,9 +278,9 @@ async def test_a_store_that_many_writers_filled_takes_large_placements(
 
 
 def test_a_store_that_placements_would_fill_is_refused():
-    reserve.require_map_fits_placements(2**22, partitions=8192)
+    reserve.require_map_above_reserve(2**22, partitions=8192)
     with pytest.raises(ConfigError, match="map_bytes_max"):
-        reserve.require_map_fits_placements(2**21, partitions=8192)
+        reserve.require_map_above_reserve(2**21, partitions=8192)
 
 
 async def test_an_emptied_store_counts_its_free_pages_as_free_space(tmp_path):
