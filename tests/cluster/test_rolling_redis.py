@@ -129,7 +129,12 @@ class Rivals:
 
 @pytest.mark.parametrize(
     "release",
-    [Release("12f5cc1", "0.2.0"), Release("e2f7086", "0.3.0"), Release("92cb812", "0.4.0")],
+    [
+        Release("12f5cc1", "0.2.0"),
+        Release("e2f7086", "0.3.0"),
+        Release("92cb812", "0.4.0"),
+        Release("acf2c71", "0.5.0"),
+    ],
     ids=lambda it: it.version,
 )
 async def test_redis_keys_are_written_throughout_an_upgrade_and_none_is_wrong(

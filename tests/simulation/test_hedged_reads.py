@@ -49,7 +49,7 @@ async def latencies_s(world, at, reads, quorum=R2):
 
 def delay(world, source, target, by_s):
     link = world.network.link(source, target)
-    link.draw_latency_s = lambda: type(link).latency_s(link) + by_s
+    link.draw_latency_s = lambda: type(link).draw_latency_s(link) + by_s
 
 
 def asked(world, name):

@@ -114,7 +114,9 @@ class Globe:
         await until(
             lambda: all(node.view.level >= 3 for node in world.running_nodes()), within_s=30
         )
-        self.cards[name] = await self.operate(name, lambda it: it.card(CardRequest(name=name)))
+        self.cards[name] = await self.operate(
+            name, lambda it: it.make_region_card(CardRequest(name=name))
+        )
 
     def spread(self):
         """Put the delay between the machines of different regions."""

@@ -28,7 +28,7 @@ def cluster_time(now_ms=lambda: 0):
 
 def stores_with(**stores):
     """The given stores, on a disk that was never lost."""
-    refill = SimpleNamespace(is_over=True, may_have_lost=lambda _: False)
+    refill = SimpleNamespace(has_all_data=True, may_have_lost=lambda _: False)
     return SimpleNamespace(refill=refill, may_have_lost=refill.may_have_lost, **stores)
 
 

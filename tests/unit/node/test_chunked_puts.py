@@ -15,7 +15,7 @@ async def test_a_refusal_of_the_second_message_does_not_undo_the_first():
     replicas, replies = Replicas(), asyncio.Queue()
     tasks = SimpleNamespace(spawn=lambda work, _name: asyncio.create_task(work))
     copier = SimpleNamespace(
-        copy_age_s=lambda *_: 0, lift_rate_limit=lambda *_: None, copy_chunks_to=AsyncMock()
+        running_copy_age_s=lambda *_: 0, lift_rate_limit=lambda *_: None, copy_chunks_to=AsyncMock()
     )
     puts = ChunkSupplyingSender(
         replicas.context(N1, tasks=tasks), Opened().store, replicas.send, copier

@@ -65,7 +65,7 @@ async def test_a_head_that_is_damaged_or_out_of_date_is_not_believed(opened):
 
 async def test_a_large_object_is_dropped_with_its_head_and_is_not_read_for_it(opened):
     on_loop, told = objects_read_on_loop(opened.engine), Told()
-    opened.store.drop({KEY: 1}, told)
+    opened.store.drop_unread_objects({KEY: 1}, told)
     assert await told.error() is None
     assert (opened.disk.scan(Table.META, b"large:", b"large;", 10), on_loop) == ([], [])
 

@@ -180,7 +180,7 @@ def test_every_history_keeps_the_rule_and_ends_with_all_copies_on_members_that_s
     ("step", "flaw", "broken"),
     [
         ("finish_moves", lambda before, _: {"changed": before.changed}, "another stage"),
-        ("begin_resize", lambda *_: {"resizing": frozenset()}, "share a set"),
+        ("begin_n_val_change", lambda *_: {"resizing": frozenset()}, "share a set"),
         ("begin_rebalance", lambda _, after: {"replicas": after.target_replicas}, "share a set"),
     ],
 )

@@ -24,25 +24,25 @@ def log_of(eviction, clock_s, *, consistent=False):
 def test_a_bucket_leaves_the_report_a_day_after_its_last_hidden_write():
     now_s = 0
     log = log_of(EvictionPolicy.NONE, lambda: now_s)
-    log.count(KEY, [VALUE, TOMBSTONE])
+    log.count_hidden_writes(KEY, [VALUE, TOMBSTONE])
     now_s = KEPT_S - 1
     assert [one.writes for one in log.report()] == [2]
     now_s = KEPT_S
     assert log.report() == []
-    log.count(KEY, [VALUE])
+    log.count_hidden_writes(KEY, [VALUE])
     assert [one.writes for one in log.report()] == [1]
     assert log.metrics()[0].read() == 3
 
 
 def test_in_a_cache_a_hidden_tombstone_may_be_an_eviction_and_does_not_count():
     log = log_of(EvictionPolicy("allkeys-random"), lambda: 0)
-    log.count(KEY, [TOMBSTONE])
+    log.count_hidden_writes(KEY, [TOMBSTONE])
     assert log.report() == []
-    log.count(KEY, [VALUE])
+    log.count_hidden_writes(KEY, [VALUE])
     assert [one.writes for one in log.report()] == [1]
 
 
 def test_a_consistent_bucket_counts_nothing_since_what_it_hides_was_outranked():
     log = log_of(EvictionPolicy.NONE, lambda: 0, consistent=True)
-    log.count(KEY, [VALUE])
+    log.count_hidden_writes(KEY, [VALUE])
     assert (log.report(), log.metrics()[0].read()) == ([], 0)

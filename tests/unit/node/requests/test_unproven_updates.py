@@ -28,7 +28,7 @@ def increment(node):
 
 
 async def test_a_coordinator_that_has_lost_its_promises_does_not_count_its_own_copy():
-    refilling = SimpleNamespace(is_over=False, may_have_lost=lambda _: True)
+    refilling = SimpleNamespace(has_all_data=False, may_have_lost=lambda _: True)
     async with running() as node:
         await increment(node)
         with patch.object(node.terms.acceptor, "_refill", refilling), pytest.raises(QuorumError):
