@@ -75,6 +75,7 @@ PAUSE_S: Final = 0.05
 
 RETRY_S: Final = 1.0
 CLOSE_S_MAX: Final = 5.0
+_CLOSE_STEPS_MIN: Final = 16
 
 _Row = tuple[bytes, bytes]
 
@@ -129,21 +130,22 @@ class TreeCheckpointer(Part):
     async def close(self) -> None:
         """Checkpoint all hash trees at a stop, within `CLOSE_S_MAX`, which empties their journal.
 
-        That helps the next start and `dynamo compact`.
+        That helps the next start and `dynamo compact`. It goes in steps, the oldest snapshots
+        first, so that a stop which runs out of time has still shortened the journal.
         """
         is_loaded = self._trees.key_count() is not None  # false if the node failed to start
         if self._journal.is_on and is_loaded and self._objects.has_free_space:
             with suppress(DynamoError, TimeoutError):
                 async with asyncio.timeout(CLOSE_S_MAX):
-                    for first in range(0, self._partitions, _TURNS_MAX):
-                        some = range(self._partitions)[first : first + _TURNS_MAX]
-                        await self.checkpoint(some, _TURNS_AT_ONCE_MAX)
+                    oldest = self._oldest_first()
+                    step = min(-(-self._partitions // _CLOSE_STEPS_MIN), _TURNS_MAX)
+                    for at in range(0, self._partitions, step):
+                        await self.checkpoint(oldest[at : at + step], _TURNS_AT_ONCE_MAX)
 
     async def _checkpoint_due(self) -> None:
-        trees, per_turn = self._trees, -(-self._partitions // self._turns)
+        per_turn = -(-self._partitions // self._turns)
         if turns := min(self._journal.new_bytes // self._turn_bytes, _TURNS_AT_ONCE_MAX):
-            oldest = sorted(range(self._partitions), key=trees.stored.numbers.__getitem__)
-            await self.checkpoint(oldest[: turns * per_turn], turns)
+            await self.checkpoint(self._oldest_first()[: turns * per_turn], turns)
             self._journal.new_bytes -= turns * self._turn_bytes
         elif unsaved := self._without_snapshot()[: _TURNS_AT_ONCE_MAX * per_turn]:
             await self.checkpoint(unsaved, 1)
@@ -208,6 +210,10 @@ class TreeCheckpointer(Part):
         self._header_row = None
         await self._remove_rows(rows, [DeleteRow(Table.META, HEADER_KEY), *self._incompleteness()])
         return len(rows) == ROWS_AT_ONCE or sum(len(row[1]) for row in rows) > _SHORT_PAGE_BYTES
+
+    def _oldest_first(self) -> list[int]:
+        """All partitions, by the age of their snapshots."""
+        return sorted(range(self._partitions), key=self._trees.stored.numbers.__getitem__)
 
     def _without_snapshot(self) -> list[int]:
         """The loaded partitions without a valid snapshot, whose trees a restart would rebuild."""

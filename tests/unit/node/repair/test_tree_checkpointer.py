@@ -280,6 +280,19 @@ def test_a_node_that_stops_leaves_no_journal():
     run(scenario, 2**20)
 
 
+def test_a_stop_that_runs_out_of_time_keeps_its_progress():
+    async def scenario(kept):
+        await kept.filled(MANY)
+        for _ in range(2 * PARTITIONS):
+            await kept.checkpointer.close()
+            kept.crash(0)
+            assert kept.wrongs() == []
+        assert (kept.rows(tree_journal.PREFIX), kept.trees.key_count()) == ([], len(MANY))
+
+    with patch("dynamo.node.repair.tree_checkpointer.CLOSE_S_MAX", 0.00075):
+        run(scenario, 2**20)
+
+
 def test_a_start_that_fails_before_it_restores_the_trees_leaves_their_snapshots():
     async def scenario(kept):
         await kept.filled()
