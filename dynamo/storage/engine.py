@@ -160,6 +160,8 @@ class Engine(PageCache, Protocol):
     def count(self, table: Table) -> int:
         """How many committed pairs a table has, without looking at them.
 
+        Once a table has been counted, each write to it costs a lookup, to keep the count right.
+
         Raises:
             StorageError: the disk cannot be read.
         """

@@ -14,6 +14,7 @@ from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
+from dynamo.storage.memory_engine import MemoryEngine
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.plans import draw
@@ -166,6 +167,21 @@ def p99s_of_a_cached_key_s():
 def test_cold_reads_do_not_double_the_latency_of_a_cached_key():
     alone_s, beside_cold_s = p99s_of_a_cached_key_s()
     assert beside_cold_s <= 2 * alone_s
+
+
+def test_a_lone_node_does_not_count_its_objects(monkeypatch):
+    """A count looks up every key of the log, and from then on every key that is written."""
+    counted, count = set(), MemoryEngine.count
+    monkeypatch.setattr(
+        MemoryEngine, "count", lambda engine, table: counted.add(table) or count(engine, table)
+    )
+
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "x", WriteQuorum(n=1, w=1))
+
+    in_world(1, replace(COLD, nodes=1), scenario)
+    assert Table.OBJECTS not in counted
 
 
 def test_a_read_does_without_a_disk_that_hangs():

@@ -173,7 +173,7 @@ class MembershipGate(Part):
         placement = self._placement()
         has_identity = placement is not None and (
             placement.has_grown
-            or self._engine.count(Table.OBJECTS)
+            or self._engine.keys(Table.OBJECTS, b"", None, 1)
             or any(fact.name[:1] not in _MADE_BY_FOUNDING for fact in self._view.facts)
         )
         return placement.born_ms if placement and has_identity else None

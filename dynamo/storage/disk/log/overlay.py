@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from itertools import filterfalse, islice
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_store import LmdbStore
@@ -18,6 +18,9 @@ from dynamo.storage.steps import RestartableReadRunner
 from dynamo.storage.tables import KeyRange, Table
 
 _T = TypeVar("_T")
+
+_COUNT_KEYS_AT_ONCE: Final = 1024
+"""The first count of a table reads the pages of this many logged keys side by side."""
 
 
 class MemtableOverlay:
@@ -147,6 +150,9 @@ class MemtableOverlay:
             memtables = self.memtables
             for memtable in reversed(memtables):
                 changes |= memtable.values[table]
+            keys = sorted(changes)
+            for at in range(0, len(keys), _COUNT_KEYS_AT_ONCE):
+                self._store.pages.load_keys({table: keys[at : at + _COUNT_KEYS_AT_ONCE]}, 0)
             self._counts[table] = self._store.count_after_changes(table, changes)
         return self._counts[table]
 

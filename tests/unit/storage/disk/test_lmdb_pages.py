@@ -15,6 +15,7 @@ from dynamo.storage.disk.lmdb_pages import PageLoader
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.checkpoint import Checkpoint
 from dynamo.storage.disk.log.memtable import Memtable
+from dynamo.storage.disk.log.overlay import MemtableOverlay
 from dynamo.storage.disk.readers import ReaderThreads
 from dynamo.storage.engine import PutRow
 from dynamo.storage.tables import KeyRange, Table
@@ -126,6 +127,16 @@ def test_a_checkpoint_of_a_cold_store_reads_the_leaves_of_each_transaction_at_on
         assert Checkpoint(store, memtable, store.position).wait(1)
     assert len(cache.pages) >= len(changed)
     assert len(cache.rounds) <= 3 * LEVELS
+
+
+def test_the_first_count_after_a_crash_reads_the_pages_of_the_logged_keys_at_once(path, cache):
+    changed = KEYS[::25]
+    with opened(path) as store:
+        overlay = MemtableOverlay(store)
+        overlay.memtables = (Memtable([[PutRow(OBJECTS, key, b"") for key in (*changed, b"k")]]),)
+        assert overlay.count(OBJECTS) == len(KEYS) + 1
+    assert len(cache.pages) >= len(changed)
+    assert len(cache.rounds) <= LEVELS
 
 
 @pytest.mark.parametrize(
