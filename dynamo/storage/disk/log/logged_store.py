@@ -42,6 +42,9 @@ from dynamo.storage.engine import Batch
 Errors = list[StorageError | None]
 """For each batch of a group: None if it is durable."""
 
+_FREE_FILL: Final = 0.5
+"""Until the log is this full, writes do not wait for the checkpoint of its previous generation."""
+
 _STUCK_FILL_MAX: Final = 2.0
 
 
@@ -87,6 +90,7 @@ class LoggedStore:
         self._sync = sync
         self._log: LogWriter | None = None
         self._checkpoint: Checkpoint | None = None
+        self._free_fill = _FREE_FILL
         self._is_stuck = False
         self._retry_at_s = -math.inf
         if store.position.has_log:
@@ -158,10 +162,10 @@ class LoggedStore:
         return self._write_stuck(self._log, batches)
 
     def _write_logged(self, log: LogWriter, batches: Sequence[Batch]) -> None:
-        fill = self._fill_fraction(log)
+        fill, free = self._fill_fraction(log), self._free_fill
         # Back-pressure: once the log is half full, writes advance only as the checkpoint does.
         # So writers that outrun LMDB wait for one transaction at a time, not for all at the end.
-        if self._await_checkpoint(log, 2 * fill - 1) and fill >= 1:
+        if self._await_checkpoint(log, (fill - free) / (1 - free)) and fill >= 1:
             self._rotate(log)
         body = encode_body(batches)
         keys, size_bytes = sum(map(len, batches)), len(body)
@@ -232,6 +236,7 @@ class LoggedStore:
         (full,) = self.overlay.memtables
         log.rotate()
         self.overlay.memtables = (Memtable(), full)
+        self._free_fill = _FREE_FILL
         self._checkpoint = Checkpoint(self._store, full, log.position)
 
     def _await_checkpoint(self, log: LogWriter, fraction: float) -> bool:
@@ -269,6 +274,8 @@ class LoggedStore:
                 log.rotate()
                 log.resume(newer)
                 self.overlay.memtables = (Memtable(newer.frames.batches), *self.overlay.memtables)
+                # The checkpoint begins anew, and the first write must not wait for it to catch up.
+                self._free_fill = min(max(self._fill_fraction(log), _FREE_FILL), 0.99)
         except OSError:
             log.close()
             raise

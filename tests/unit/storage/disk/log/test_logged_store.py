@@ -179,6 +179,29 @@ async def test_writers_that_outrun_a_checkpoint_advance_with_each_of_its_steps(s
     await engine.close()
 
 
+async def test_a_start_does_not_wait_for_the_lost_progress_of_a_checkpoint(store, steps):
+    limits = LogLimits(keys_max=4096, rest_s=3600)
+    engine = LmdbEngine(store, log_limits=limits)
+    steps.release(3)  # of four
+    for batch in range(8 + 7):
+        rows = [PutRow(OBJECTS, b"%d-%d" % (batch, key), b"") for key in range(512)]
+        assert await committed(engine, *rows) is None
+    copy = shutil.copytree(store, store.with_name("crashed"))
+    steps.release(2)
+    await engine.close()
+    while steps.acquire(blocking=False):
+        pass
+
+    engine = LmdbEngine(copy, log_limits=limits)
+    steps.release()
+    try:
+        assert await committed(engine, PutRow(OBJECTS, b"k", b"")) is None
+        assert engine.count(OBJECTS) == 15 * 512 + 1
+    finally:
+        steps.release(1000)
+        await engine.close()
+
+
 async def test_a_failed_checkpoint_ends_all_writing_and_loses_nothing(store, monkeypatch):
     def fail(*_):
         raise lmdb.Error("mdb_txn_commit: Input/output error")
