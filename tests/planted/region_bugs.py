@@ -201,7 +201,7 @@ def pause_unconfirmed():
             )
 
     def sealed_by(facts, _seal):
-        return [actor for inner in facts.inner.values() for actor, _ in inner.actors]
+        return [actor for inner in facts._inner.values() for actor, _ in inner.actors]
 
     return _all(
         _instead(ActorRenewer, "renew_actor_for_pause", seal),

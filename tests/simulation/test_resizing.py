@@ -214,7 +214,9 @@ def test_such_a_listing_asks_the_new_replicas_about_keys_that_one_of_them_shows_
         async def listed(node):
             of = Bucket(b"t", BUCKET) if what == "keys" else b"t"
             quorum = ReadQuorum(n=5, r=2)
-            pages = getattr(node.key_lister, what)(of, quorum, Conflicts.SIBLINGS, timeout_s=600)
+            pages = getattr(node.key_lister, f"list_{what}")(
+                of, quorum, Conflicts.SIBLINGS, timeout_s=600
+            )
             first = await anext(pages)
             await resize(4)
             await resize(2)

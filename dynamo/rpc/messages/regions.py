@@ -298,7 +298,7 @@ class PausedActors(Reply):
 
 
 @request(171, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
-class ReadPausedActors(Request[PausedActors]):
+class RegionPausedActors(Request[PausedActors]):
     """Asks for the actors created while a region was paused (`regions/actor_renewal.py`).
 
     `seal` identifies the pause.

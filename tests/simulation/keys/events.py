@@ -60,7 +60,7 @@ class KeyEvents:
         reply = await clients.last_reply(key, one.node, f"RENAME {key.name} {new}")
         if reply == NO_SUCH_KEY:
             key.withdraw(one)
-            key.observe_latency("exists", one.began_s, 0)
+            key.observe("exists", one.began_s, 0)
             return
         key.end(one, reply)
         if one.is_acknowledged:
@@ -140,7 +140,7 @@ class KeyEvents:
         _, names, size = await clients.send("listing", *lines, node=node)
         keys = [one for one in clients.judged if one.database == key.database]
         for one in () if isinstance(names, Error) else keys:
-            one.observe_latency("exists", began_s, names.count(one.name))
+            one.observe("exists", began_s, names.count(one.name))
         if not isinstance(size, Error):
             spares = sum(one.bucket == key.key.bucket for one in clients.keys) - len(keys)
             self._sizes.append((size, spares, keys, began_s, self._world.true_time_s()))

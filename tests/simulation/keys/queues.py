@@ -52,9 +52,7 @@ class QueueClients:
             [data, evaluate(CALL, queue.name, one.kind, *one.bit)],
         )
         reply = await clients.last_reply(queue, one.node, *(lines := self._rng.choice(ways)))
-        queue.finish_commit_group(
-            one, reply[lines.index(push) - 1] if isinstance(reply, list) else reply
-        )
+        queue.end(one, reply[lines.index(push) - 1] if isinstance(reply, list) else reply)
 
     async def _work(self):
         clients, [first, *others] = self._clients, self._queues()
@@ -71,13 +69,13 @@ class QueueClients:
         reply = await clients.last_reply(first, node, (f"b{kind}", *names, str(wait_s)))
         for queue, one in pops.items():
             if isinstance(reply, Error):
-                queue.finish_commit_group(one, reply)
+                queue.end(one, reply)
             elif reply and reply[0] == queue.name:
                 await self._popped(queue, one, reply[1:])
             else:
                 queue.withdraw(one)
                 if reply is None and clients.was_prompt(node, one.sent_s):
-                    queue.observe_latency("timeout", one.began_s + wait_s - PROMPT_S, 0)
+                    queue.observe("timeout", one.began_s + wait_s - PROMPT_S, 0)
 
     async def _wait_and_go(self):
         clients, queue, stays_s = self._clients, self._queues()[0], self._rng.random()
@@ -101,7 +99,7 @@ class QueueClients:
 
     async def _popped(self, queue, one, reply):
         clients = self._clients
-        queue.finish_commit_group(one, reply)
+        queue.end(one, reply)
         for job in () if clients.plan.keys.may_drop_keys else one.reply or ():
             name = self._data.get((queue, (job,)))
             if name and await clients.last_reply(queue, None, f"GET {name}") is None:

@@ -131,7 +131,7 @@ async def a_removed_region_runs_on(globe):
     assert await globe.shown("eu1", KEY) == set()
     assert "eu has removed us" in (await globe.status("us")).regions[0].problem
     with pytest.raises(BadRequest, match="removed for good"):
-        await globe.operate("eu", lambda it: it.add(globe.cards["us"]))
+        await globe.operate("eu", lambda it: it.add_region(globe.cards["us"]))
 
 
 async def _added_by_us_alone(globe):
@@ -217,7 +217,7 @@ async def a_removed_node_runs_on(globe):
     await with_value(globe, "eu", "us")
     eu = globe.worlds["eu"]
     without_it = replace(globe.cards["eu"], addresses=globe.cards["eu"].addresses[:2])
-    await globe.operate("us", lambda it: it.add(without_it))
+    await globe.operate("us", lambda it: it.add_region(without_it))
     for other in ("eu1", "eu2"):
         globe.network.cut("eu3", other, Cut.REFUSE)
         globe.network.cut(other, "eu3", Cut.REFUSE)

@@ -62,7 +62,9 @@ def test_a_backup_of_a_region_grants_no_lock_and_finds_its_way_back():
         assert "a backup or clone" in (await globe.status("eu")).regions[0].problem
 
         await globe.turn("eu", "us", "removed")
-        globe.cards["us"] = await globe.operate("us", lambda it: it.card(CardRequest(name="us")))
+        globe.cards["us"] = await globe.operate(
+            "us", lambda it: it.make_region_card(CardRequest(name="us"))
+        )
         await globe.link("eu", "us")
         with pytest.raises(BadRequest, match="unshare it by that name first"):
             await globe.share("eu", "us", at=["us"])

@@ -139,7 +139,7 @@ class Visitors:
                 result = await objects.delete(key_of(key), context, *how)
             else:
                 result = await getattr(objects, step)(key_of(key), *how)
-            return result, session.token() if session else token
+            return result, session.to_token() if session else token
 
         world, what = self._world, f"{change.step} {change.value} of {key} at {node}"
         self._changes[key] += [change] * (change.step != "get")

@@ -100,7 +100,7 @@ class RegionRequestHandler(Part):
                 self._answer_owners(request, asked)
             ),
             messages.RegionClockPoll: later(self._answer_round),
-            messages.ReadPausedActors: immediate_handler(
+            messages.RegionPausedActors: immediate_handler(
                 lambda asked: messages.PausedActors(
                     self._view.regions.actors_created_in_pause(asked.seal)
                 )

@@ -44,10 +44,10 @@ from dynamo.node.tombstones.questions import CollectableKey
 from dynamo.node.tombstones.rounds import ClockPoll, ClockPoller
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.messages.regions import (
-    ReadPausedActors,
     RegionClockPoll,
     RegionClocks,
     RegionCollectTombstones,
+    RegionPausedActors,
     RegionTombstoneCheck,
 )
 
@@ -153,7 +153,7 @@ class CrossRegionClockPoller(ClockPoller):
 
     async def _inner_actors_of(self, linked: Sequence[RegionId], seal: bytes) -> list[bytes]:
         theirs = await _gather_answers(
-            {r: self._link.call(r, ReadPausedActors(seal)) for r in linked}
+            {r: self._link.call(r, RegionPausedActors(seal)) for r in linked}
         )
         own = self._view.regions.actors_created_in_pause(seal)
         return own + [actor for answer in theirs.values() for actor in answer.actors]
