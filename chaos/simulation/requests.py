@@ -39,6 +39,7 @@ _REPLICAS: Final = 3
 _KEY_PATH: Final = re.compile(
     r"(?:/types/([^/]+))?/buckets/([^/]+)/(?:keys|datatypes|counters)/([^/]+)"
 )
+_DATATYPE_ANSWER: Final = re.compile(rb'\{"type":"\w+","value":(.*?)(?:,"context":"[^"]*")?\}')
 _HANDSHAKE_COMMANDS: Final = frozenset({b"hello", b"auth", b"client", b"select"})
 _BLOCKING_COMMANDS: Final = re.compile(rb"b[lrz]m?(pop|move).*|wait.*")
 _LEASE_UNITS_S: Final = {b"ex": 1.0, b"px": 0.001}
@@ -228,6 +229,8 @@ class _HttpTap(RequestTap):
 
     def _on_answer(self, _url: bytes, body: bytes) -> None:
         if (status := self._answers.get_status_code()) >= 200:
+            if datatype := _DATATYPE_ANSWER.fullmatch(body):
+                body = datatype[1]
             description = {300: "siblings", 404: "not found"}.get(status) or _shown(
                 body, status >= 400
             )

@@ -113,6 +113,22 @@ def test_requests_are_read_from_the_wire_and_a_fault_begins_at_one():
     assert done.affected_requests == done.work[5:]
 
 
+def test_a_read_of_a_set_shows_its_members_and_not_its_context():
+    async def test(cluster):
+        async with cluster.client("n1") as client, aiohttp.ClientSession() as http:
+            await client.create_bucket_type("sets", {"datatype": "set"})
+            await client.activate_bucket_type("sets")
+            path = cluster.url("n1") + "/types/sets/buckets/b/datatypes/k"
+            await http.post(path, json={"add_all": ["milk", "pen"]})
+
+            async def work():
+                await (await http.get(path)).read()
+
+            await cluster.under_faults(work())
+
+    assert [one.answer for one in passes(test).work] == ['200 ["milk","pen"]']
+
+
 def test_a_test_that_hangs_fails_where_it_waits():
     async def wait():
         await asyncio.Event().wait()
