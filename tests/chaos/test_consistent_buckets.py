@@ -46,7 +46,7 @@ def cluster(toxiproxy_bin, monkeypatch, tmp_path):
 class RealNodes:
     """What a `ConsistentKey` needs of a world and of its ports."""
 
-    trace = SimpleNamespace(note=lambda _: None)
+    trace = SimpleNamespace(note_readable_event=lambda _: None)
     rng, true_time_s = random.Random, time.monotonic
 
     def __init__(self, cluster, session):

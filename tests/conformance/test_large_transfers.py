@@ -108,7 +108,7 @@ async def test_the_time_that_a_large_key_takes_prolongs_no_other_key(tmp_path, m
     delays_s, clock_s, file = [], time.time, tmp_path / "keys.jsonl"
     monkeypatch.setattr(time, "time", lambda: clock_s() + sum(delays_s))
     monkeypatch.setattr(selector, "SELECTED_MAX", 1)
-    for name in "store", "parts":
+    for name in "store", "read_pages":
         monkeypatch.setattr(
             LargeKeyTransfer, name, taking_a_minute(getattr(LargeKeyTransfer, name))
         )

@@ -29,7 +29,7 @@ async def at(tmp_path):
 @pytest.fixture
 async def old(at):
     server = await at.redis()
-    await server.send_command("SET", "k", "old")
+    await server.ask("SET", "k", "old")
     return server
 
 
@@ -43,7 +43,7 @@ async def test_any_node_of_a_cluster_gives_all_of_its_keys(at):
     nodes = await at.cluster(KEYS)
     await at.new.ask("SET", "further", 1)
     for node in nodes:
-        await node.send_command(*READER, "+cluster|slots", "+cluster|nodes")
+        await node.ask(*READER, "+cluster|slots", "+cluster|nodes")
     for node, login in ((nodes[1], ""), (nodes[3], "reader:secret@")):
         done = await at.imports(node, login=login)
         assert (done.exit_code, done.stderr) == (0, ""), done.output
@@ -73,13 +73,13 @@ async def test_a_cluster_that_is_down_is_read_after_the_step_that_the_error_name
     first, second, third, _ = await at.cluster(KEYS)
     await third.ask("SHUTDOWN", "NOSAVE")
     for node in (first, second):
-        await node.send_command("CONFIG", "SET", "cluster-node-timeout", 500)
+        await node.ask("CONFIG", "SET", "cluster-node-timeout", 500)
     for node in (first, second):
         await until(node, ["CLUSTER", "INFO"], b"cluster_state:fail")
     done = await at.imports(first, "--allow-incomplete")
     assert (done.exit_code, "cluster-allow-reads-when-down" in done.stderr) == (1, True)
     for node in (first, second):
-        await node.send_command("CONFIG", "SET", "cluster-allow-reads-when-down", "yes")
+        await node.ask("CONFIG", "SET", "cluster-allow-reads-when-down", "yes")
     assert (await at.imports(first, "--allow-incomplete")).exit_code == 0
 
 

@@ -67,7 +67,7 @@ async def test_each_verb_has_its_effect_when_it_returns(demo):
             await client.bucket(bucket).put("k", b"blind")
     assert "1 key is in conflict: demo-shop/k." in await cluster.heal()
 
-    await cluster.add_nodes()
+    await cluster.add()
     await cluster.leave("n1")
     assert list(cluster.nodes) == ["n2", "n3", "n4", "n5", "n6"]
     await cluster.inject(Fault.parse("split n2,n6"))

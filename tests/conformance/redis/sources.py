@@ -63,11 +63,11 @@ class Lab:
         nodes = [await self.redis("--cluster-enabled", "yes", "--cluster-port", it) for it in buses]
         for index, node in enumerate(nodes[:3]):
             last = min(5462 * (index + 1), 16384) - 1
-            await node.send_command("CLUSTER", "ADDSLOTSRANGE", 5462 * index, last)
-            await node.send_command("CLUSTER", "SET-CONFIG-EPOCH", index + 1)
+            await node.ask("CLUSTER", "ADDSLOTSRANGE", 5462 * index, last)
+            await node.ask("CLUSTER", "SET-CONFIG-EPOCH", index + 1)
         for node in nodes:
             for other, bus in zip(nodes, buses, strict=True):
-                await node.send_command("CLUSTER", "MEET", "127.0.0.1", other.port, bus)
+                await node.ask("CLUSTER", "MEET", "127.0.0.1", other.port, bus)
         for node in nodes:
             await until(node, ["CLUSTER", "INFO"], b"cluster_state:ok")
         for key in keys:
@@ -82,9 +82,7 @@ class Lab:
             async with connected(real.port) as server:
                 while (words := await client.read()) != CLOSED:
                     reply = answer(*words)
-                    writer.write(
-                        _encoded(await server.send_command(*words) if reply is None else reply)
-                    )
+                    writer.write(_encoded(await server.ask(*words) if reply is None else reply))
             writer.close()
 
         listener = await asyncio.start_server(serve, "127.0.0.1", 0)
