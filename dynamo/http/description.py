@@ -1,9 +1,10 @@
 """The OpenAPI document that `/openapi.json` serves. Pure."""
 
-import json
 from collections.abc import Mapping
 from functools import cache
 from typing import Final
+
+import msgspec
 
 from dynamo.http.openapi.answers import HEADERS, RESPONSES
 from dynamo.http.openapi.parameters import PARAMETERS
@@ -85,4 +86,4 @@ def _paths() -> dict[str, dict[str, Json]]:
 @cache
 def openapi_document_bytes(version: str) -> bytes:
     """The OpenAPI document as JSON, built on first use."""
-    return json.dumps(openapi_document(version), separators=(",", ":")).encode()
+    return msgspec.json.encode(openapi_document(version))
