@@ -63,9 +63,9 @@ class RefusalClients(FeatureClients):
             await world.ask(node, write)
         except DynamoError as error:
             self.counts["writes refused by full disks"] += 1
-            has_all_answers = (
-                world.loop.time() - began_s < self.plan.options.settings.replica_timeout_s
-            )
+            # Unrounded, a write that ends at its timeout can seem to have ended just before.
+            took_s = round(world.loop.time() - began_s, 9)
+            has_all_answers = took_s < self.plan.options.settings.replica_timeout_s
             is_held = holders(world, key)
             if error.definite and is_held:
                 self.broken("failed", str(key), f"{error!r} is definite, but {is_held} hold it")
