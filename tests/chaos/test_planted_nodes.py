@@ -17,6 +17,7 @@ import pytest
 
 from dynamo.client.client import Client
 from dynamo.client.reports import fetch_member_list
+from dynamo.client.usage_warnings import StandInWarning
 from dynamo.client.values import Context
 from dynamo.core.encoding.codec import encode_context
 from dynamo.core.ids import ACTOR_BYTES, Actor, NodeId
@@ -366,7 +367,8 @@ async def piles_up_overwrites(nodes: Nodes) -> bool:
         key = next(key for key, report in located if "'n2'" in str(report["primaries"]))
         await nodes.kill("n2", seen_by="n1")
         for number in range(3):
-            await nodes.put("n1", f"{number}", key=key)
+            with pytest.warns(StandInWarning):
+                await nodes.put("n1", f"{number}", key=key)
             # Who minted a write remembers it; whoever starts has only its hints.
             await nodes["n1"].restart()
         await nodes["n2"].restart()
