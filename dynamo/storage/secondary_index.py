@@ -82,7 +82,11 @@ class SecondaryIndex:
     ) -> None:
         former: Sequence[bytes] = ()
         if self._is_unread(change):
-            former = self._listed(change.storage_key)
+            # A write leaves surplus entries rather than block the event loop. A dropped object must
+            # not, since no query may ever come for its entries.
+            list_keys = [_list_storage_key(change.storage_key)]
+            if change.before is UNREAD or not self._engine.uncached_keys(_TABLE, list_keys):
+                former = self._listed(change.storage_key)
         elif (before := index_entries(change.before)) and before != after:
             former = _storage_keys(change.key, before)
         if after or former:

@@ -224,6 +224,27 @@ def test_a_damaged_record_leaves_no_entries_when_a_state_without_any_replaces_it
     in_world(1, UNREPAIRED, scenario, excused=["own copy cannot be read"])
 
 
+def test_replacing_a_damaged_record_reads_no_cold_index_page_on_the_loop():
+    async def scenario(world):
+        await world.start_all()
+        await store(world, "k", "ann", w=3)
+        stores, stalls = world.node("n1").stores, []
+        place = stores.objects.storage_key(encode_key(key_of("k")))
+        world.corrupt("n1", Table.OBJECTS, place, world.rng("rot"))
+        assert await found(world, "ann") == ["k"]
+        await asyncio.sleep(1)
+        stores.engine.cache.evict_all()
+        stores.engine.on_stall = stalls.append
+        await store(world, "k", "bob", w=3)
+        assert stalls == []
+        assert (await found(world, "ann"), await found(world, "bob")) == ([], ["k"])
+        await asyncio.sleep(1)
+        assert entries(world, "n1") == entries(world, "n2")
+
+    cold = replace(UNREPAIRED, read_s=(0.001, 0.001))
+    in_world(1, cold, scenario, excused=["own copy cannot be read"])
+
+
 def test_a_damaged_record_is_asked_of_others_and_scrubbing_stores_lost_entries_again():
     async def scenario(world):
         await world.start_all()
