@@ -159,7 +159,8 @@ def test_a_lost_disk_is_empty_and_is_refilled(dynamo_cluster, words):
             return sum(map(client.stats().get, names))
 
     def count_pushed():
-        return sum(count(node, "exchange_keys_pushed_total") for node in ("n1", "n3", "n4", "n5"))
+        names = "exchange_keys_pushed_total", "read_repairs_total"
+        return sum(count(node, *names) for node in ("n1", "n3", "n4", "n5"))
 
     with dynamo_cluster.sync_client("n1") as client:
         for number in range(20):
@@ -168,6 +169,6 @@ def test_a_lost_disk_is_empty_and_is_refilled(dynamo_cluster, words):
             client.bucket("notes").put("later", b"x")
             pushed_before = count_pushed()
         dynamo_cluster.recover()
-    # The anti-entropy of the others may push the keys before n2 asks for them.
+    # Anti-entropy and read repair of the others may push the keys before n2 asks for them.
     fetched = count("n2", "move_keys_copied_total", "exchange_keys_pulled_total")
     assert fetched + count_pushed() - pushed_before > 3
