@@ -141,6 +141,7 @@ def drawn_verb(rng, names):
 
 
 @pytest.mark.timeout(1200)
+@pytest.mark.filterwarnings("ignore::dynamo.StandInWarning")  # a split may hide all primaries
 @pytest.mark.parametrize(
     "proxy", ["toxiproxy", pytest.param("relay", marks=pytest.mark.thorough)], indirect=True
 )
