@@ -77,6 +77,7 @@ def test_a_name_is_refused_while_several_clusters_run(start):
 async def test_the_local_cluster_is_asked_only_if_the_default_port_is_closed(
     start, monkeypatch, listens
 ):
+    CliRunner().invoke(main, "get --help")  # loads the command, whose help would keep the fake URL
     async with fake_node() as default, fake_node() as n2:
         with socket.socket() as closed:
             closed.bind(("127.0.0.1", 0))
