@@ -4,7 +4,6 @@ import contextlib
 import os
 import shlex
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -12,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.clusters.local.ports import free_base_port
+from chaos.clusters.local.ports import free_base_port, is_port_free
 
 SEARCH = [sys.executable, "-m", "dynamo", "chaos", "search"]
 BRIEF = ["--nodes", "3", "--fault", "lose-replies", "--pairs", "0", "--seeds", "0"]
@@ -118,4 +117,5 @@ def test_no_process_and_no_port_stays_behind(tmp_path, end):
             process.send_signal(signal.Signals[end])
         assert process.wait() == {"SIGINT": 130, "SIGTERM": 143, "SIGKILL": -9}.get(end, 125)
     wait_until(lambda: not find_processes(mark))
-    socket.create_server(("127.0.0.1", base_port)).close()
+    # A dying process loses its environment, and so its mark, before it closes its ports.
+    wait_until(lambda: is_port_free(base_port))
