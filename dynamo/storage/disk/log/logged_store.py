@@ -163,7 +163,7 @@ class LoggedStore:
 
     def _write_logged(self, log: LogWriter, batches: Sequence[Batch]) -> None:
         fill, free = self._fill_fraction(log), self._free_fill
-        # Back-pressure: once the log is half full, writes advance only as the checkpoint does.
+        # Back-pressure: once the fill is above `free`, writes advance only as the checkpoint does.
         # So writers that outrun LMDB wait for one transaction at a time, not for all at the end.
         if self._await_checkpoint(log, (fill - free) / (1 - free)) and fill >= 1:
             self._rotate(log)
