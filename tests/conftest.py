@@ -26,6 +26,9 @@ LAB_UNIT_FOLDER = TESTS / "unit" / "chaos"
 USUAL_FRACTION_OF_SEEDS = 1 / 4
 """Of a simulation's `parametrize("seed", range(n))`. A list of seeds always runs whole."""
 
+THOROUGH_TIMEOUT_S = 1800
+"""Replaces the default timeout with `--thorough`, where tests do ten or more times the work."""
+
 # How long an example takes says more about the machine than about the code.
 _COMMON = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
 settings.register_profile("usual", _COMMON, max_examples=50, derandomize=True)
@@ -51,6 +54,8 @@ def pytest_configure(config):
         SEARCH.seed = asked.seed
     elif asked.thorough:
         SEARCH.seed = int(time.time()) * 1000
+    if asked.thorough and asked.timeout is None:
+        asked.timeout = THOROUGH_TIMEOUT_S
     settings.load_profile("thorough" if asked.thorough else "usual")
     if not asked.thorough:
         _draw_no_constants_from_modules(config)
