@@ -89,7 +89,11 @@ def plan_restore(
     dumped = {entry.name: _given_properties(entry) for entry in header.buckets}
     here = selected_bucket_properties(registry, header.selection)
     made = RestorePlan({}, [], [])
-    for name in sorted({*dumped, *here}):
+    names = {*dumped, *here}
+    selected = Bucket(header.selection.bucket_type, header.selection.bucket)
+    if selected.bucket and selected in here:
+        names = {selected}  # its properties include those that it inherits from its type
+    for name in sorted(names):
         its_type = Bucket(name.bucket_type, b"")
         if its_type not in dumped:
             continue

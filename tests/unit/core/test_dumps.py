@@ -9,6 +9,7 @@ from itertools import product
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
@@ -275,6 +276,25 @@ def test_what_exists_is_never_changed_and_may_forbid_the_restore(source, target,
     accepted = planned(source, target, keep=True)
     assert (sorted(accepted.notes), accepted.conflicts) == (sorted(notes + conflicts), [])
     assert accepted.notes
+
+
+@pytest.mark.parametrize(
+    ("bucket", "target", "is_refused"),
+    [
+        (b"b", registry_of(b={"allow_mult": True}), False),
+        (b"b", registry_of(b={"r": 1}), True),
+        (b"b", registry_of(other={"allow_mult": True}), True),
+        (b"", registry_of(b={"allow_mult": True}), True),
+    ],
+)
+def test_a_single_bucket_is_judged_by_its_own_properties_before_its_type(
+    bucket, target, is_refused
+):
+    selection = KeySelection(b"default", bucket)
+    entries = bucket_entries_of(PropertyRegistry({}, {"allow_mult": True}), selection)
+    header = replace(header_of(entries), selection=selection)
+    plan = plan_restore(header, target, nodes=3, n_val=3, keep_properties=False)
+    assert (plan.missing, bool(plan.conflicts)) == ({}, is_refused)
 
 
 @pytest.mark.parametrize("properties", [b"[]", b"{", b'{"n_val":"many"}'])
