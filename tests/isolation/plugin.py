@@ -8,8 +8,8 @@
 """
 
 from contextlib import ExitStack
+from importlib import import_module
 from pathlib import Path
-from time import thread_time
 from unittest import mock
 
 import pytest
@@ -58,7 +58,7 @@ def pytest_collection_without_the_callers_home():
 def pytest_runtest_setup(item):
     item.stash[_UNDO] = undo = ExitStack()
     if not item.get_closest_marker("script_limit"):
-        undo.enter_context(mock.patch("dynamo.lua.sandbox.thread_time", _patient_thread_time))
+        undo.enter_context(_extend_script_limit())
     if item.get_closest_marker("quick"):
         clock = IdleClock()
         item.stash[GUARD] = guard = Guard(clock.sockets)
@@ -93,5 +93,7 @@ def _run_phase(item):
             guard.raise_refusal()
 
 
-def _patient_thread_time():
-    return thread_time() / _SCRIPT_PATIENCE
+def _extend_script_limit():
+    """Charge less for a second of CPU. A slower clock would not do, since Lua reads its own."""
+    sandbox = import_module("dynamo.lua.sandbox")  # not before `disinherit`
+    return mock.patch.object(sandbox, "_STEPS_PER_S", sandbox._STEPS_PER_S // _SCRIPT_PATIENCE)
