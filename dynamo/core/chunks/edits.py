@@ -3,10 +3,12 @@
 The shape of a trie follows from its items alone: items that fit in one leaf form a leaf, and all
 others branch at the first digit in which they differ. So replicas with equal members have equal
 chunks, in whichever order they were written.
+
+A key may have megabytes, so its path is computed only as far as the trie branches on it.
 """
 
 from collections.abc import Generator, Mapping
-from typing import Final, TypeAlias, cast
+from typing import AnyStr, Final, TypeAlias, cast
 
 from dynamo.core.chunks.chunk import ChunkRef, InnerChunk, LeafChunk, trie_path_of
 from dynamo.core.chunks.trie import Trie, items_from
@@ -14,14 +16,7 @@ from dynamo.core.chunks.workspace import ChunkWorkspace
 
 _ITEM_BYTES: Final = 4  # encoding overhead per item
 
-REMOVAL_BYTES: Final = 2**22
-"""An edit that only removes keys does so in batches of about this size, to limit memory.
-
-A key's trie path takes twice the key's size. An edit that also stores keys is not split, since each
-batch would have to load the leaves that the batch before it made.
-"""
-
-_Edit: TypeAlias = tuple[str, bytes, bytes | None]  # path, key, value
+_Edit: TypeAlias = tuple[bytes, bytes | None]  # key, value
 _Slots: TypeAlias = dict[str, Trie]
 
 
@@ -45,52 +40,37 @@ def edit_trie_in_steps(
 
     It yields before each chunk, so that the caller can pause.
     """
-    group: list[_Edit] = []
-    size_bytes, only_removes = 0, all(value is None for value in changes.values())
+    if not changes:
+        return trie
     workspace.announce_lookups(trie, keys := sorted(changes))
-    for count, key in enumerate(keys, 1):
-        group.append((trie_path_of(key), key, changes[key]))
-        size_bytes += len(key)
-        if count == len(changes) or (only_removes and size_bytes >= REMOVAL_BYTES):
-            trie = yield from _group_steps(workspace, trie, group)
-            group, size_bytes = [], 0
-    return trie
-
-
-def _group_steps(
-    workspace: ChunkWorkspace, trie: Trie, group: list[_Edit]
-) -> Generator[None, None, Trie]:
     top: _Slots = {"": trie}
-    waiting = [(top, "", group)]
+    waiting = [(top, "", [(key, changes[key]) for key in keys])]
     branches: list[tuple[_Slots, str, str, _Slots]] = []
     while waiting:
         yield
         parent, digit, edits = waiting.pop()
         chunk = workspace.load(ref) if (ref := parent.get(digit)) else LeafChunk({})
+        first, last = edits[0][0], edits[-1][0]
         slots: _Slots = {}
-        if isinstance(chunk, LeafChunk) and not (
-            ref and _can_reuse_leaf(workspace, ref, chunk, edits)
-        ):
+        if isinstance(chunk, InnerChunk):
+            path = _cut_to_key(_cut_to_key(chunk.path, first), last)
+            slots = dict(chunk.slots) if path == chunk.path else {chunk.path[len(path)]: ref}
+        elif ref and _can_reuse_leaf(workspace, ref, chunk, edits):
+            kept = next(iter(chunk.items))
+            path = _shared_path(min(first, kept), max(last, kept))
+            slots = {_digit_at(kept, len(path)): ref}
+        else:
             items = _applied(chunk.items, edits)
             if (size_bytes := _size_bytes(items)) <= workspace.leaf_bytes or len(items) == 1:
                 parent[digit] = _leaf(workspace, items, size_bytes)
                 continue
-            edits = [(trie_path_of(key), key, value) for key, value in items.items()]
-            path = _common(edits[0][0], edits[-1][0])
-        elif (
-            isinstance(chunk, InnerChunk)
-            and edits[0][0].startswith(chunk.path)
-            and edits[-1][0].startswith(chunk.path)
-        ):
-            path, slots = chunk.path, dict(chunk.slots)
-        else:
-            path = _common(_common(chunk.path, edits[0][0]), edits[-1][0])
-            slots = {chunk.path[len(path)]: ref}
+            edits = list(items.items())
+            path = _shared_path(edits[0][0], edits[-1][0])
         workspace.steps += len(edits)
         branches.append((parent, digit, path, slots))
         by_digit: dict[str, list[_Edit]] = {}
         for edit in edits:
-            by_digit.setdefault(edit[0][len(path) : len(path) + 1], []).append(edit)
+            by_digit.setdefault(_digit_at(edit[0], len(path)), []).append(edit)
         waiting += [(slots, below, some) for below, some in by_digit.items()]
     for parent, digit, path, slots in reversed(branches):  # children before their parents
         yield
@@ -103,11 +83,27 @@ def _can_reuse_leaf(
 ) -> bool:
     """Whether a leaf can be reused as it is: it has one large item, which no edit changes."""
     is_large = ref.count == 1 and ref.size_bytes > workspace.leaf_bytes
-    return is_large and not any(key in leaf.items for _, key, _ in edits)
+    return is_large and not any(key in leaf.items for key, _ in edits)
 
 
-def _common(one: str, other: str) -> str:
-    """The longest common prefix of two trie paths, by bisection, since they can be huge."""
+def _digit_at(key: bytes, at: int) -> str:
+    """One digit of a key's trie path."""
+    return trie_path_of(key[at // 2 : at // 2 + 1])[at % 2 : at % 2 + 1]
+
+
+def _cut_to_key(path: str, key: bytes) -> str:
+    """The longest prefix of `path` that leads to `key`."""
+    start = trie_path_of(key[: len(path) // 2 + 1])
+    return path if start.startswith(path) else _common_prefix(path, start)
+
+
+def _shared_path(one: bytes, other: bytes) -> str:
+    """The trie path of the branch at which two different keys part."""
+    return _cut_to_key(trie_path_of(one[: len(_common_prefix(one, other)) + 1]), other)
+
+
+def _common_prefix(one: AnyStr, other: AnyStr) -> AnyStr:
+    """The longest common prefix of two keys or paths, by bisection, since they can be huge."""
     low, high = 0, min(len(one), len(other))
     while low < high:
         middle = (low + high + 1) // 2
@@ -121,7 +117,7 @@ def _common(one: str, other: str) -> str:
 def _applied(old: dict[bytes, bytes], edits: list[_Edit]) -> dict[bytes, bytes]:
     """A leaf's items after the edits, sorted by key."""
     items, is_sorted = dict(old), True
-    for _, key, value in edits:
+    for key, value in edits:
         if value is None:
             items.pop(key, None)
         else:

@@ -24,10 +24,13 @@ class ChunkCache:
 
     Attributes:
         receivers: for each new chunk, the nodes and regions that were sent it with a write.
+        verified_rows: the keys of the rows that bypassed the overfull cache in this iteration, with
+            a correct checksum. An update may read a large member many times, and hashes it once.
     """
 
     def __init__(self) -> None:
         self.receivers: dict[ChunkId, tuple[str, ...]] = {}
+        self.verified_rows: set[bytes] = set()
         self._encoded: OrderedDict[ChunkId, bytes] = OrderedDict()
         self._decoded: OrderedDict[ChunkId, tuple[TrieChunk, int]] = OrderedDict()
         self._encoded_bytes = self._decoded_bytes = 0
@@ -111,6 +114,7 @@ class ChunkCache:
 
     def _trim(self) -> None:
         self._is_trim_due = False
+        self.verified_rows.clear()
         while self._encoded_bytes > CACHE_BYTES_MAX * 63 // 64:
             chunk_id, data = self._encoded.popitem(last=False)
             self._encoded_bytes -= len(data) + _ENTRY_BYTES

@@ -152,10 +152,13 @@ class KeyChunks:
         for batch in self._pending:
             if chunk_id in batch.puts:
                 return batch.puts[chunk_id]
-        if (value := self._table.engine.get(Table.CHUNKS, self.prefix + chunk_id)) is None:
+        row_key, verified_rows = self.prefix + chunk_id, self._cache.verified_rows
+        if (value := self._table.engine.get(Table.CHUNKS, row_key)) is None:
             return None
-        if (data := chunk_in(chunk_id, value)) is None:
+        if (data := chunk_in(chunk_id, value, is_verified=row_key in verified_rows)) is None:
             self.sweep_later()
+        elif self._cache.is_overfull:
+            verified_rows.add(row_key)
         return data
 
     def find(self, chunk_id: ChunkId) -> bytes | None:

@@ -29,10 +29,10 @@ def chunk_put_operation(
     return PutRow(Table.CHUNKS, prefix + chunk_id, len(cut).to_bytes() + cut + data)
 
 
-def chunk_in(chunk_id: ChunkId, value: bytes) -> bytes | None:
+def chunk_in(chunk_id: ChunkId, value: bytes, *, is_verified: bool = False) -> bytes | None:
     """The encoded chunk in the value of a row; None if it is damaged."""
     data = value[1 + int.from_bytes(value[:1]) :]
-    return data if chunk_id_of(data) == chunk_id else None
+    return data if is_verified or chunk_id_of(data) == chunk_id else None
 
 
 def storage_key_in(row_key: bytes, value: bytes) -> bytes | None:

@@ -4,9 +4,11 @@ Heads arrive with some of their chunks, tries are pinned and filled, garbage is 
 cache is emptied, and the process ends. In the end no chunk is left over.
 """
 
+import asyncio
 import random
 from contextlib import suppress
 from functools import cache
+from unittest.mock import Mock
 
 import pytest
 
@@ -234,3 +236,20 @@ async def test_large_members_that_two_tries_share_are_compared_a_few_at_a_time(m
     held(large)
     held(large | {name + b"x": b"" for name in large})  # the large ones get new parents
     assert max(found) <= 3 * key_chunks.SLICE_BYTES, found
+
+
+async def test_a_chunk_that_bypasses_the_cache_is_verified_once_in_each_iteration(monkeypatch):
+    schedule, data = Schedule(1), encode_chunk(LeafChunk({b"name": b"value"}))
+    chunks, chunk_id = schedule.chunks, chunk_id_of(data)
+    monkeypatch.setattr("dynamo.storage.chunks.cache.CACHE_BYTES_MAX", 1)
+    monkeypatch.setattr("dynamo.storage.chunks.rows.chunk_id_of", hashes := Mock(wraps=chunk_id_of))
+
+    async def read_twice(stored):
+        monkeypatch.setattr(schedule.engine, "get", lambda *_: b"\0" + stored)
+        await asyncio.sleep(0)
+        schedule.store.cache.receive([b"overfills the cache"])
+        return [chunks.stored_chunk(chunk_id) for _ in range(2)]
+
+    assert await read_twice(data) == [data, data]
+    assert hashes.call_count == 1
+    assert await read_twice(data.replace(b"value", b"wrong")) == [None, None]

@@ -1,13 +1,12 @@
 """A trie of chunks behaves as a sorted dictionary, and its shape follows from its items."""
 
 import tracemalloc
-from unittest.mock import patch
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.chunks import edits, trie
+from dynamo.core.chunks import trie
 from dynamo.core.chunks.chunk import child_chunk_ids, decode_chunk
 from dynamo.core.chunks.edits import edit_trie
 from dynamo.core.chunks.heads import CHUNKED, root_chunk_ids_in_encoded
@@ -45,22 +44,21 @@ def test_a_trie_is_a_sorted_dictionary_with_one_shape(batches, probe):
 
 
 @given(st.sets(KEYS), st.sets(KEYS))
-def test_removing_keys_in_groups_gives_the_same_trie(held, removed):
+def test_removing_keys_gives_the_trie_of_the_rest(held, removed):
     workspace = ChunkWorkspace(ChunksInMemory(), 20)
     root = edit_trie(workspace, None, dict.fromkeys(held, b"a"))
-    with patch.object(edits, "REMOVAL_BYTES", 3):
-        root = edit_trie(workspace, root, dict.fromkeys(removed))
+    root = edit_trie(workspace, root, dict.fromkeys(removed))
     assert root == edit_trie(workspace, None, dict.fromkeys(held - removed, b"a"))
 
 
-def test_removing_huge_keys_does_not_hold_all_their_paths():
+def test_removing_huge_keys_computes_none_of_their_whole_paths():
     workspace = ChunkWorkspace(ChunksInMemory())
     keys = [bytes([at]) * 2**20 for at in range(16)]
     root = edit_trie(workspace, None, dict.fromkeys(keys, b""))
     tracemalloc.start()
     try:
         assert edit_trie(workspace, root, dict.fromkeys(keys)) is None
-        assert tracemalloc.get_traced_memory()[1] < 16 * 2**20
+        assert tracemalloc.get_traced_memory()[1] < 2**20
     finally:
         tracemalloc.stop()
 
