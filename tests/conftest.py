@@ -13,7 +13,7 @@ from hypothesis.internal.conjecture import providers
 
 from tests.search import GARBAGE_OBJECTS_MIN, SEARCH
 
-pytest_plugins = ["tests.isolation.plugin"]
+pytest_plugins = ["tests.isolation.plugin", "tests.isolation.exclusive"]
 
 TESTS = Path(__file__).parent
 

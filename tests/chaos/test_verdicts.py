@@ -178,6 +178,7 @@ def test_a_link_that_leads_past_the_mesh_makes_a_run_invalid(
     assert broken.get("the lab's faults passed their self-test") == "invalid", broken
 
 
+@pytest.mark.exclusive
 def test_the_sound_store_passes_a_short_experiment(toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, "half-split", "--cut", "drop") == (PASS, {})
 
@@ -185,6 +186,7 @@ def test_the_sound_store_passes_a_short_experiment(toxiproxy_bin, tmp_path):
 @pytest.mark.parametrize(
     "experiment", ["replaced-node", pytest.param("growth-in-split", marks=pytest.mark.thorough)]
 )
+@pytest.mark.exclusive
 def test_the_sound_store_passes_the_experiments_that_move_data(experiment, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, experiment, "--cut", "refuse") == (PASS, {})
 
@@ -204,5 +206,6 @@ def test_the_sound_store_passes_the_experiments_that_move_data(experiment, toxip
         "sick-node",
     ],
 )
+@pytest.mark.exclusive
 def test_the_sound_store_passes_where_rare_bugs_are_found(experiment, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, experiment, "--cut", "drop") == (PASS, {})
