@@ -70,7 +70,8 @@ from dynamo.tls.contexts import certificate_files_of
 log = logging.getLogger(__name__)
 
 JOIN_WARNING_S = 10.0
-"""Seconds between warnings of a node that cannot join yet."""
+JOIN_WARNING_S_MAX = 60.0
+"""The pause between warnings of a node that cannot join yet doubles, since each asks all seeds."""
 
 GARBAGE_OBJECTS_MIN = 50_000
 """The number of new objects that starts a garbage collection. Almost nothing here creates reference
@@ -368,12 +369,14 @@ def _wall_clock(offset_s: float) -> Callable[[], int]:
 
 async def _joined(node: Node) -> None:
     """Wait until the node has joined its cluster, and log a warning from time to time."""
+    pause_s = JOIN_WARNING_S
     while True:
         try:
-            async with asyncio.timeout(JOIN_WARNING_S):
+            async with asyncio.timeout(pause_s):
                 return await node.wait_until_joined()
         except TimeoutError:
             await log_why_not_joined(node)
+            pause_s = min(2 * pause_s, JOIN_WARNING_S_MAX)
 
 
 async def log_why_not_joined(node: Node) -> None:

@@ -16,7 +16,9 @@ READY_S_MAX: Final = 30.0  # two seconds is usual; five nodes on one busy core n
 
 STOP_S_MAX: Final = 10.0  # enough to flush the store; then the process is killed
 
-_POLL_S: Final = 0.05
+_POLL_S_MIN: Final = 0.05
+_POLL_S_MAX: Final = 1.0
+_POLL_GROWTH: Final = 1.05  # a server that is slow to start lacks CPU, and each ping takes some
 _LAST_WORDS_BYTES_MAX: Final = 4096
 
 
@@ -107,10 +109,12 @@ class ServerProcess(ABC):
         Raises:
             StartupError: it ended, or did not serve in time.
         """
+        pause_s = _POLL_S_MIN
         try:
             async with asyncio.timeout(timeout_s):
-                while not await self._answers() and self.pid is not None:  # noqa: ASYNC110
-                    await asyncio.sleep(_POLL_S)
+                while not await self._answers() and self.pid is not None:
+                    await asyncio.sleep(pause_s)
+                    pause_s = min(_POLL_GROWTH * pause_s, _POLL_S_MAX)
         except TimeoutError:
             raise StartupError(
                 f"{self.name} does not serve on {self.url} after {timeout_s:.3g} s;"

@@ -83,6 +83,7 @@ async def lose(cluster, client, victims):
     await cluster.wait_until_settled(MOVE_S_MAX)
 
 
+@pytest.mark.exclusive
 async def test_many_nodes_lose_five_and_take_five_more(tmp_path, pytestconfig):
     nodes, began_s = pytestconfig.option.nodes, time.monotonic()
     assert nodes >= 2 * REPLACED, "--nodes is too small"

@@ -85,6 +85,7 @@ class ClusterJoiner:
         self._peers = peers
         self._clock_s = ctx.clock_s
         self._seeds = seeds
+        self._seed_group_count = max(1, math.ceil(len(seeds) / REDIALS_AT_ONCE))
         self._found = found
         self._exchange_error = ""
 
@@ -119,7 +120,8 @@ class ClusterJoiner:
                 is_complete = known == self._seeds - {self._view.me} <= self._peers.connected_peers
                 if is_complete or self._clock_s() - quiet_since_s >= QUIET_S:
                     await self._found()
-            await self._pause()
+            # A check visits every seed, and the waiting nodes may share the founder's CPU.
+            await self._pause(CHECK_S * self._seed_group_count)
 
     def _knows_cluster(self) -> bool:
         """Whether this node knows a placement, and the record of another member if there is one."""
@@ -139,14 +141,14 @@ class ClusterJoiner:
         if not self._peers.connected_peers and (refusals := self._peers.incompatible_peers()):
             raise StartupError("; ".join(refusals.values()))
 
-    async def _pause(self) -> None:
+    async def _pause(self, pause_s: float = CHECK_S) -> None:
         """Wait a moment before the next check.
 
         Raises:
             StartupError: this node is refused for its name or its data.
         """
         self._check_name()
-        await asyncio.sleep(CHECK_S)
+        await asyncio.sleep(pause_s)
 
     def _check_name(self) -> None:
         self._own.check_record_and_refusals()
@@ -172,7 +174,7 @@ class ClusterJoiner:
         # Wait for the seeds that have not gossiped with this node. One may still be starting. One
         # that is connected is never skipped: it may be in a cluster that this node has forgotten.
         unheard = self._seeds - {self._view.me} - self._gossip.heard
-        wait_s = FOUNDER_WAIT_S * math.ceil(len(self._seeds) / REDIALS_AT_ONCE)
+        wait_s = FOUNDER_WAIT_S * self._seed_group_count
         return not unheard or (
             waited_s >= wait_s and unheard.isdisjoint(self._peers.connected_peers)
         )

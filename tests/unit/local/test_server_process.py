@@ -1,0 +1,22 @@
+"""Waiting for a server that is slow to start leaves it the CPU."""
+
+import pytest
+
+from dynamo.errors import StartupError
+from dynamo.local.server_process import ServerProcess
+
+
+class SilentServer(ServerProcess):
+    url, pid, _spawn = "http://n1", 1, None
+    ping_count = 0
+
+    async def _answers(self):
+        self.ping_count += 1
+        return False
+
+
+async def test_a_slow_start_is_asked_about_ever_less_often(tmp_path):
+    server = SilentServer("n1", tmp_path / "log")
+    with pytest.raises(StartupError, match="does not serve"):
+        await server.wait_until_ready(3)
+    assert server.ping_count < 40  # 60 at the first pace
