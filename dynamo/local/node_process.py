@@ -31,7 +31,7 @@ __all__ = ["COMMAND", "READY_S_MAX", "STOP_S_MAX", "NodeProcess", "ProcessState"
 COMMAND: Final = dynamo_command()
 """The command that runs a node, followed by `serve --config FILE`."""
 
-_PING_S_MAX: Final = 1.0
+_PING_S_MAX: Final = 10.0  # on a crowded machine, a node that serves may need seconds
 
 # Hides the system's root certificates, which nodes do not use. aiohttp would load them on import,
 # which takes an eighth of a node's startup time.
