@@ -20,6 +20,7 @@ from pathlib import Path
 
 from dynamo.api.api import Api
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
+from dynamo.core.support.backoff import next_backoff_s
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import DynamoError, NodeRemoved, StartupError
 from dynamo.files.private_files import is_readable_by_others
@@ -376,7 +377,7 @@ async def _joined(node: Node) -> None:
                 return await node.wait_until_joined()
         except TimeoutError:
             await log_why_not_joined(node)
-            pause_s = min(2 * pause_s, JOIN_WARNING_S_MAX)
+            pause_s = next_backoff_s(pause_s, JOIN_WARNING_S, JOIN_WARNING_S_MAX)
 
 
 async def log_why_not_joined(node: Node) -> None:
