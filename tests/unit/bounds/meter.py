@@ -7,6 +7,8 @@ C, in the longest turn of the loop.
 import asyncio
 import sys
 import tracemalloc
+from itertools import repeat
+from operator import length_hint
 from typing import NamedTuple
 
 _PIECE_BYTES = 2**16
@@ -40,15 +42,20 @@ async def exchange(port, request, end=None):
 
 async def cost_of(answered):
     """The cost of awaiting an `exchange`."""
-    loop, calls, most = asyncio.get_running_loop(), 0, 0
+    loop, most = asyncio.get_running_loop(), 0
+    # Counts without making an `int` for each call, which `tracemalloc` would be slow to trace.
+    countdown = repeat(None, sys.maxsize)
 
     def count(_frame, event, _argument):
-        nonlocal calls
-        calls += event.endswith("call")
+        if event in {"call", "c_call"}:
+            next(countdown)
+
+    def most_calls():
+        return max(most, sys.maxsize - length_hint(countdown))
 
     def end_turn():
-        nonlocal calls, most, next_turn
-        calls, most = 0, max(calls, most)
+        nonlocal countdown, most, next_turn
+        most, countdown = most_calls(), repeat(None, sys.maxsize)
         next_turn = loop.call_soon(end_turn)
 
     next_turn = loop.call_soon(end_turn)
@@ -56,7 +63,7 @@ async def cost_of(answered):
     sys.setprofile(count)
     try:
         answer = await answered
-        return Cost(tracemalloc.get_traced_memory()[1], max(calls, most), answer)
+        return Cost(tracemalloc.get_traced_memory()[1], most_calls(), answer)
     finally:
         sys.setprofile(None)
         tracemalloc.stop()
