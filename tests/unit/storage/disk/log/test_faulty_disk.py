@@ -9,7 +9,6 @@ import errno
 import fcntl
 import os
 import random
-import shutil
 import threading
 from contextlib import closing, contextmanager
 from pathlib import Path
@@ -146,8 +145,8 @@ def live(path, rng, state):
 
 
 def restore(path, files):
-    shutil.rmtree(path)
-    path.mkdir()
+    for file in path.iterdir():
+        file.unlink()
     for name, content in files.items():
         (path / name).write_bytes(content)
 
