@@ -1,7 +1,7 @@
 """A lab that cannot fail proves nothing: broken stores end in FAIL, a broken lab in INVALID.
 
 Each planted bug (`tests/planted`) is run in the experiment that is meant to find it. One is
-tried each time; `--thorough` tries them all, which takes some minutes.
+tried each time; `--thorough` tries them all, which takes half an hour.
 """
 
 import json
@@ -30,7 +30,8 @@ from chaos.faults.links import CutKind
 
 ROOT = Path(__file__).parents[2]
 
-RUN_S_MAX = 170.0
+RUN_S_MAX = 300.0
+"""Ends a run that hangs. The longest one takes half of this on a busy machine."""
 
 PASS, FAIL, INVALID = 0, 1, 3
 
@@ -103,7 +104,7 @@ SOAK_SEED, SOAK_S = 27490, 20
 
 ALWAYS = ("never_flushes",)
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(200, func_only=True)]
+pytestmark = [pytest.mark.chaos, pytest.mark.timeout(RUN_S_MAX + 30, func_only=True)]
 
 
 def run(
