@@ -145,6 +145,25 @@ def test_a_raised_n_val_hides_nothing_while_no_majority_can_follow_it(by):
     in_world(1, WorldOptions(nodes=6), scenario)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("old_n", "new_n"), [(3, 4), (4, 3), (3, 5), (5, 3)])
+def test_strict_majorities_spare_a_node_while_n_val_changes(old_n, new_n):
+    async def scenario(world):
+        await world.start_all()
+        await world.wait_until_healthy()
+        world.crash("n5")  # so the move does not end
+        await world.call("n1", lambda node: node.bucket_properties.change(B, {"n_val": new_n}))
+        await asyncio.sleep(5)
+        n, count = majority(world, "n1")
+        for key in map(key_of, KEYS):
+            await put(world, "n1", key, "v", WriteQuorum(n=n, w=count, sloppy=False))
+            state = await get(world, "n2", key, ReadQuorum(n=n, r=count, sloppy=False))
+            assert seen_in(state).values == {"v"}
+
+    cluster = ClusterConfig(bucket_defaults={"n_val": old_n})
+    in_world(1, WorldOptions(nodes=5, cluster=cluster), scenario)
+
+
 def test_the_status_is_not_settled_between_a_change_of_n_val_and_its_move():
     async def change(node):
         assert (await node.rebalancing.plans.status()).is_settled

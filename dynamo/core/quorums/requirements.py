@@ -15,7 +15,8 @@ nodes and stand-ins, and W nodes in all. So any W nodes take a sloppy write, as 
 
 The sets can have different sizes: the cluster or the bucket's `n_val` grows or shrinks. Then a set
 of s nodes needs the same fraction of them, R * s / N rounded up. Since R + W > N, two such quorums
-still have a node in common.
+still have a node in common. A bare majority stays one, since it meets any half of the set: rounded
+up, 3 of 4 would become 3 of 3, and spare no node. All of N stays all, also where N is 1 or 2.
 
 Where nodes share machines, `node_confirms` also counts machines, over both sets together.
 """
@@ -189,7 +190,9 @@ def min_acks_outside_move(
 
 
 def scaled_quorum(needed: int, nodes: int, n: int) -> int:
-    """Scale a quorum of `needed` out of `n` to a replica set of size `nodes`, rounding up."""
+    """Scale a quorum of `needed` out of `n` to a replica set of size `nodes`."""
+    if needed == majority(n) < n:
+        return majority(nodes)
     return min(-(-needed * nodes // n), nodes)
 
 

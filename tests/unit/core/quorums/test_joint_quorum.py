@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, quorum_to_replica_count
 from dynamo.core.quorums.requirements import (
     min_acks,
     min_acks_outside_move,
@@ -68,10 +68,19 @@ def test_the_usual_count_of_a_batch_is_that_of_the_requirements(machines):
             assert min_acks_outside_move(quorum, bool(machines)) == (acks and acks.count)
 
 
-def test_quorums_that_meet_do_so_in_a_set_of_any_size():
-    for n, size, r, w in product(range(1, 8), repeat=4):
-        if max(r, w) <= n < r + w:
-            assert scaled_quorum(r, size, n) + scaled_quorum(w, size, n) > size
+def test_quorums_that_meet_do_so_in_a_set_of_any_size_and_across_a_change_of_n_val():
+    sizes = range(1, 8)
+    quorums = [*sizes, "quorum", "all"]
+    for read_n, write_n, r, w, size in product(sizes, sizes, quorums, quorums, sizes):
+        counts = {n: [quorum_to_replica_count(one, n) for one in (r, w)] for n in (read_n, write_n)}
+        if all(max(pair) <= n < sum(pair) for n, pair in counts.items()):
+            readers = scaled_quorum(counts[read_n][0], size, read_n)
+            assert readers + scaled_quorum(counts[write_n][1], size, write_n) > size
+
+
+def test_a_majority_spares_a_minority_of_a_set_of_any_size():
+    for n, size in product(range(3, 9), range(1, 9)):
+        assert scaled_quorum(n // 2 + 1, size, n) == size // 2 + 1
 
 
 def test_a_stand_in_counts_only_where_its_primary_does():
