@@ -15,6 +15,7 @@ from dynamo.errors import OutcomeUnknown
 from dynamo.node.extensions.coverage import dump_restorer
 from dynamo.node.extensions.updates import objects as object_updates
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
+from dynamo.node.extensions.updates.handover import CoordinatorHandover
 from dynamo.node.requests.writes.forwarder import WriteForwarder
 from tests.planted.replacing import replaced
 
@@ -192,6 +193,16 @@ def any_primary_decides():
 def coordinator_is_not_probed():
     """A conditional write is sent into a split that nobody has noticed yet."""
     return _with_updates(probes_coordinator=False)
+
+
+def former_coordinator_is_not_asked():
+    """After a move, the new coordinator misses a winner that is still under way."""
+    return replaced(CoordinatorHandover, "former_coordinators", lambda _: lambda *_: [])
+
+
+def former_coordinator_still_decides():
+    """It decides the writes that have reached it before the move ended."""
+    return replaced(CoordinatorHandover, "require_current_route", lambda _: lambda *_: None)
 
 
 def clocks_decide_after_check():

@@ -44,6 +44,7 @@ from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
 from dynamo.node.extensions.updates.empty_collections import CollectionSiblingMerger
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder
 from dynamo.node.extensions.updates.groups import UpdateGrouper
+from dynamo.node.extensions.updates.handover import CoordinatorHandover
 from dynamo.node.extensions.updates.hooks import WriteRefusalHooks
 from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.object_requests import ObjectRequests
@@ -251,8 +252,9 @@ class NodeAssembly(LowerLayers, ABC):
             ctx, view, batcher, writer, contexts, self._hidden_writes.count_hidden_writes
         )
         groups = UpdateGrouper(ctx, view, batcher, observers)
-        winners = LastConditionalWrites(ctx, self._session_search)
-        objects = ObjectUpdater(self._versions, winners, ctx.config.siblings_bytes_max)
+        self._winners = winners = LastConditionalWrites(ctx, self._session_search)
+        handover = CoordinatorHandover(ctx, view, senders.send, winners)
+        objects = ObjectUpdater(self._versions, winners, handover, ctx.config.siblings_bytes_max)
         updates = UpdateSteps(
             view,
             time,
@@ -268,6 +270,7 @@ class NodeAssembly(LowerLayers, ABC):
             writer,
             UpdateWriter(ctx, writer, workspaces, chunks, self._space),
             winners,
+            handover,
             self._hidden_writes.count_hidden_writes,
         )
         self.coordinator = DataTypeCoordinator(
@@ -355,6 +358,7 @@ class NodeAssembly(LowerLayers, ABC):
             self.coordinator.batcher,
             self.request_log,
             self._hidden_writes,
+            self._winners,
             self.waiters,
             WaitQueues(ctx, time, stores.objects, self._senders.send),
             self.key_lister,

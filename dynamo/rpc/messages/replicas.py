@@ -332,3 +332,24 @@ class FindCopies(Request[ClocksReply]):
 
     key: bytes
     epoch: int
+
+
+@reply(241)
+class LastWinnerReply(Reply):
+    """The last conditional write of a key that a node has accepted as its coordinator.
+
+    Attributes:
+        dot: encoded as a context, which is empty if the node remembers no such write.
+        is_running: the write still waits for its quorum.
+    """
+
+    dot: bytes
+    is_running: bool
+
+
+@request(242, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.NOTHING, level=6)
+class ReadLastWinner(Request[LastWinnerReply]):
+    """Asks the former coordinator of an encoded key for its last conditional write."""
+
+    key: bytes
+    epoch: int

@@ -47,6 +47,7 @@ class RaceClients(FeatureClients):
     def __init__(self, world, plan):
         super().__init__(world, plan)
         self._ports, self._hinted_winners = HttpPorts(world), {}
+        self.failed_writes = 0
 
     async def run(self, until_s):
         await asyncio.gather(*(self.repeat(self.race_for_a_key, until_s, 0.6) for _ in range(2)))
@@ -107,6 +108,7 @@ class RaceClients(FeatureClients):
         self.world.trace.note_readable_event(
             f"{key} = {body} if {conditions} at {node} from {began_s}: {reply}"
         )
+        self.failed_writes += bool(reply.failure)
         if key.bucket_type.decode() == ALWAYS_WRITABLE:
             self.world.service.note("conditional write", node, began_s, reply.failure, spare=ANY)
         return reply

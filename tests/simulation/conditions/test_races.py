@@ -1,12 +1,14 @@
 """Racing conditional writes in ordinary buckets have one winner while the nodes agree who is up."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import WorldOptions
+from chaos.simulation.links import LatencyProfile
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.rebalancing.changes import MembershipChanges
-from tests.planted.condition_bugs import any_primary_decides, clocks_decide_after_check
+from tests.planted import condition_bugs as bugs
 from tests.simulation.conditions.clients import with_bucket_types
 from tests.simulation.conditions.races import RACE_TYPES, RaceClients
 from tests.simulation.support.reshaping import changed
@@ -52,8 +54,55 @@ def test_each_race_has_one_winner_whose_value_stays(seed, trouble):
     assert clients.counts.total() > 40
 
 
+def race_through_moves(seed):
+    """Many races on slow links, so that some are under way whenever a move ends."""
+
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(SETTLED_S + 1)
+        clients, moving = RaceClients(world, None), asyncio.ensure_future(move(world))
+        await asyncio.gather(moving, *(race_until(moving, clients) for _ in range(20)))
+        return clients
+
+    async def move(world):
+        for heavy in world.names[:3]:
+            weights = dict.fromkeys(world.names, 1) | {heavy: 9}
+            await changed(world, MembershipChanges(weight=weights))
+            await until(lambda: is_settled(world), within_s=60)
+
+    def is_settled(world):
+        rings = [node.view.ring for node in world.running_nodes()]
+        return all(ring.epoch == rings[0].epoch and not ring.placement.targets for ring in rings)
+
+    async def race_until(moving, clients):
+        while not moving.done():
+            await clients.race_for_a_key()
+
+    slow = LatencyProfile(base_s=(0.005, 0.05), jitter_s=0.01, spike_share=0)
+    return in_world(seed, replace(OPTIONS, partitions=8, weather=slow), scenario)
+
+
+@pytest.mark.parametrize("seed", range(2, 8))
+def test_a_race_has_one_winner_when_a_move_changes_its_coordinator(seed):
+    clients = race_through_moves(seed)
+    assert not clients.violations, "\n".join(map(str, clients.violations))
+    assert clients.counts.total() > 40
+    assert not clients.failed_writes
+
+
 @pytest.mark.parametrize(
-    ("bug", "rule"), [(any_primary_decides, "winners"), (clocks_decide_after_check, "increments")]
+    ("bug", "first_seed"),
+    [(bugs.former_coordinator_is_not_asked, 4), (bugs.former_coordinator_still_decides, 2)],
+)
+def test_half_a_handover_is_convicted(bug, first_seed):
+    with bug():
+        runs = map(race_through_moves, range(first_seed, first_seed + 20))
+        assert any(one.rule == "winners" for clients in runs for one in clients.violations)
+
+
+@pytest.mark.parametrize(
+    ("bug", "rule"),
+    [(bugs.any_primary_decides, "winners"), (bugs.clocks_decide_after_check, "increments")],
 )
 def test_a_planted_bug_is_convicted(bug, rule):
     with bug():

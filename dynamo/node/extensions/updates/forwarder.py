@@ -34,10 +34,12 @@ from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.messages.replicas import ForwardUpdate
 
 PROBE_S_MAX: Final = 1.0
-"""The longest wait for a node to answer a heartbeat before a conditional write is sent to it.
+"""The longest wait for a node to answer a heartbeat before a conditional write is sent to it."""
 
-The wait is also at most a third of the request's remaining time. A silent node is skipped.
-"""
+
+def probe_timeout_s(left_s: float) -> float:
+    """How long a conditional write with so much time left waits before it skips a silent node."""
+    return min(PROBE_S_MAX, max(left_s, 0.0) / 3)
 
 
 def to_message(
@@ -101,7 +103,7 @@ class UpdateForwarder:
             (failed if isinstance(reply, DynamoError) else answered).add(node)
             return next((one for one in earlier if one not in failed), None) in answered
 
-        timeout_s = min(PROBE_S_MAX, max(deadline_s - self._ctx.clock_s(), 0.0) / 3)
+        timeout_s = probe_timeout_s(deadline_s - self._ctx.clock_s())
         await fan_out(self._send, [(node, Heartbeat()) for node in earlier], timeout_s, is_decided)
         candidates = [Slot(node, None) for node in earlier if node not in failed]
         own = [slot for slot in slots if slot.node == me]

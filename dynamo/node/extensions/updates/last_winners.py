@@ -10,12 +10,15 @@ from collections import OrderedDict
 from contextlib import suppress
 from typing import Final, NamedTuple
 
+from dynamo.core.encoding.codec import encode_context
 from dynamo.core.encoding.session_tokens import SessionEntry
 from dynamo.core.versioning.siblings import Context, Siblings
 from dynamo.errors import BallotTooLow, DeadlineExceeded
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
+from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.requests.reads.session_search import SessionSearch
+from dynamo.rpc.messages.replicas import LastWinnerReply, ReadLastWinner
 
 KEYS_MAX: Final = 2**14
 """The most keys whose last successful conditional write is remembered, in about 400 bytes each."""
@@ -28,13 +31,20 @@ class _Winner(NamedTuple):
     running: UpdateAttempt | None
 
 
-class LastConditionalWrites:
+class LastConditionalWrites(Part):
     """The last conditional write that this node has made, for recent keys of ordinary buckets."""
 
     def __init__(self, ctx: NodeContext, search: SessionSearch) -> None:
         self._clock_s = ctx.clock_s
         self._search = search
         self._by_key_hash: OrderedDict[int, _Winner] = OrderedDict()
+
+    def handlers(self) -> Handlers:
+        return {ReadLastWinner: immediate_handler(self._read)}
+
+    def _read(self, request: ReadLastWinner) -> LastWinnerReply:
+        dot, running = self._by_key_hash.get(hash(request.key), _Winner({}, None))
+        return LastWinnerReply(encode_context(dot), running is not None)
 
     def record(self, request: AnyUpdateRequest, state: Siblings) -> None:
         """Note that a write's condition has held, and that `state` is about to be sent."""
@@ -70,12 +80,18 @@ class LastConditionalWrites:
         winner = self._by_key_hash.get(name := hash(request.encoded))
         if winner is None or winner.running or request.state.clock().has_seen(winner.dot):
             return
-        until_s = self._clock_s() + (until_s - self._clock_s()) / 3
-        with suppress(DeadlineExceeded):
-            found = await self._search.search_this_region(
-                request.encoded, SessionEntry(winner.dot, 0), until_s
-            )
-            request.state = request.state.merge(found)
+        await self.search_and_merge_write(request, winner.dot, until_s)
         is_lost = not request.state.clock().has_seen(winner.dot)
         if is_lost and self._by_key_hash.get(name) is winner:
             del self._by_key_hash[name]
+
+    async def search_and_merge_write(
+        self, request: AnyUpdateRequest, dot: Context, until_s: float
+    ) -> None:
+        """Merge the write with this dot into `request.state`, if any node returns it in time."""
+        until_s = self._clock_s() + (until_s - self._clock_s()) / 3
+        with suppress(DeadlineExceeded):
+            found = await self._search.search_this_region(
+                request.encoded, SessionEntry(dot, 0), until_s
+            )
+            request.state = request.state.merge(found)

@@ -20,6 +20,7 @@ from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.versioning.conditions import find_mismatch
 from dynamo.core.versioning.siblings import Siblings, join_contexts
 from dynamo.errors import BadRequest
+from dynamo.node.extensions.updates.handover import CoordinatorHandover
 from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.writes.version_generator import PutChange, VersionGenerator
@@ -29,10 +30,15 @@ class ObjectUpdater:
     """Computes the state of a key after an `ObjectOperation`."""
 
     def __init__(
-        self, versions: VersionGenerator, winners: LastConditionalWrites, siblings_bytes_max: int
+        self,
+        versions: VersionGenerator,
+        winners: LastConditionalWrites,
+        handover: CoordinatorHandover,
+        siblings_bytes_max: int,
     ) -> None:
         self._versions = versions
         self._winners = winners
+        self._handover = handover
         self._bytes_max = siblings_bytes_max
 
     def apply(
@@ -47,7 +53,8 @@ class ObjectUpdater:
 
         Raises:
             BadRequest: the key would have too many siblings, or too large ones.
-            BallotTooLow: `before` lacks the key's last conditional write.
+            BallotTooLow: `before` lacks the key's last conditional write, or the key has moved.
+            StaleEpoch: the key of a forwarded write has moved.
             QuorumError: only stand-ins say that the key is absent, and its bucket has no siblings.
         """
         operation = request.object_operation
@@ -75,6 +82,7 @@ class ObjectUpdater:
         update_context: UpdateContext,
     ) -> UpdateOutcome:
         request.attempt.hidden = ()
+        self._handover.require_current_route(request)
         self._winners.require_last_write_seen(request, before)
         conflicts, context = operation.conflicts, operation.context
         joined = None

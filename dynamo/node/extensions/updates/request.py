@@ -10,6 +10,7 @@ from dynamo.core.datatypes.operations import (
     MergeDumped,
     ObjectOperation,
     RenameLock,
+    ReplaceObject,
     Result,
     Update,
 )
@@ -30,6 +31,7 @@ class UpdateAttempt(WriteAttempt):
     """One attempt at an update. An update that loses to a higher Paxos term starts a new attempt.
 
     Attributes:
+        read_epoch: the placement's epoch when the read began.
         settled_ms: data that expired by this time can no longer have its TTL extended
             (`UpdateContext`).
         term: the Paxos term of this attempt. The inherited `read_condition` holds its ballot, and
@@ -49,6 +51,7 @@ class UpdateAttempt(WriteAttempt):
     """
 
     # Set while the update is prepared for its read, before its phase becomes ROUTED.
+    read_epoch: int = 0
     settled_ms: int = 0
     term: Term | None = None
     hold: RenameLock | None = None
@@ -95,6 +98,12 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
     clock: bytes = b""
 
     RESULT_FIELDS = (*WriteRequest.RESULT_FIELDS, "results", "clock")
+
+    @property
+    def is_ordinary_conditional_write(self) -> bool:
+        """Whether it is a conditional put or delete in a bucket that is not consistent."""
+        operation = self.object_operation
+        return type(operation) is ReplaceObject and not operation.is_ordered
 
     @property
     def restore_operation(self) -> MergeDumped | None:

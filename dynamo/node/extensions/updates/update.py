@@ -64,6 +64,7 @@ from dynamo.node.extensions.paxos.terms import CannotCoordinate, TermRegistry
 from dynamo.node.extensions.updates import paxos_steps
 from dynamo.node.extensions.updates.forwarder import UpdateForwarder, to_message
 from dynamo.node.extensions.updates.groups import UpdateGrouper
+from dynamo.node.extensions.updates.handover import CoordinatorHandover
 from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.extensions.updates.updater import Updater, quorums_for_update
@@ -110,6 +111,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         writer: Writer,
         update_writer: UpdateWriter,
         winners: LastConditionalWrites,
+        handover: CoordinatorHandover,
         count_hidden: Callable[[bytes, Sequence[Value]], None],
     ) -> None:
         self._view = view
@@ -125,6 +127,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         self._writer = writer
         self._update_writer = update_writer
         self._winners = winners
+        self._handover = handover
         self._count_hidden = count_hidden
 
     async def run(self, request: AnyUpdateRequest) -> None:
@@ -218,6 +221,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         until_s = min(request.deadline_s, request.attempt.sends_until_s)
         await self._reader.read(request, until_s)
         await self._updater.read_all_if_incomplete(request, until_s)
+        if request.is_ordinary_conditional_write:
+            await self._handover.merge_former_winners(request, until_s)
         if request.has_missed_winner:
             await self._winners.fetch_and_merge_last_write(request, until_s)
         if self._updater.should_confirm_expiry(request):
@@ -230,6 +235,10 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
                 new_write_tally(route, quorum)
             except QuorumError:  # skip the read of an update whose write would be refused
                 return FallbackReason.PLACEMENT
+        if request.is_ordinary_conditional_write and self._handover.former_coordinators(
+            request.encoded
+        ):
+            return FallbackReason.PLACEMENT
         if not paxos_steps.take_ballot(self._terms, request):
             return FallbackReason.TERM
         self._updater.record_read_start(request)
@@ -307,10 +316,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         # Record the stamp, because the key's next update must build on this write.
         if attempt.term is not None and updated.is_stamped:
             attempt.term.last_stamps[request.encoded] = attempt.write_condition
-        if (
-            type(operation := request.object_operation) is ReplaceObject
-            and not operation.is_ordered
-        ):
+        if request.is_ordinary_conditional_write:
             self._winners.record(request, updated.state)
         if not attempt.written or attempt.is_final:
             if request.trace is not None:

@@ -132,13 +132,14 @@ class Updater:
         self._last_read_s = 0.0
 
     def record_read_start(self, request: AnyUpdateRequest) -> None:
-        """Set the times that depend on when an update's read starts.
+        """Note the epoch, and set the times that depend on when an update's read starts.
 
         These are the deadline for sending its state, the first estimate of a round trip, and the
         time up to which expiries are final.
         """
         request.attempt.sends_until_s = self._clock_s() + self._stragglers_s_max
         request.attempt.round_trip_s = self._last_read_s
+        request.attempt.read_epoch = self._view.ring.epoch
         if not request.mode.is_stamped:
             passed_ms = self._time.majority_lower_bound_ms() - updates.SETTLED_MS
             request.attempt.settled_ms = self._view.regions.expiries_final_until_ms(

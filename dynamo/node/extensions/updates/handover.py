@@ -1,0 +1,94 @@
+"""Keeps one winner among conditional writes when a move gives their key another coordinator.
+
+1. A node decides a write only if the key's replicas have not changed since the write was routed.
+2. The new coordinator asks the former one for the key's last winner, and checks against that too.
+   The former one answers only when it knows the new placement, so by rule 1 it has no later winner.
+
+Consistent buckets need neither rule, since their terms order the coordinators.
+"""
+
+from collections import deque
+from collections.abc import Sequence
+from typing import Final
+
+from dynamo.core.cluster.placement import Replicas
+from dynamo.core.encoding.codec import decode_context
+from dynamo.core.ids import NodeId
+from dynamo.errors import BallotTooLow, DynamoError, StaleEpoch
+from dynamo.node.calls import Send, call_all
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.updates.forwarder import probe_timeout_s
+from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
+from dynamo.node.extensions.updates.request import AnyUpdateRequest
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.rpc.messages.replicas import ReadLastWinner
+
+HANDOVER_S: Final = 30.0
+"""For how long a former coordinator is asked. Gossip tells it of the move much sooner."""
+
+
+class CoordinatorHandover:
+    """The handover of conditional writes in ordinary buckets, at both of its coordinators."""
+
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, send: Send, winners: LastConditionalWrites
+    ) -> None:
+        self._clock_s = ctx.clock_s
+        self._view = view
+        self._send = send
+        self._winners = winners
+        self._replicas: Sequence[Replicas] = ()
+        # The replicas in recent placements, each with the time at which its handover ends.
+        self._former_replicas: deque[tuple[float, Sequence[Replicas]]] = deque()
+        view.on_placement.insert(0, self._on_placement)  # first, before waiting requests resume
+
+    def _on_placement(self) -> None:
+        self._drop_ended_handovers()
+        before, self._replicas = self._replicas, self._view.placement.replicas
+        if before:
+            self._former_replicas.append((self._clock_s() + HANDOVER_S, before))
+
+    def _drop_ended_handovers(self) -> None:
+        while self._former_replicas and self._former_replicas[0][0] <= self._clock_s():
+            self._former_replicas.popleft()
+
+    def require_current_route(self, request: AnyUpdateRequest) -> None:
+        """Check that the key's replicas are those by which the write came to this node.
+
+        Raises:
+            StaleEpoch: the peer that has forwarded the write must route it again.
+            BallotTooLow: this node must do so.
+        """
+        ring, sender = self._view.ring, request.forwarded
+        epoch = sender.message.epoch if sender else request.attempt.read_epoch
+        if ring.last_change_epoch(ring.partition_of(request.encoded)) > epoch:
+            raise (StaleEpoch if sender else BallotTooLow)("the key's replicas have changed")
+
+    def former_coordinators(self, key: bytes) -> list[NodeId]:
+        """The other nodes that have decided the writes of an encoded key before a recent move."""
+        self._drop_ended_handovers()
+        view, nodes = self._view, set[NodeId]()
+        partition = view.ring.partition_of(key)
+        for _, replicas in self._former_replicas:
+            if replicas[partition] != self._replicas[partition]:
+                reachable = (node for node in replicas[partition] if node in view.reachable)
+                nodes.update(view.sort_lagging_last(reachable)[:1])
+        return sorted(nodes - {view.me})
+
+    async def merge_former_winners(self, request: AnyUpdateRequest, until_s: float) -> None:
+        """Merge the last winner of each former coordinator that answers into `request.state`.
+
+        Raises:
+            BallotTooLow: such a write is still under way, so the request must begin again.
+        """
+        if not (nodes := self.former_coordinators(request.encoded)):
+            return
+        requests = dict.fromkeys(nodes, ReadLastWinner(request.encoded, self._view.ring.epoch))
+        replies = await call_all(self._send, requests, probe_timeout_s(until_s - self._clock_s()))
+        for node, reply in replies.items():
+            if isinstance(reply, DynamoError):
+                continue
+            if not request.state.clock().has_seen(dot := decode_context(reply.dot)):
+                if reply.is_running:
+                    raise BallotTooLow(f"an earlier conditional write at {node} is not stored yet")
+                await self._winners.search_and_merge_write(request, dot, until_s)
