@@ -6,7 +6,8 @@ winners     exactly one of the writes that name the same version succeeds
 increments  the key then has the winner's value, whatever the clocks say, and no sibling. A sloppy
             read may miss it while its hints wait, and then a read in the calm must show it.
 
-In any split that has lasted, a sloppy bucket with siblings takes them (`support/service.py`).
+In any split that has lasted, a sloppy bucket with siblings takes them (`support/service.py`),
+unless they need a hint for which there is no space.
 """
 
 import asyncio
@@ -33,6 +34,9 @@ RACE_TYPES = {
 
 ROUNDS = 4
 """For each key: one that creates it, and then increments."""
+
+RACE_BYTES_MAX = 500
+"""About what the hints of four racing writes take."""
 
 
 class RaceClients(FeatureClients):
@@ -110,8 +114,13 @@ class RaceClients(FeatureClients):
         )
         self.failed_writes += bool(reply.failure)
         if key.bucket_type.decode() == ALWAYS_WRITABLE:
-            self.world.service.note("conditional write", node, began_s, reply.failure, spare=ANY)
+            spare = 1 if reply.status == 507 and self._are_any_hints_full() else ANY
+            self.world.service.note("conditional write", node, began_s, reply.failure, spare=spare)
         return reply
+
+    def _are_any_hints_full(self):
+        stores = [node.stores.hints for node in self.world.running_nodes()]
+        return any(one.quota.bytes_max - one.total_bytes < RACE_BYTES_MAX for one in stores)
 
     def _any_node(self):
         return self.rng.choice(
