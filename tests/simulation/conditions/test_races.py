@@ -10,6 +10,7 @@ from chaos.simulation.world import WorldOptions, until
 from dynamo.core.rebalancing.changes import MembershipChanges
 from tests.planted import condition_bugs as bugs
 from tests.simulation.conditions.clients import with_bucket_types
+from tests.simulation.conditions.http_ports import HttpPorts
 from tests.simulation.conditions.races import RACE_TYPES, RaceClients
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.scenario import in_world
@@ -18,6 +19,11 @@ from tests.simulation.support.service import SETTLED_S
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 OPTIONS = with_bucket_types(WorldOptions(nodes=5, partitions=16, clocks_ms=400), RACE_TYPES)
+SLOW_LINKS = replace(
+    OPTIONS,
+    partitions=8,
+    weather=LatencyProfile(base_s=(0.005, 0.05), jitter_s=0.01, spike_share=0),
+)
 
 
 def race(seed, down=(), *, joins=False):
@@ -78,8 +84,7 @@ def race_through_moves(seed):
         while not moving.done():
             await clients.race_for_a_key()
 
-    slow = LatencyProfile(base_s=(0.005, 0.05), jitter_s=0.01, spike_share=0)
-    return in_world(seed, replace(OPTIONS, partitions=8, weather=slow), scenario)
+    return in_world(seed, SLOW_LINKS, scenario)
 
 
 @pytest.mark.parametrize("seed", range(2, 8))
@@ -88,6 +93,34 @@ def test_a_race_has_one_winner_when_a_move_changes_its_coordinator(seed):
     assert not clients.violations, "\n".join(map(str, clients.violations))
     assert clients.counts.total() > 40
     assert not clients.failed_writes
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_strict_write_waits_for_a_former_coordinator_that_has_paused(seed):
+    async def scenario(world):
+        def create(node, number):
+            path = f"/types/race-strict/buckets/b/keys/k{number}"
+            headers = {"Content-Type": "text/plain", "If-None-Match": "*"}
+            return asyncio.ensure_future(ports.ask(node, "PUT", path, headers, node.encode()))
+
+        await world.start_all()
+        await asyncio.sleep(SETTLED_S + 1)
+        ports, puts = HttpPorts(world), []
+        await changed(world, MembershipChanges(weight={"n5": 0}))
+        while all("n5" in node.view.ring.owners() for node in world.running_nodes()):
+            puts.append(create("n5", len(puts)))
+            await asyncio.sleep(0.004)
+        world.pause("n5")
+        await asyncio.sleep(0.2)
+        races = [(put, create("n1", number)) for number, put in enumerate(puts) if not put.done()]
+        await asyncio.sleep(1.3)
+        assert world.peer_status("n1", "n5") == "up"
+        world.resume("n5")
+        return [[(await put).status for put in race] for race in races]
+
+    statuses = in_world(seed, SLOW_LINKS, scenario)
+    assert [204, 412] in statuses
+    assert [204, 204] not in statuses
 
 
 @pytest.mark.parametrize(

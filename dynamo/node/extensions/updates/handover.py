@@ -76,10 +76,12 @@ class CoordinatorHandover:
         return sorted(nodes - {view.me})
 
     async def merge_former_winners(self, request: AnyUpdateRequest, until_s: float) -> None:
-        """Merge the last winner of each former coordinator that answers into `request.state`.
+        """Merge the last winner of each former coordinator into `request.state`.
+
+        Only a sloppy write skips one that is silent, as it would skip the current coordinator.
 
         Raises:
-            BallotTooLow: such a write is still under way, so the request must begin again.
+            BallotTooLow: a winner is still under way or not known, so the request must begin again.
         """
         if not (nodes := self.former_coordinators(request.encoded)):
             return
@@ -87,8 +89,9 @@ class CoordinatorHandover:
         replies = await call_all(self._send, requests, probe_timeout_s(until_s - self._clock_s()))
         for node, reply in replies.items():
             if isinstance(reply, DynamoError):
-                continue
-            if not request.state.clock().has_seen(dot := decode_context(reply.dot)):
+                if not request.write.sloppy:
+                    raise BallotTooLow(f"the former coordinator {node} does not answer: {reply}")
+            elif not request.state.clock().has_seen(dot := decode_context(reply.dot)):
                 if reply.is_running:
                     raise BallotTooLow(f"an earlier conditional write at {node} is not stored yet")
                 await self._winners.search_and_merge_write(request, dot, until_s)
