@@ -90,6 +90,30 @@ def test_after_five_seconds_the_others_answer_as_beside_a_dead_node(sickness):
     assert p99_s_beside(sickness) <= 2 * p99_s_beside(death)
 
 
+@pytest.mark.parametrize("lost", [["n2"], ["n2", "n3"]])
+def test_a_node_that_is_too_slow_to_dial_a_peer_holds_up_none_of_its_requests(lost):
+    async def scenario(world):
+        await fall_sick(world, slow_network, "n1")
+        for name in lost:
+            world.node("n1").links.peers.reset_connection(name)
+        await asyncio.sleep(8)
+        began_s = world.loop.time()
+        assert await send(world, "n2", f"INCR {key_of(world, 'n1')}") == [1]
+        assert world.loop.time() - began_s < 0.5
+
+    in_world(1, OPTIONS, scenario)
+
+
+def test_no_link_is_given_up_while_all_are_slow():
+    async def scenario(world):
+        await fall_sick(world, slow_network, *world.names)
+        world.node("n1").links.peers.reset_connection("n2")
+        await asyncio.sleep(8)
+        assert world.peer_status("n2", "n1") == "up"
+
+    in_world(1, OPTIONS, scenario)
+
+
 @pytest.mark.parametrize("asked", ["n1", "n2"])
 def test_a_command_that_waits_for_a_hung_disk_is_passed_on(asked):
     async def scenario(world):

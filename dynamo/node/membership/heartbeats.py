@@ -13,16 +13,18 @@ import asyncio
 import logging
 import math
 from collections import defaultdict, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 from statistics import median_low
 
 from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.failure_detector import FailureDetector, PeerStatus
+from dynamo.core.cluster.lag import DELAY_S_MAX
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.peers import Peers
@@ -46,13 +48,19 @@ class Heartbeats(Part):
     """
 
     def __init__(
-        self, ctx: NodeContext, view: ClusterView, peers: Peers, detector: FailureDetector
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        peers: Peers,
+        detector: FailureDetector,
+        callers: Callable[[], Set[NodeId]],
     ) -> None:
         self.changes = 0
         self.on_opinion: list[Callable[[NodeId, PeerStatus], None]] = []
         self._view = view
         self._peers = peers
         self._detector = detector
+        self._callers = callers
         self._clock_s = ctx.clock_s
         self._interval_s = ctx.config.heartbeat_interval_s
         self._opinions: dict[NodeId, PeerStatus] = {}
@@ -122,11 +130,24 @@ class Heartbeats(Part):
 
     def _answered(self, node: NodeId, reply: Reply | DynamoError) -> None:
         self._round_trips_s[node] = self._clock_s() - self._sent_at_s[node].popleft()
-        if not isinstance(reply, DynamoError):
+        if self._is_too_slow_to_dial_back(node):
+            self._peers.reset_connection(node)
+        elif not isinstance(reply, DynamoError):
             self._detector.on_heartbeat(node, self._clock_s())
             self._update(node)
             if self.intervals_per_rotation > 1 and node in self._view.reachable:
                 self._idle_peers.add(node)
+
+    def _is_too_slow_to_dial_back(self, node: NodeId) -> bool:
+        """Whether a peer has no connection to this node, and unlike most is too slow to make one.
+
+        Such a peer cannot say that it lags (`lag_monitor.py`), so it would go on coordinating.
+        """
+        return (
+            self._round_trips_s[node] > max(HANDSHAKE_S_MAX, 2 * self._interval_s)
+            and node not in self._callers()
+            and self.median_round_trip_s() <= DELAY_S_MAX
+        )
 
     def on_connected(self, node: NodeId) -> None:
         """Mark `node` as up, because a handshake with it has succeeded."""

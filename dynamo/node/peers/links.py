@@ -117,7 +117,9 @@ class PeerLinks(Part):
             suspect_phi=ctx.config.suspect_phi,
             pause_s=PAUSE_S,
         )
-        self.heartbeats = Heartbeats(ctx, view, self.peers, self.detector)
+        self.heartbeats = Heartbeats(
+            ctx, view, self.peers, self.detector, lambda: self.server.callers
+        )
         self.gossip = Gossip(ctx, view, self.peers, candidates=self._wanted_peers)
 
     def handlers(self) -> Handlers:
