@@ -11,6 +11,7 @@ unless they need a hint for which there is no space.
 """
 
 import asyncio
+import re
 from dataclasses import replace
 
 from dynamo.core.ids import Key
@@ -36,7 +37,7 @@ ROUNDS = 4
 """For each key: one that creates it, and then increments."""
 
 RACE_BYTES_MAX = 500
-"""About what the hints of four racing writes take."""
+"""An allowance for the hints of racing writes, which may not be on the disk yet."""
 
 
 class RaceClients(FeatureClients):
@@ -114,12 +115,15 @@ class RaceClients(FeatureClients):
         )
         self.failed_writes += bool(reply.failure)
         if key.bucket_type.decode() == ALWAYS_WRITABLE:
-            spare = 1 if reply.status == 507 and self._are_any_hints_full() else ANY
+            spare = 1 if self._names_full_hints(reply) else ANY
             self.world.service.note("conditional write", node, began_s, reply.failure, spare=spare)
         return reply
 
-    def _are_any_hints_full(self):
-        stores = [node.stores.hints for node in self.world.running_nodes()]
+    def _names_full_hints(self, reply):
+        """Whether a refusal blames the hints of a node, and these are indeed nearly full."""
+        blamed = re.search(rb"no free space for hints on ([^:]+):", reply.body)
+        names = re.findall(r"\w+", blamed[1].decode()) if blamed else []
+        stores = [node.stores.hints for node in self.world.running_nodes() if node.view.me in names]
         return any(one.quota.bytes_max - one.total_bytes < RACE_BYTES_MAX for one in stores)
 
     def _any_node(self):
