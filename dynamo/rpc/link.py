@@ -17,8 +17,8 @@ REDIAL_S_MIN = 0.05
 REDIAL_S_MAX = 1.0
 """The bounds of the pause between dials, which doubles after each failure.
 
-A peer that stays down costs one dial a second. A peer that has restarted ends the pause by dialling
-this node (`on_hello`).
+A peer that stays down costs one dial a second. If it is silent, the upper bound is
+`silent_redial_s_max`. A peer that has restarted ends the pause by dialling this node (`on_hello`).
 """
 
 REDIALS_AT_ONCE = 8
@@ -38,6 +38,7 @@ class Dialler(Protocol):
 
     redials: asyncio.Semaphore
     urgent: Set[NodeId]
+    silent_redial_s_max: float
 
     async def dial(self, node: NodeId) -> OutgoingConnection: ...
 
@@ -97,7 +98,8 @@ class PeerLink:
                     await self._has_restarted.wait()
                 self._has_restarted.clear()
                 redial_s, was_silent = REDIAL_S_MIN, False
-            redial_s = next_backoff_s(redial_s, REDIAL_S_MIN, REDIAL_S_MAX)
+            redial_s_max = self._peers.silent_redial_s_max if takes_turn else REDIAL_S_MAX
+            redial_s = next_backoff_s(redial_s, REDIAL_S_MIN, redial_s_max)
 
     async def _dial(self) -> OutgoingConnection | None:
         try:

@@ -19,7 +19,7 @@ from dynamo.errors import DynamoError, HandshakeRefused, PeerError, PeerUnreacha
 from dynamo.rpc.caller import OnReply, OutgoingConnection, OutgoingConnections, PeersLimits
 from dynamo.rpc.handshake import HandshakeParty
 from dynamo.rpc.instances import PeerProcessRegistry
-from dynamo.rpc.link import REDIALS_AT_ONCE, PeerLink
+from dynamo.rpc.link import REDIAL_S_MAX, REDIALS_AT_ONCE, PeerLink
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.wire import Wire
 
@@ -68,6 +68,7 @@ class Peers(OutgoingConnections):
         self.dials_failed = 0
         self.redials = asyncio.Semaphore(REDIALS_AT_ONCE)
         self.urgent: Set[NodeId] = frozenset()  # peers whose dials never queue for `redials`
+        self.silent_redial_s_max = REDIAL_S_MAX  # the longest pause between dials that do queue
         self._wire = wire
         self._resolve = resolve
         self._rng = rng

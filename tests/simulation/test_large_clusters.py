@@ -1,6 +1,7 @@
 """Many nodes are born, agree, and lose and gain members, at a level cost per node."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -112,3 +113,32 @@ def test_sentinels_follow_a_restart_at_once_although_steady_peers_are_seldom_ask
         await until(lambda: all_name(18), within_s=4, every_s=0.5)
 
     in_world(1, WorldOptions(nodes=18), scenario)
+
+
+@pytest.mark.slow
+def test_a_new_node_stops_asking_its_seeds_when_it_knows_the_cluster():
+    async def scenario(world):
+        await born(world)
+        await world.start(name := world.add_machine())
+        await until(lambda: world.machines[name].is_serving, within_s=10)
+        assert len(world.node(name).links.seeds) == 18
+        assert len(world.node(name).links.gossip.heard) < 9
+
+    in_world(1, WorldOptions(nodes=18, seeds=18), scenario)
+
+
+@pytest.mark.slow
+def test_a_large_cluster_dials_a_silent_node_about_as_seldom_as_it_sends_heartbeats():
+    async def scenario(world):
+        await born(world)
+        peers = world.node("n1").links.peers
+        world.pause("n7")
+        await asyncio.sleep(40)
+        before = peers.dials
+        await asyncio.sleep(20)
+        assert 3 <= peers.dials - before <= 7
+        world.resume("n7")
+        await settled(world)
+
+    settings = replace(WorldOptions().settings, heartbeat_interval_s=4.0, gossip_interval_s=4.0)
+    in_world(1, WorldOptions(nodes=18, settings=settings), scenario)

@@ -180,7 +180,10 @@ class ClusterJoiner:
         )
 
     async def _ask_seeds(self) -> None:
+        """Exchange facts with one seed after the other, until a member has told all of its own."""
         for node in sorted(self._seeds - {self._view.me} - self._gossip.heard):
+            if self._knows_cluster() and self._gossip.heard & self._other_holders():
+                return
             if node in self._peers.connected_peers:
                 await self._ask(node)
         if not self._has_all_facts():

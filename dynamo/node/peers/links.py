@@ -24,7 +24,7 @@ from dynamo.node.part import Handlers, HandlerTable, IncomingCall, Job, Part, im
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, ClusterHandshakeParty
 from dynamo.rpc.instances import PeerProcessRegistry
-from dynamo.rpc.link import REDIALS_AT_ONCE
+from dynamo.rpc.link import REDIAL_S_MAX, REDIALS_AT_ONCE
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.membership import GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.peers import Peers
@@ -191,7 +191,11 @@ class PeerLinks(Part):
     def update_connections(self) -> None:
         """Connect to all wanted nodes, and close the connections to others."""
         self.peers.keep_connected_to(self._wanted_peers())
-        self.instances.silence_s = self._silence_s(self.heartbeats.intervals_per_rotation)
+        turn_intervals = self.heartbeats.intervals_per_rotation
+        self.instances.silence_s = self._silence_s(turn_intervals)
+        # Dials thin out as heartbeats do, or those of a large cluster would keep a busy node busy.
+        skipped_s = (turn_intervals - 1) * self._config.heartbeat_interval_s
+        self.peers.silent_redial_s_max = max(REDIAL_S_MAX, skipped_s)
 
     def _silence_s(self, turn_intervals: int) -> float:
         intervals = turn_intervals - 1 + HEARTBEATS_MISSED_MAX
