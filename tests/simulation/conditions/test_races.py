@@ -2,12 +2,16 @@
 
 import asyncio
 from dataclasses import replace
+from unittest.mock import AsyncMock
 
 import pytest
 
-from chaos.simulation.links import LatencyProfile
+from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.rebalancing.changes import MembershipChanges
+from dynamo.errors import DeadlineExceeded
+from dynamo.node.extensions.updates import handover
+from dynamo.node.requests.reads.session_search import SessionSearch
 from tests.planted import condition_bugs as bugs
 from tests.simulation.conditions.clients import with_bucket_types
 from tests.simulation.conditions.http_ports import HttpPorts
@@ -95,8 +99,12 @@ def test_a_race_has_one_winner_when_a_move_changes_its_coordinator(seed):
     assert not clients.failed_writes
 
 
-@pytest.mark.parametrize("seed", range(4))
-def test_a_strict_write_waits_for_a_former_coordinator_that_has_paused(seed):
+def race_with_a_paused_former_coordinator(seed, unreached=()):
+    """The statuses of pairs of strict writes, one from before a move's end and one from after.
+
+    After its pause, the requests of the former coordinator do not reach the nodes `unreached`.
+    """
+
     async def scenario(world):
         def create(node, number):
             path = f"/types/race-strict/buckets/b/keys/k{number}"
@@ -111,6 +119,8 @@ def test_a_strict_write_waits_for_a_former_coordinator_that_has_paused(seed):
             puts.append(create("n5", len(puts)))
             await asyncio.sleep(0.004)
         world.pause("n5")
+        for name in unreached:
+            world.network.cut_stream(world.network.streams("n5", name)[0], Cut.DROP)
         await asyncio.sleep(0.2)
         races = [(put, create("n1", number)) for number, put in enumerate(puts) if not put.done()]
         await asyncio.sleep(1.3)
@@ -118,7 +128,27 @@ def test_a_strict_write_waits_for_a_former_coordinator_that_has_paused(seed):
         world.resume("n5")
         return [[(await put).status for put in race] for race in races]
 
-    statuses = in_world(seed, SLOW_LINKS, scenario)
+    return in_world(seed, SLOW_LINKS, scenario)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_strict_write_waits_for_a_former_coordinator_that_has_paused(seed):
+    statuses = race_with_a_paused_former_coordinator(seed)
+    assert [204, 412] in statuses
+    assert [204, 204] not in statuses
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_strict_write_reads_again_if_the_search_for_a_former_winner_times_out(monkeypatch, seed):
+    async def ask_after_the_winner_has_ended(*arguments, ask=handover.call_all):
+        await asyncio.sleep(0 if search.called else 1.8)
+        return await ask(*arguments)
+
+    search = AsyncMock(side_effect=DeadlineExceeded)
+    monkeypatch.setattr(SessionSearch, "search_this_region", search)
+    monkeypatch.setattr(handover, "call_all", ask_after_the_winner_has_ended)
+    statuses = race_with_a_paused_former_coordinator(seed, unreached=["n1"])
+    assert search.called
     assert [204, 412] in statuses
     assert [204, 204] not in statuses
 

@@ -78,7 +78,7 @@ class CoordinatorHandover:
     async def merge_former_winners(self, request: AnyUpdateRequest, until_s: float) -> None:
         """Merge the last winner of each former coordinator into `request.state`.
 
-        Only a sloppy write skips one that is silent, as it would skip the current coordinator.
+        Only a sloppy write skips silent nodes, as it would skip a silent coordinator.
 
         Raises:
             BallotTooLow: a winner is still under way or not known, so the request must begin again.
@@ -86,12 +86,15 @@ class CoordinatorHandover:
         if not (nodes := self.former_coordinators(request.encoded)):
             return
         requests = dict.fromkeys(nodes, ReadLastWinner(request.encoded, self._view.ring.epoch))
-        replies = await call_all(self._send, requests, probe_timeout_s(until_s - self._clock_s()))
-        for node, reply in replies.items():
+        is_strict, left_s = not request.write.sloppy, until_s - self._clock_s()
+        timeout_s = left_s if is_strict else probe_timeout_s(left_s)
+        for node, reply in (await call_all(self._send, requests, timeout_s)).items():
             if isinstance(reply, DynamoError):
-                if not request.write.sloppy:
+                if is_strict:
                     raise BallotTooLow(f"the former coordinator {node} does not answer: {reply}")
             elif not request.state.clock().has_seen(dot := decode_context(reply.dot)):
                 if reply.is_running:
                     raise BallotTooLow(f"an earlier conditional write at {node} is not stored yet")
-                await self._winners.search_and_merge_write(request, dot, until_s)
+                is_complete = await self._winners.search_and_merge_write(request, dot, until_s)
+                if is_strict and not is_complete:
+                    raise BallotTooLow(f"no node returns the last conditional write of {node}")
