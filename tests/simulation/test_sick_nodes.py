@@ -90,6 +90,43 @@ def test_after_five_seconds_the_others_answer_as_beside_a_dead_node(sickness):
     assert p99_s_beside(sickness) <= 2 * p99_s_beside(death)
 
 
+async def crawl_without_a_silence(world, *names):
+    """Round trips grow to 3 s, and replies that are on their way keep all connections alive."""
+    await world.start_all()
+    await asyncio.sleep(2)
+    for node in world.running_nodes():
+        node.links.detector.pause_s += 2  # stands for the replies
+    for name in names:
+        slow_network(world, name, 1.5)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_peers_pass_over_a_node_whose_verdict_would_reach_them_too_late(seed):
+    async def scenario(world):
+        await crawl_without_a_silence(world, "n1")
+        await asyncio.sleep(4)
+        assert world.peer_status("n2", "n1") == "up"
+        for count in range(1, 10):
+            began_s = world.loop.time()
+            assert await send(world, "n2", f"INCR {key_of(world, 'n1')}") == [count]
+            assert world.loop.time() - began_s < 1
+            await asyncio.sleep(0.5)
+        assert lagging(world) == [{"n1"}] * 3
+
+    in_world(seed, OPTIONS, scenario)
+
+
+def test_no_node_is_passed_over_while_all_links_crawl():
+    async def scenario(world):
+        await crawl_without_a_silence(world, *world.names)
+        for _ in range(40):
+            await asyncio.sleep(0.25)
+            assert not any(lagging(world))
+        assert world.peer_status("n2", "n1") == "up"
+
+    in_world(1, OPTIONS, scenario)
+
+
 @pytest.mark.parametrize("lost", [["n2"], ["n2", "n3"]])
 def test_a_node_that_is_too_slow_to_dial_a_peer_holds_up_none_of_its_requests(lost):
     async def scenario(world):

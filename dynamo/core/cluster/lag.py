@@ -41,6 +41,14 @@ RELAPSE_S_MAX: Final = 600.0
 If it lags again sooner, the time that it needs to recover (the probation) doubles.
 """
 
+EVIDENT_ROUND_TRIP_S: Final = 1.5
+"""Over a slower link, a node's comparison and its verdict would take about 5 s to reach a peer."""
+
+
+def is_lag_evident(round_trip_s: float, own_delay_s: float) -> bool:
+    """Whether a peer that calls itself slow counts as lagging before its own verdict arrives."""
+    return round_trip_s > max(EVIDENT_ROUND_TRIP_S, DELAY_RATIO_MAX * own_delay_s)
+
 
 class LagDetector:
     """Decides whether this node itself lags. Callers pass the current time."""

@@ -119,13 +119,14 @@ class Heartbeats(Part):
         owing = self._view.peers() - self._idle_peers
         return any(detector.phi(node, then_s) >= detector.suspect_phi for node in owing)
 
+    def round_trip_s(self, node: NodeId) -> float:
+        """The last heartbeat round trip to a peer, or the current one if it is longer already."""
+        now_s = self._clock_s()
+        return max(self._round_trips_s[node], now_s - min(self._sent_at_s[node], default=now_s))
+
     def median_round_trip_s(self) -> float:
         """The median heartbeat round trip to the reachable peers: the time to reach a majority."""
-        now_s, sent_at_s = self._clock_s(), self._sent_at_s
-        times_s = [
-            max(self._round_trips_s[node], now_s - min(sent_at_s[node], default=now_s))
-            for node in self._view.reachable - {self._view.me}
-        ]
+        times_s = [*map(self.round_trip_s, self._view.reachable - {self._view.me})]
         return median_low(times_s or [0.0])
 
     def _answered(self, node: NodeId, reply: Reply | DynamoError) -> None:

@@ -3,7 +3,8 @@
 A slow node asks its peers for their network and disk delays, and tells them in the same message
 whether it considers itself lagging. As each node judges only itself, all nodes rank a key's
 primaries in the same order, and do not compete to coordinate the key. A cluster without a slow node
-sends nothing. `core/cluster/lag.py` decides what counts as lagging.
+sends nothing. `core/cluster/lag.py` decides what counts as lagging, and when a link is so slow that
+a peer takes the question for the verdict.
 
 A lagging node still gets writes and counts for quorums, so a wrong verdict endangers no data.
 """
@@ -13,7 +14,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from dynamo.core.cluster.lag import CHECK_INTERVAL_S, DELAY_S_MAX, LagDetector
+from dynamo.core.cluster.lag import CHECK_INTERVAL_S, DELAY_S_MAX, LagDetector, is_lag_evident
 from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import DynamoError
@@ -107,7 +108,8 @@ class LagMonitor(Part):
 
     def _answer(self, request: CompareDelay, asked: IncomingCall) -> None:
         self._peer_reported_at_s[asked.node] = self._clock_s()
-        self._note(asked.node, is_lagging=request.is_lagging)
+        is_evident = is_lag_evident(self._heartbeats.round_trip_s(asked.node), self._delay_s())
+        self._note(asked.node, is_lagging=request.is_lagging or is_evident)
         self._probe_disk()
         asked.respond(DelayReply(round(1000 * self._delay_s())))
 
