@@ -23,7 +23,10 @@ from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.rpc.messages.membership import AskRedisAddress, RedisAddress, WithdrawRedisAddress
 
 INTERVAL_S: Final = 1.0
-"""The pause between polls, and the time limit for an answer."""
+"""The pause between polls, and the time limit for a withdrawal."""
+
+ANSWER_S_MAX: Final = 4.0
+"""The time limit for a poll. It outlasts a heartbeat's, or a slow peer's old answer would stay."""
 
 PEERS_AT_ONCE: Final = 16
 """The most peers polled in one round. In a larger cluster the peers take turns."""
@@ -90,7 +93,7 @@ class RedisAddresses(Part):
 
     async def _step(self) -> None:
         if self._view.level >= Feature.SENTINEL.level:
-            await self._ask_next()
+            self._ask_next()
         await asyncio.sleep(time_to_next_tick_s(INTERVAL_S))
 
     def _is_steady(self, node: NodeId) -> bool:
@@ -100,7 +103,7 @@ class RedisAddresses(Part):
             node in self._peer_addresses and seat is not None and seat.state is PlacementRole.STAYS
         )
 
-    async def _ask_next(self) -> None:
+    def _ask_next(self) -> None:
         peers = self._view.reachable - {self._view.me}
         self._peer_addresses = {
             node: at for node, at in self._peer_addresses.items() if node in peers
@@ -111,12 +114,14 @@ class RedisAddresses(Part):
             due = [node for node in due if node not in later][:PEERS_AT_ONCE]
         self._rounds += 1
         self._last_asked_round |= dict.fromkeys(due, self._rounds)
-        replies = await call_all(self._send, dict.fromkeys(due, AskRedisAddress()), INTERVAL_S)
-        for node, reply in replies.items():
-            if isinstance(reply, DynamoError):  # the heartbeats decide whether it is down
-                continue
-            # A peer that has withdrawn its address meanwhile is no longer in `_last_asked_round`.
-            if reply.port and node in self._last_asked_round:
-                self._peer_addresses[node] = Address(reply.host, reply.port)
-            else:
-                self._peer_addresses.pop(node, None)
+        for node in due:
+            self._send(node, AskRedisAddress(), ANSWER_S_MAX, self._on_reply)
+
+    def _on_reply(self, node: NodeId, reply: RedisAddress | DynamoError) -> None:
+        if isinstance(reply, DynamoError):  # the heartbeats decide whether it is down
+            return
+        # A peer that has withdrawn its address meanwhile is no longer in `_last_asked_round`.
+        if reply.port and node in self._last_asked_round:
+            self._peer_addresses[node] = Address(reply.host, reply.port)
+        else:
+            self._peer_addresses.pop(node, None)

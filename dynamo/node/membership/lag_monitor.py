@@ -17,7 +17,7 @@ from typing import Final
 from dynamo.core.cluster.lag import CHECK_INTERVAL_S, DELAY_S_MAX, LagDetector, is_lag_evident
 from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import Gauge, Metric
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, NotReady
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
@@ -111,7 +111,10 @@ class LagMonitor(Part):
         is_evident = is_lag_evident(self._heartbeats.round_trip_s(asked.node), self._delay_s())
         self._note(asked.node, is_lagging=request.is_lagging or is_evident)
         self._probe_disk()
-        asked.respond(DelayReply(round(1000 * self._delay_s())))
+        if self._view.reachable - {self._view.me}:
+            asked.respond(DelayReply(round(1000 * self._delay_s())))
+        else:
+            asked.respond(NotReady("the node reaches no peer, so it has no round trip to compare"))
 
     def _on_reply(self, node: NodeId, reply: DelayReply | DynamoError) -> None:
         self._delays_s[node] = None if isinstance(reply, DynamoError) else reply.delay_ms / 1000

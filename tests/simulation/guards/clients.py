@@ -127,7 +127,12 @@ class SloppyWriters(GuardClients):
     """Write objects, data types and Redis keys with sloppy quorums."""
 
     async def step(self, second):
-        await asyncio.gather(*(self._write(kind) for kind in ("put", "w=3", "add", "SET", "INCR")))
+        kinds = ["put", "w=3", "add"]
+        if self.plan.trigger != "redial":  # four of its round trips outlast a Redis command's 4 s
+            kinds += ["SET", "INCR"]
+        if self.plan.trigger == "move":
+            kinds += ["create"]
+        await asyncio.gather(*map(self._write, kinds))
 
     async def _write(self, kind):
         node, key = self.rng.choice(self.world.names), f"k{self.rng.randrange(KEYS)}"
@@ -135,6 +140,10 @@ class SloppyWriters(GuardClients):
         if kind == "add":
             path = f"/types/sloppysets/buckets/b/datatypes/{key}?timeout=10000"
             answer = await ask_http(node, "POST", path, '{"add": "x"}')
+            is_stored = answer.is_ok
+        elif kind == "create":
+            path = f"/types/carts/buckets/new/keys/{began_s}?timeout=10000"
+            answer = await ask_http(node, "PUT", path, VALUE, if_absent=True)
             is_stored = answer.is_ok
         elif kind.islower():
             path = f"/types/sloppy/buckets/b/keys/{key}?w={w}&timeout=10000"

@@ -11,6 +11,9 @@ TRIGGERS = (
 )
 """Methods of `Triggers`. One that is named twice is twice as likely."""
 
+VARIANTS = {"distance": "redial", "restart": "move"}
+"""Further methods, each of which takes the place of a trigger in half of its worlds."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
@@ -41,6 +44,8 @@ def draw(seed):
     nodes, gateways = rng.choice((3, 3, 4, 5, 5, 5, 6)), rng.choice((0, 0, 0, 1, 3))
     names = [f"n{number + 1}" for number in range(nodes + gateways)]
     trigger, storing = rng.choice(TRIGGERS), names[:nodes]
+    if random.Random(f"{seed}/variant").random() < 0.5:
+        trigger = VARIANTS.get(trigger, trigger)
     outage = rng.choice(("", "kill") if trigger == "wipe" else ("", "", "kill", "split", "split"))
     absent = rng.sample(storing, min(rng.choice((1, 2, 2)), (nodes - 1) // 2))
     killed = absent if outage == "kill" else []

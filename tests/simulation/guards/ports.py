@@ -42,13 +42,14 @@ async def _connection(node, port, request):
             writer.close()
 
 
-async def ask_http(node, method, path, body="", *, session=""):
+async def ask_http(node, method, path, body="", *, session="", if_absent=False):
     """The answer of a node."""
     media_type = "application/json" if body.startswith('{"') else "text/plain"
     request = (
         f"{method} {path} HTTP/1.1\r\nHost: {node}\r\nConnection: close\r\n"
         f"Accept: multipart/mixed, */*;q=0.5\r\nContent-Type: {media_type}\r\n"
         + f"{_SESSION}{session}\r\n" * bool(session)
+        + "If-None-Match: *\r\n" * if_absent
         + f"Content-Length: {len(body)}\r\n\r\n{body}"
     )
     with suppress(OSError):

@@ -2,12 +2,17 @@
 
 import asyncio
 import math
+from contextlib import suppress
 from itertools import cycle, product
 from types import SimpleNamespace
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import until
+from dynamo.core.rebalancing.changes import MembershipChanges
+from dynamo.errors import DynamoError
+from dynamo.rpc.messages.replicas import ReadLastWinner
 from dynamo.storage.memory_engine import SimulatedDisk
+from tests.simulation.support.reshaping import changed
 from tests.simulation.support.service import SETTLED_S
 
 LASTS_S = 40.0
@@ -16,6 +21,14 @@ TURN_S, PAUSE_S = 3.0, 2.0
 
 DISABLING = ("stall", "crawl", "hang", "short", "full", "hints")
 """A node that suffers one of these may be unable to store a write."""
+
+
+async def _delay(links, one_way_s, lasts_s):
+    for link in links:
+        link.base_s += one_way_s
+    await asyncio.sleep(lasts_s)
+    for link in links:
+        link.base_s -= one_way_s
 
 
 class Triggers:
@@ -84,13 +97,19 @@ class Triggers:
     _stall = _hang
 
     async def _distance(self, machine, lasts_s, one_way_s=0.15):
+        await _delay(self._links_of(machine), one_way_s, lasts_s)
+
+    def _links_of(self, machine):
         links = self._world.network.links_among(self._world.machines)
-        links = [link for link in links if machine.name in (link.source, link.target)]
-        for link in links:
-            link.base_s += one_way_s
-        await asyncio.sleep(lasts_s)
-        for link in links:
-            link.base_s -= one_way_s
+        return [link for link in links if machine.name in (link.source, link.target)]
+
+    async def _redial(self, machine, lasts_s, one_way_s=0.55):
+        """Its links are too slow for a handshake, and it loses its connection to one node."""
+        world, lost = self._world, self.storing[0]
+        links = [link for link in self._links_of(machine) if link.base_s < one_way_s]
+        self._disabled_until_s[lost] = world.loop.time() + lasts_s + SETTLED_S
+        machine.node.links.peers.reset_connection(lost)
+        await _delay(links, one_way_s, lasts_s)
 
     # -- space -------------------------------------------------------------------------------------
 
@@ -123,6 +142,16 @@ class Triggers:
 
     async def _wipe(self, machine, lasts_s):
         await self._restart(machine, lasts_s, is_wiped=machine.starts == 1)
+
+    async def _move(self, machine, lasts_s):
+        """Keys get other coordinators, and it does not tell them its last conditional writes."""
+        served = machine.node.links.served
+        handler, served[ReadLastWinner] = served[ReadLastWinner], lambda _request, _asked: None
+        weights = dict.fromkeys(self.storing, 1) | {machine.name: 9}
+        with suppress(DynamoError):  # another move is under way, or a node is missing
+            await changed(self._world, MembershipChanges(weight=weights), at=machine.name)
+        await asyncio.sleep(lasts_s)
+        served[ReadLastWinner] = handler
 
     async def _certificate(self, machine, lasts_s):
         admin = machine.api.admin
