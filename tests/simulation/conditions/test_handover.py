@@ -30,7 +30,7 @@ async def start_with_keys_of_n5(world):
 
 
 def coordinator_of(world, key):
-    return world.node("n1").view.primaries(encode_key(key))[0]
+    return world.node("n5").view.primaries(encode_key(key))[0]
 
 
 async def move_keys_off_n5(world):
@@ -62,5 +62,20 @@ def test_a_moved_key_takes_a_strict_write_although_its_former_coordinator_has_a_
         disk.bytes_max = disk.held_bytes
         await move_keys_off_n5(world)
         assert [await create(world, key) for _ in range(2)] == [204, 412]
+
+    in_world(1, OPTIONS, scenario)
+
+
+@pytest.mark.slow
+def test_a_moved_key_whose_last_winner_was_collected_can_be_created_while_a_node_is_down():
+    async def scenario(world):
+        key, *_ = await start_with_keys_of_n5(world)
+        assert await create(world, key) == 204
+        assert (await HttpPorts(world).ask("n1", "DELETE", path_of(key))).status == 204
+        await asyncio.sleep(100)
+        await move_keys_off_n5(world)
+        [unrelated] = {*world.names} - {"n5", *world.node("n5").view.primaries(encode_key(key))}
+        world.crash(unrelated)
+        assert await create(world, key) == 204
 
     in_world(1, OPTIONS, scenario)

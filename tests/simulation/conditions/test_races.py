@@ -139,16 +139,15 @@ def test_a_strict_write_waits_for_a_former_coordinator_that_has_paused(seed):
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_strict_write_reads_again_if_the_search_for_a_former_winner_times_out(monkeypatch, seed):
+def test_a_strict_write_meets_a_former_winner_although_searches_time_out(monkeypatch, seed):
     async def ask_after_the_winner_has_ended(*arguments, ask=handover.call_all):
-        await asyncio.sleep(0 if search.called else 1.8)
+        await asyncio.sleep(1.8)
         return await ask(*arguments)
 
     search = AsyncMock(side_effect=DeadlineExceeded)
     monkeypatch.setattr(SessionSearch, "search_this_region", search)
     monkeypatch.setattr(handover, "call_all", ask_after_the_winner_has_ended)
     statuses = race_with_a_paused_former_coordinator(seed, unreached=["n1"])
-    assert search.called
     assert [204, 412] in statuses
     assert [204, 204] not in statuses
 

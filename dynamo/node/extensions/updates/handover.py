@@ -21,7 +21,7 @@ from dynamo.node.extensions.updates.forwarder import probe_timeout_s
 from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.rpc.messages.replicas import ReadLastWinner
+from dynamo.rpc.messages.replicas import LastWinnerReply, ReadLastWinner
 
 HANDOVER_S: Final = 30.0
 """For how long a former coordinator is asked. Gossip tells it of the move much sooner."""
@@ -75,26 +75,38 @@ class CoordinatorHandover:
                 nodes.update(view.sort_lagging_last(reachable)[:1])
         return sorted(nodes - {view.me})
 
-    async def merge_former_winners(self, request: AnyUpdateRequest, until_s: float) -> None:
-        """Merge the last winner of each former coordinator into `request.state`.
+    async def ask_for_former_winners(
+        self, request: AnyUpdateRequest, until_s: float
+    ) -> list[LastWinnerReply]:
+        """Ask each former coordinator for its last winner. Only a sloppy write skips a silent one.
 
-        Only a sloppy write skips silent nodes, as it would skip a silent coordinator.
+        This comes before the read, so that overlapping quorums find a winner that has ended.
 
         Raises:
-            BallotTooLow: a winner is still under way or not known, so the request must begin again.
+            BallotTooLow: one does not answer, so the request must begin again.
         """
         if not (nodes := self.former_coordinators(request.encoded)):
-            return
+            return []
         requests = dict.fromkeys(nodes, ReadLastWinner(request.encoded, self._view.ring.epoch))
         is_strict, left_s = not request.write.sloppy, until_s - self._clock_s()
         timeout_s = left_s if is_strict else probe_timeout_s(left_s)
+        winners = []
         for node, reply in (await call_all(self._send, requests, timeout_s)).items():
-            if isinstance(reply, DynamoError):
-                if is_strict:
-                    raise BallotTooLow(f"the former coordinator {node} does not answer: {reply}")
-            elif not request.state.clock().has_seen(dot := decode_context(reply.dot)):
-                if reply.is_running:
-                    raise BallotTooLow(f"an earlier conditional write at {node} is not stored yet")
-                is_complete = await self._winners.search_and_merge_write(request, dot, until_s)
-                if is_strict and not is_complete:
-                    raise BallotTooLow(f"no node returns the last conditional write of {node}")
+            if not isinstance(reply, DynamoError):
+                winners.append(reply)
+            elif is_strict:
+                raise BallotTooLow(f"the former coordinator {node} does not answer: {reply}")
+        return winners
+
+    async def merge_former_winner(
+        self, request: AnyUpdateRequest, winner: LastWinnerReply, until_s: float
+    ) -> None:
+        """Merge a former coordinator's last winner into `request.state`, if the read has missed it.
+
+        Raises:
+            BallotTooLow: it was still under way, so the request must begin again.
+        """
+        if not request.state.clock().has_seen(dot := decode_context(winner.dot)):
+            if winner.is_running:
+                raise BallotTooLow("an earlier conditional write of the key is not stored yet")
+            await self._winners.search_and_merge_write(request, dot, until_s)

@@ -7,6 +7,7 @@ that write as a read with a session token does.
 """
 
 from collections import OrderedDict
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from dynamo.core.encoding.codec import encode_context
@@ -86,17 +87,11 @@ class LastConditionalWrites(Part):
 
     async def search_and_merge_write(
         self, request: AnyUpdateRequest, dot: Context, until_s: float
-    ) -> bool:
-        """Merge the write with this dot into `request.state`, if any node has it.
-
-        Returns False if the time ran out, so that a silent node may have it.
-        """
+    ) -> None:
+        """Merge the write with this dot into `request.state`, if any node returns it in time."""
         until_s = self._clock_s() + (until_s - self._clock_s()) / 3
-        try:
+        with suppress(DeadlineExceeded):
             found = await self._search.search_this_region(
                 request.encoded, SessionEntry(dot, 0), until_s
             )
-        except DeadlineExceeded:
-            return False
-        request.state = request.state.merge(found)
-        return True
+            request.state = request.state.merge(found)

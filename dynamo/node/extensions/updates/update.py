@@ -219,10 +219,13 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
             self._updater.record_read_start(request)
             request.phase = ROUTED
         until_s = min(request.deadline_s, request.attempt.sends_until_s)
+        former_winners = []
+        if request.is_ordinary_conditional_write:
+            former_winners = await self._handover.ask_for_former_winners(request, until_s)
         await self._reader.read(request, until_s)
         await self._updater.read_all_if_incomplete(request, until_s)
-        if request.is_ordinary_conditional_write:
-            await self._handover.merge_former_winners(request, until_s)
+        for winner in former_winners:
+            await self._handover.merge_former_winner(request, winner, until_s)
         if request.has_missed_winner:
             await self._winners.fetch_and_merge_last_write(request, until_s)
         if self._updater.should_confirm_expiry(request):
