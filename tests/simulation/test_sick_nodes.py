@@ -141,12 +141,36 @@ def test_a_node_that_is_too_slow_to_dial_a_peer_holds_up_none_of_its_requests(lo
     in_world(1, OPTIONS, scenario)
 
 
-def test_no_link_is_given_up_while_all_are_slow():
+def test_a_node_that_is_too_slow_to_dial_a_peer_still_counts_for_its_quorums():
+    async def scenario(world):
+        await fall_sick(world, slow_network, "n1")
+        world.node("n1").links.peers.reset_connection("n2")
+        await asyncio.sleep(8)
+        world.crash("n3")
+        await asyncio.sleep(5)
+        assert await HttpSocket(world, "n2").ask("/PUT", "k", "x") == "OK"
+
+    in_world(1, OPTIONS, scenario)
+
+
+def test_a_slow_node_that_keeps_denying_its_lag_is_believed():
+    async def scenario(world):
+        await crawl_without_a_silence(world, "n1")
+        for ends in (("n3", "n4"), ("n4", "n3")):  # so most nodes are slow, but n2 is not
+            world.network.link(*ends).base_s = 1.5
+        await asyncio.sleep(10)
+        assert not any(lagging(world))
+
+    in_world(1, replace(OPTIONS, nodes=4), scenario)
+
+
+def test_a_node_that_cannot_dial_back_is_not_passed_over_while_all_are_slow():
     async def scenario(world):
         await fall_sick(world, slow_network, *world.names)
         world.node("n1").links.peers.reset_connection("n2")
         await asyncio.sleep(8)
         assert world.peer_status("n2", "n1") == "up"
+        assert not any(lagging(world))
 
     in_world(1, OPTIONS, scenario)
 

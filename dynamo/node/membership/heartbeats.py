@@ -45,6 +45,7 @@ class Heartbeats(Part):
     Attributes:
         changes: how often a peer's status (up, suspect or down) has changed.
         on_opinion: called with the peer and its new status after each such change.
+        on_too_slow_to_dial_back: called with such a peer after each of its heartbeats.
     """
 
     def __init__(
@@ -57,6 +58,7 @@ class Heartbeats(Part):
     ) -> None:
         self.changes = 0
         self.on_opinion: list[Callable[[NodeId, PeerStatus], None]] = []
+        self.on_too_slow_to_dial_back: Callable[[NodeId], None] = lambda _node: None
         self._view = view
         self._peers = peers
         self._detector = detector
@@ -132,18 +134,15 @@ class Heartbeats(Part):
     def _answered(self, node: NodeId, reply: Reply | DynamoError) -> None:
         self._round_trips_s[node] = self._clock_s() - self._sent_at_s[node].popleft()
         if self._is_too_slow_to_dial_back(node):
-            self._peers.reset_connection(node)
-        elif not isinstance(reply, DynamoError):
+            self.on_too_slow_to_dial_back(node)
+        if not isinstance(reply, DynamoError):
             self._detector.on_heartbeat(node, self._clock_s())
             self._update(node)
             if self.intervals_per_rotation > 1 and node in self._view.reachable:
                 self._idle_peers.add(node)
 
     def _is_too_slow_to_dial_back(self, node: NodeId) -> bool:
-        """Whether a peer has no connection to this node, and unlike most is too slow to make one.
-
-        Such a peer cannot say that it lags (`lag_monitor.py`), so it would go on coordinating.
-        """
+        """Whether a peer lacks its own connection, and unlike most is too slow to make one."""
         return (
             self._round_trips_s[node] > max(HANDSHAKE_S_MAX, 2 * self._interval_s)
             and node not in self._callers()

@@ -3,14 +3,17 @@
 A slow node asks its peers for their network and disk delays, and tells them in the same message
 whether it considers itself lagging. As each node judges only itself, all nodes rank a key's
 primaries in the same order, and do not compete to coordinate the key. A cluster without a slow node
-sends nothing. `core/cluster/lag.py` decides what counts as lagging, and when a link is so slow that
-a peer takes the question for the verdict.
+sends nothing. `core/cluster/lag.py` decides what counts as lagging.
+
+A quick node presumes the verdict of a peer in two cases: for the few seconds in which it crosses a
+very slow link, and while the peer is too slow to make the connection that would carry it.
 
 A lagging node still gets writes and counts for quorums, so a wrong verdict endangers no data.
 """
 
 import asyncio
 import logging
+import math
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -61,6 +64,8 @@ class LagMonitor(Part):
         self._detector = LagDetector()
         self._delays_s: dict[NodeId, float | None] = {}
         self._peer_reported_at_s: dict[NodeId, float] = {}
+        self._verdict_due_at_s: dict[NodeId, float] = {}
+        heartbeats.on_too_slow_to_dial_back = self._presume_lag
 
     def handlers(self) -> Handlers:
         return {CompareDelay: self._answer}
@@ -106,10 +111,18 @@ class LagMonitor(Part):
         if not self._engine.queued_bytes:
             self._engine.commit(_DISK_PROBE_BATCH, lambda _error: None)
 
+    def _presume_lag(self, node: NodeId) -> None:
+        self._peer_reported_at_s[node] = self._clock_s()
+        self._note(node, is_lagging=True)
+
     def _answer(self, request: CompareDelay, asked: IncomingCall) -> None:
-        self._peer_reported_at_s[asked.node] = self._clock_s()
-        is_evident = is_lag_evident(self._heartbeats.round_trip_s(asked.node), self._delay_s())
-        self._note(asked.node, is_lagging=request.is_lagging or is_evident)
+        node, now_s = asked.node, self._clock_s()
+        if now_s - self._peer_reported_at_s.get(node, -math.inf) >= LEASE_S:  # it begins to ask
+            self._verdict_due_at_s[node] = now_s + LEASE_S
+        self._peer_reported_at_s[node] = now_s
+        is_undecided = now_s < self._verdict_due_at_s.get(node, -math.inf)
+        is_evident = is_lag_evident(self._heartbeats.round_trip_s(node), self._delay_s())
+        self._note(node, is_lagging=request.is_lagging or (is_undecided and is_evident))
         self._probe_disk()
         if self._view.reachable - {self._view.me}:
             asked.respond(DelayReply(round(1000 * self._delay_s())))
