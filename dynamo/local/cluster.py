@@ -44,7 +44,7 @@ A restarted node serves at once, but has no connections for about 100 ms.
 
 SETTLED_S_MAX: Final = 60.0
 
-_READY_S_EACH: Final = 2.0
+_READY_S_EACH: Final = 4.0
 """The startup timeout grows by this much per node, since all nodes share one machine."""
 
 _FOUNDER: Final = NodeId("n1")
