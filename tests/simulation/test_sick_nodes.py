@@ -91,11 +91,11 @@ def test_after_five_seconds_the_others_answer_as_beside_a_dead_node(sickness):
 
 
 async def crawl_without_a_silence(world, *names):
-    """Round trips grow to 3 s, and replies that are on their way keep all connections alive."""
+    """Round trips grow to 3 s, and a more patient failure detector keeps the connections."""
     await world.start_all()
     await asyncio.sleep(2)
     for node in world.running_nodes():
-        node.links.detector.pause_s += 2  # stands for the replies
+        node.links.detector.pause_s += 2  # under load, replies in transit have this effect
     for name in names:
         slow_network(world, name, 1.5)
 

@@ -120,7 +120,7 @@ class RedisAddresses(Part):
     def _on_reply(self, node: NodeId, reply: RedisAddress | DynamoError) -> None:
         if isinstance(reply, DynamoError):  # the heartbeats decide whether it is down
             return
-        # A peer that has withdrawn its address meanwhile is no longer in `_last_asked_round`.
+        # A withdrawal removes the peer from `_last_asked_round` until its next poll.
         if reply.port and node in self._last_asked_round:
             self._peer_addresses[node] = Address(reply.host, reply.port)
         else:

@@ -5,8 +5,8 @@ whether it considers itself lagging. As each node judges only itself, all nodes 
 primaries in the same order, and do not compete to coordinate the key. A cluster without a slow node
 sends nothing. `core/cluster/lag.py` decides what counts as lagging.
 
-A quick node presumes the verdict of a peer in two cases: for the few seconds in which it crosses a
-very slow link, and while the peer is too slow to make the connection that would carry it.
+There are two exceptions, in which nodes may disagree. A quick node presumes that a peer lags while
+the verdict crosses a very slow link, and while the peer is too slow to connect and send it.
 
 A lagging node still gets writes and counts for quorums, so a wrong verdict endangers no data.
 """

@@ -127,9 +127,7 @@ class SloppyWriters(GuardClients):
     """Write objects, data types and Redis keys with sloppy quorums."""
 
     async def step(self, second):
-        kinds = ["put", "w=3", "add"]
-        if self.plan.trigger != "redial":  # four of its round trips outlast a Redis command's 4 s
-            kinds += ["SET", "INCR"]
+        kinds = ["put", "w=3", "add", "SET", "INCR"]
         if self.plan.trigger == "move":
             kinds += ["create"]
         await asyncio.gather(*map(self._write, kinds))
@@ -153,6 +151,8 @@ class SloppyWriters(GuardClients):
             line = f"SET s{key} {VALUE[:2000].encode().hex()}" if kind == "SET" else f"INCR {key}"
             answer = await ask_redis(node, f"SELECT {SLOPPY_DATABASE}", line)
             is_stored = len(answer) == 2 and answer[1][0] in "+:"
+            if self.plan.trigger == "redial" and "request timed out" in "".join(answer):
+                return  # four of its round trips outlast a Redis command's 4 s
         healthy = self.triggers.healthy_beside(node, began_s)
         if node in healthy and len(healthy.intersection(self.triggers.storing)) >= w:
             self.counts["promised sloppy writes"] += 1
