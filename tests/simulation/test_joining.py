@@ -451,3 +451,20 @@ def test_a_founder_whose_disk_is_overloaded_waits_and_founds_one_cluster(nodes: 
         assert founded == {founder.view.placement.to_fact()}
 
     in_world(1, WorldOptions(nodes=nodes, seeds=nodes), scenario)
+
+
+@pytest.mark.parametrize("informed", [["n1", "n2"], ["n3", "n4"]])
+def test_a_node_that_joins_in_a_split_serves_with_the_properties_of_both_sides(informed):
+    async def scenario(world):
+        await world.start_all()
+        for link in world.network.links_among(world.machines):
+            if (link.source in informed) != (link.target in informed):
+                world.network.cut(link.source, link.target, Cut.REFUSE)
+        bucket = Bucket(b"default", b"carts")
+        change = {"allow_mult": True}
+        await world.call(informed[0], lambda node: node.bucket_properties.change(bucket, change))
+        await world.start(name := world.add_machine())
+        await until(lambda: world.machines[name].is_serving, within_s=10, every_s=0.001)
+        assert world.node(name).view.properties.properties_of(bucket).allow_mult
+
+    in_world(1, WorldOptions(nodes=4, partitions=8), scenario)

@@ -180,9 +180,13 @@ class ClusterJoiner:
         )
 
     async def _ask_seeds(self) -> None:
-        """Exchange facts with one seed after the other, until a member has told all of its own."""
+        """Exchange facts with every connected seed, since in a split they know different ones.
+
+        With more than `REDIALS_AT_ONCE` seeds that takes too long, so one full member is enough.
+        """
         for node in sorted(self._seeds - {self._view.me} - self._gossip.heard):
-            if self._knows_cluster() and self._gossip.heard & self._other_holders():
+            is_informed = self._knows_cluster() and self._gossip.heard & self._other_holders()
+            if is_informed and self._seed_group_count > 1:
                 return
             if node in self._peers.connected_peers:
                 await self._ask(node)
