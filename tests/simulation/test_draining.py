@@ -92,6 +92,22 @@ def test_ports_close_when_nobody_names_the_node_and_while_it_still_serves():
     in_world(1, WorldOptions(partitions=8, weather=CALM), scenario)
 
 
+def test_late_answers_to_earlier_polls_do_not_name_a_stopping_node_again():
+    async def scenario(world):
+        await start_with_sentinels(world)
+        _, replies = world.network.streams("n2", "n1")
+        replies.delay_s = lambda: 1.3  # longer than the pause between two polls
+        await asyncio.sleep(4)
+        assert "n2" in naming(world, "n1")
+        await world.call("n1", lambda node: node.drain())
+        for _ in range(60):
+            assert world.peer_status("n2", "n1") == "up"
+            assert not naming(world, "n1")
+            await asyncio.sleep(0.05)
+
+    in_world(1, WorldOptions(partitions=8, weather=CALM), scenario)
+
+
 @pytest.mark.slow
 def test_a_leaver_closes_its_ports_likewise_and_opens_them_if_it_is_needed_after_all():
     async def scenario(world):

@@ -9,6 +9,7 @@ From feature level 5 on, a node that is about to stop also notifies its peers.
 import asyncio
 import math
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final
 
 from dynamo.core.cluster.features import Feature
@@ -56,6 +57,7 @@ class RedisAddresses(Part):
         self.own = ctx.config.advertised_redis
         self._peer_addresses: dict[NodeId, Address] = {}
         self._last_asked_round: dict[NodeId, int] = {}
+        self._withdrawn_in_round: dict[NodeId, int] = {}
         self._rounds = 0
 
     def handlers(self) -> Handlers:
@@ -84,6 +86,7 @@ class RedisAddresses(Part):
     def _on_address_withdrawn(self, _: WithdrawRedisAddress, asked: IncomingCall) -> None:
         self._peer_addresses.pop(asked.node, None)
         self._last_asked_round.pop(asked.node, None)
+        self._withdrawn_in_round[asked.node] = self._rounds
         for withdrawn in self.on_withdrawal:
             withdrawn()
         asked.respond(DONE)
@@ -115,13 +118,13 @@ class RedisAddresses(Part):
         self._rounds += 1
         self._last_asked_round |= dict.fromkeys(due, self._rounds)
         for node in due:
-            self._send(node, AskRedisAddress(), ANSWER_S_MAX, self._on_reply)
+            self._send(node, AskRedisAddress(), ANSWER_S_MAX, partial(self._on_reply, self._rounds))
 
-    def _on_reply(self, node: NodeId, reply: RedisAddress | DynamoError) -> None:
+    def _on_reply(self, asked_round: int, node: NodeId, reply: RedisAddress | DynamoError) -> None:
         if isinstance(reply, DynamoError):  # the heartbeats decide whether it is down
             return
-        # A withdrawal removes the peer from `_last_asked_round` until its next poll.
-        if reply.port and node in self._last_asked_round:
+        # The withdrawal comes over another connection, and may overtake earlier answers.
+        if reply.port and asked_round > self._withdrawn_in_round.get(node, 0):
             self._peer_addresses[node] = Address(reply.host, reply.port)
         else:
             self._peer_addresses.pop(node, None)
