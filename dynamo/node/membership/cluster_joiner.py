@@ -180,9 +180,10 @@ class ClusterJoiner:
         )
 
     async def _ask_seeds(self) -> None:
-        """Exchange facts with every connected seed, since in a split they know different ones.
+        """Exchange facts with every connected seed, since the sides of a split may differ.
 
-        With more than `REDIALS_AT_ONCE` seeds that takes too long, so one full member is enough.
+        With more than `REDIALS_AT_ONCE` seeds, stop at the first full member: asking each in turn
+        slows the joins of a large cluster.
         """
         for node in sorted(self._seeds - {self._view.me} - self._gossip.heard):
             is_informed = self._knows_cluster() and self._gossip.heard & self._other_holders()
