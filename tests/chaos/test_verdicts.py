@@ -51,7 +51,7 @@ FOUND_BY = {
     "checkpoint_moves_the_position_first": ("timed-kills", LOST),
     "checks_conditions_after_writing": ("baseline", REFUSED),
     "compares_counts_of_keys": ("lost-disk", EQUAL),
-    "counters_merge_to_the_older": ("contention", datatypes.RULE.name),
+    "counters_merge_to_the_older": ("data-types", datatypes.RULE.name),
     "counts_its_own_vote_twice": ("quorum-is-not-atomic", OVERLAP),
     "counts_stand_ins_as_primaries": ("half-split", primaries.RULE.name),
     "counts_stand_ins_in_strict_mode": ("half-split", PREDICTED),
