@@ -64,7 +64,13 @@ _SHOW = "local function show(r) return {type(r), type(r) == 'table' and (r.err o
 
 
 def as_in_redis(words):
-    """Here a SET NX whose expiry has passed never succeeds, and the score -0 is 0."""
+    """Here a SET NX whose expiry has passed never succeeds, and the score -0 is 0.
+
+    GT compares absolute times: whether a TTL exceeds an equal one that was set just before depends
+    on whether a millisecond has passed.
+    """
+    if words[0] in ("expire", "pexpire") and "GT" in words:
+        return [f"{words[0]}at", *words[1:]]
     if words[0].startswith("z"):
         return ["0" if word == "-0" else word for word in words]
     is_absolute = words[0] == "set" and {"EXAT", "PXAT"} & set(words)
