@@ -87,3 +87,24 @@ def test_two_sides_that_each_removed_a_dead_node_unite():
         assert serving(world) == ["n1", "n2", "n3", "n4"]
 
     in_world(1, WorldOptions(nodes=6, partitions=8), scenario)
+
+
+def test_sides_that_know_of_different_removals_of_nodes_without_partitions_are_no_rivals():
+    """As when two nodes have left at once, and each side has heard of only one."""
+
+    async def scenario(world):
+        await world.start_all()
+        for _ in range(2):
+            await world.start(world.add_machine(weight=0))
+        await asyncio.sleep(5)
+        split(world, ["n1", "n2", "n4"], ["n3", "n5"])
+        await remove(world, "n1", ["n5"])
+        await remove(world, "n3", ["n4"])
+        for name in ("n4", "n5"):  # a node that has left stops soon, but is missed only later
+            world.pause(name)
+        world.network.heal_all()
+        await until(lambda: "n3" in world.node("n1").view.reachable, within_s=30, every_s=0.1)
+        for name in ("n1", "n2", "n3"):
+            assert not world.node(name).gate.split_brain_nodes
+
+    in_world(1, WorldOptions(nodes=3, partitions=8), scenario)

@@ -26,7 +26,8 @@ Removed nodes
 A node does not talk to a node that it has removed. The removed node accepts this, and stops. But if
 each of two sides has removed a node that still runs on the other side, they are *rivals*. To merge
 their removals would stop nodes on both sides, and with them perhaps all replicas of a key. So
-neither takes anything from the other. The smaller side stops, and keeps its data.
+neither takes anything from the other. The smaller side stops, and keeps its data. Only nodes with
+partitions make rivals: of two nodes that leave at once, peers may each have heard of only one.
 """
 
 import enum
@@ -58,7 +59,8 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
         epoch: the epoch of its newest placement.
         disk: the id of its disk, once a placement has listed it.
         removed: the nodes that it knows to be removed.
-        reached: the nodes that it reaches, itself first. Left empty if it knows of no removed node.
+        reached: the nodes with partitions that it reaches, beginning with itself if it has any.
+            Left empty if it knows of no removed node.
         side_size: the number of nodes that it reaches, which are its side of a network split.
         side_lowest: the lowest node id on that side.
         your_disk: the id of the peer's disk in the sender's placement.

@@ -140,6 +140,7 @@ class MembershipGate(Part):
         removed = [
             one.node_id for one in view.membership.all_members() if view.is_removed(one.node_id)
         ]
+        reached = sorted(view.reachable & placement.replica_nodes) if placement and removed else []
         seat = placement.members.get(peer) if placement else None
         record = view.membership.get(peer)
         points = (LineagePoint(record.start) if record else None, self._tracker.seen.get(peer))
@@ -149,9 +150,7 @@ class MembershipGate(Part):
             epoch=placement.epoch if placement else 0,
             disk=self._disk() if placement and self._was_listed(placement) else b"",
             removed=encode_node_id_set(removed),
-            reached=encode_node_id_set(
-                [view.me, *sorted(view.reachable - {view.me})] if removed else []
-            ),
+            reached=encode_node_id_set(sorted(reached, key=view.me.__ne__)),
             side_size=len(view.reachable),
             side_lowest=min(view.reachable, default=view.me),
             your_disk=seat.voter if seat else b"",
