@@ -197,7 +197,10 @@ def commands(rng, forms):
 
 async def replies(talk, batch):
     talk.send(*batch, ("ECHO", "end"))
-    return await talk.reader.readuntil(b"$3\r\nend\r\n")
+    received = b""
+    while not received.endswith(b"$3\r\nend\r\n"):  # a long list exceeds the limit of one read
+        received += await talk.reader.readuntil(b"\n")
+    return received
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
