@@ -26,8 +26,8 @@ Removed nodes
 A node does not talk to a node that it has removed. The removed node accepts this, and stops. But if
 each of two sides has removed a node that still runs on the other side, they are *rivals*. To merge
 their removals would stop nodes on both sides, and with them perhaps all replicas of a key. So
-neither takes anything from the other. The smaller side stops, and keeps its data. Only nodes with
-partitions make rivals: of two nodes that leave at once, peers may each have heard of only one.
+neither takes anything from the other. The smaller side stops, and keeps its data. Only removed
+nodes with partitions count: of two nodes that leave at once, a peer may have heard of only one.
 """
 
 import enum
