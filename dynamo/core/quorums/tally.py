@@ -85,7 +85,7 @@ class Tally:
         )
         for requirement in self._requirements:
             nodes = self._waiting | self.good if before_sending else self._answered(requirement)
-            got = requirement.count_acks(nodes, self._stands_in_for)
+            got = self._count(requirement, nodes)
             if got < requirement.count and (requirement.among, requirement.machines) == (
                 lost.among,
                 lost.machines,
@@ -96,17 +96,21 @@ class Tally:
     def _verdict(self, requirements: Iterable[QuorumRequirement]) -> QuorumVerdict:
         verdict = QuorumVerdict.MET
         for requirement in requirements:
-            if (
-                requirement.count_acks(self._counted_nodes(requirement), self._stands_in_for)
-                < requirement.count
-            ):
-                if (
-                    requirement.count_acks(self._possible(requirement), self._stands_in_for)
-                    < requirement.count
-                ):
+            if self._count(requirement, self._counted_nodes(requirement)) < requirement.count:
+                if self._count(requirement, self._possible(requirement)) < requirement.count:
                     return QuorumVerdict.LOST
                 verdict = QuorumVerdict.PENDING
         return verdict
+
+    def _count(self, requirement: QuorumRequirement, nodes: Set[NodeId]) -> int:
+        """How many of `nodes` count towards a requirement: at most one for each primary.
+
+        A late node and its stand-in may both store a write, but handoff then leaves one copy.
+        """
+        places = {self._stands_in_for.get(node) or node for node in nodes}
+        if requirement.among is not None:
+            places &= requirement.among
+        return min(requirement.count_acks(nodes, self._stands_in_for), len(places))
 
     def _answered(self, _requirement: QuorumRequirement) -> Set[NodeId]:
         """The nodes whose answers may count towards a requirement."""

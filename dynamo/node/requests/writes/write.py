@@ -15,7 +15,7 @@ An overloaded node is replaced only if the quorum would be lost otherwise. A sta
 the write and later hand it over, which is additional work while there is too much already. A
 primary that refuses because its placement epoch differs is never replaced: reads still reach that
 primary, so they would not ask its stand-in. If this node's own commit takes longer than the replica
-timeout, a stand-in is asked too, and the commit still counts if it ends later.
+timeout, a stand-in is asked too. Whichever of the two stores the write first counts, but not both.
 
 A node that refuses for a temporary reason is asked again: a stand-in that a burst of writes has
 overloaded, and other nodes if `WriteHooks` say so.

@@ -51,6 +51,18 @@ def test_a_stand_in_asked_before_the_failure_is_counted_keeps_a_write_alive() ->
     assert tally.verdict is QuorumVerdict.MET
 
 
+@pytest.mark.parametrize("late", ["a", "x"])
+def test_a_late_node_and_its_stand_in_count_once(late: str) -> None:
+    tally = Tally(WriteQuorum(n=3, w=2), [(late, None if late == "a" else "a"), ("b", None)])
+    tally.record_stand_in_asked("y", "a")
+    tally.record_success("y")
+    tally.record_success(late)
+    assert tally.verdict is QuorumVerdict.PENDING
+    tally.record_failure("b")
+    assert tally.verdict is QuorumVerdict.LOST
+    assert tally.shortfall() == ("W", 2, 1)
+
+
 def test_stand_in_does_not_count_as_primary() -> None:
     tally = _write_tally(2, stand_ins=1, pw=2, w=2)
     tally.record_success("x")
