@@ -200,6 +200,11 @@ class Engine(PageCache, Protocol):
         ...
 
     @property
+    def read_stall_s(self) -> float:
+        """How long background reads have waited without any of them ending; 0 if none waits."""
+        ...
+
+    @property
     def size(self) -> StoreSize:
         """How much is stored, all committed batches included. Reads no data."""
         ...

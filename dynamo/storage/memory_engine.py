@@ -22,6 +22,7 @@ from dynamo.errors import CommitFailed, NoDiskSpace, StorageError
 from dynamo.storage.commits import CommitQueue, QueuedCommit, added_bytes, may_use_reserve
 from dynamo.storage.engine import CommitCounts, OnCommit, Operation, PutRow, StoreSize
 from dynamo.storage.memory_cache import SimulatedPageCache
+from dynamo.storage.pending_reads import PendingReads
 from dynamo.storage.steps import RestartableReadRunner
 from dynamo.storage.tables import KeyRange, Table, TableKeys
 
@@ -192,6 +193,7 @@ class MemoryEngine:
         self._disk = disk
         self._delay_s = delay_s
         self._queue = CommitQueue(queued_bytes_max)
+        self._pending_reads = PendingReads()
         self._next_step: asyncio.Handle | None = None  # None: no group commit is under way
         self._under_way: list[QueuedCommit] = []
         self._faults: deque[CommitFault | None] = deque()  # the outcomes of the next batches
@@ -288,12 +290,15 @@ class MemoryEngine:
 
     def _after_reading(self, load: Callable[[], None], on_done: Callable[[], None]) -> None:
         def end() -> None:
+            self._pending_reads.record_end(loop.time())
             if not self._is_closing:
                 load()
                 on_done()
 
         if self.is_cold:
-            asyncio.get_running_loop().call_later(self.read_s(), end)
+            loop = asyncio.get_running_loop()
+            self._pending_reads.record_start(loop.time())
+            loop.call_later(self.read_s(), end)
         else:
             on_done()
 
@@ -311,6 +316,10 @@ class MemoryEngine:
     @property
     def commit_delay_s(self) -> float:
         return self._queue.delay_s
+
+    @property
+    def read_stall_s(self) -> float:
+        return self._pending_reads.stall_s
 
     @property
     def size(self) -> StoreSize:

@@ -11,8 +11,10 @@ from chaos.simulation.world import WorldOptions, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.dumps.contents import RestorePageRequest
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.quorums.quorum import Conflicts, WriteQuorum
-from tests.simulation.support.asking import put
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.errors import QuorumError
+from tests.simulation.support.asking import get, put, seen_in
+from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.redis_clients import Error, send
 from tests.simulation.support.restoring import dumped
 from tests.simulation.support.scenario import in_world
@@ -22,10 +24,18 @@ from tests.simulation.test_costs import HttpSocket
 pytestmark = [pytest.mark.simulation]
 
 OPTIONS = WorldOptions(partitions=8, weather=LatencyProfile(spike_share=0))
+COLD = replace(OPTIONS, nodes=5, read_s=(0.001, 0.005))
+KEY = Key(b"default", b"b", b"k")
 
 
 def hung_disk(world, name, delay_s=3000.0):
     world.machines[name].stall_s = lambda: delay_s
+
+
+def hung_reads(world, name):
+    engine = world.machines[name].engine
+    engine.cache.evict_all()
+    engine.read_s = lambda: 3000.0
 
 
 def slow_disk(world, name, delay_s=0.9):
@@ -256,7 +266,7 @@ def test_lag_sends_clients_away_only_while_half_of_the_nodes_keep_up(lag, avoide
 def test_a_sloppy_write_succeeds_although_the_disks_of_all_its_primaries_hang(is_queue_full):
     async def scenario(world):
         await world.start_all()
-        key, quorum = Key(b"default", b"b", b"k"), WriteQuorum(n=3, w=3)
+        key, quorum = KEY, WriteQuorum(n=3, w=3)
         hung = world.node("n1").view.primaries(encode_key(key))
         for name in hung:
             hung_disk(world, name)
@@ -265,6 +275,73 @@ def test_a_sloppy_write_succeeds_although_the_disks_of_all_its_primaries_hang(is
 
     settings = replace(OPTIONS.settings, queued_bytes_max=24_000, object_bytes_max=24_000)
     in_world(1, replace(OPTIONS, nodes=6, settings=settings), scenario)
+
+
+@pytest.mark.parametrize("nodes", [4, 5])
+def test_a_write_whose_coordinator_commits_late_is_acknowledged_only_if_two_disks_keep_it(nodes):
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(2)
+        first, *others = primaries(world.node("n1"), KEY)
+        until_s = world.loop.time() + 3
+        world.machines[first].stall_s = lambda: max(until_s - world.loop.time(), 0)
+        for name in others:
+            hung_disk(world, name)
+        try:
+            await put(world, first, KEY, "x", WriteQuorum(n=3, w=2), bytes_min=20_000)
+        except QuorumError:
+            return None
+        await asyncio.sleep(30)  # for handoff
+        return len(holders(world, KEY))
+
+    assert in_world(1, replace(OPTIONS, nodes=nodes), scenario) in {4: (None, 2), 5: (2,)}[nodes]
+
+
+async def hang_reads_of_primaries(world, count):
+    """Store `KEY`, and let a read find its first primaries hung. Returns a node that is none."""
+    await world.start_all()
+    await put(world, "n1", KEY, "x", WriteQuorum(n=3, w=3))
+    owners = primaries(world.node("n1"), KEY)
+    for name in owners[:count]:
+        hung_reads(world, name)
+    asked = next(name for name in world.names if name not in owners)
+    with pytest.raises(QuorumError):
+        await get(world, asked, KEY, ReadQuorum(n=3, r=3, sloppy=False))
+    await until(lambda: lagging(world) == [{*owners[:count]}] * 5, within_s=3)
+    return asked
+
+
+def test_a_node_whose_reads_hang_stops_coordinating():
+    async def scenario(world):
+        asked = await hang_reads_of_primaries(world, 1)
+        await put(world, asked, KEY, "y", WriteQuorum(n=3, w=2))
+
+    in_world(1, COLD, scenario)
+
+
+def test_stand_ins_replace_primaries_whose_reads_hang_only_in_a_sloppy_read():
+    async def scenario(world):
+        asked = await hang_reads_of_primaries(world, 2)
+        assert seen_in(await get(world, asked, KEY, ReadQuorum(n=3, r=2))).values == {"x"}
+        for strict in (ReadQuorum(n=3, r=2, sloppy=False), ReadQuorum(n=3, r=2, pr=2)):
+            with pytest.raises(QuorumError):
+                await get(world, asked, KEY, strict)
+
+    in_world(1, COLD, scenario)
+
+
+def test_a_read_fails_while_the_reads_of_all_nodes_hang_and_none_lags():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "x", WriteQuorum(n=3, w=3))
+        for name in world.names:
+            hung_reads(world, name)
+        for _ in range(3):
+            with pytest.raises(QuorumError):
+                await get(world, "n1", KEY, ReadQuorum(n=3, r=2))
+            assert not any(lagging(world))
+
+    in_world(1, replace(COLD, nodes=3), scenario)
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ replicas of a key here.
 
 import hashlib
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 
 from dynamo.core.buckets.bucket_changes import merge_bucket_change_facts
 from dynamo.core.buckets.property_registry import PropertyRegistry
@@ -410,3 +410,8 @@ class ClusterView:
         if self.lagging and not self.lagging.isdisjoint(preference.primaries):
             slots = tuple(sorted(slots, key=lambda slot: slot.node in self.lagging))
         return Route(slots, preference, ring.epoch)
+
+    def sloppy_route_without(self, route: Route, nodes: Set[NodeId]) -> Route:
+        """The sloppy route of the same key if `nodes` were unreachable."""
+        slots = route.preference.sloppy_slots_among(self.reachable - nodes)
+        return Route(slots, route.preference, route.epoch)

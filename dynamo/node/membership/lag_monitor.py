@@ -104,7 +104,8 @@ class LagMonitor(Part):
         self._probe_disk()
 
     def _delay_s(self) -> float:
-        return self._heartbeats.median_round_trip_s() + self._engine.commit_delay_s
+        disk_delay_s = max(self._engine.commit_delay_s, self._engine.read_stall_s)
+        return self._heartbeats.median_round_trip_s() + disk_delay_s
 
     def _probe_disk(self) -> None:
         """Commit a no-op if the disk is idle, so that its measured latency stays current."""

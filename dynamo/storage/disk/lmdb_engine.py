@@ -181,6 +181,10 @@ class LmdbEngine:
         return self._queue.delay_s
 
     @property
+    def read_stall_s(self) -> float:
+        return self._readers.pending.stall_s
+
+    @property
     def size(self) -> StoreSize:
         """How much is stored: the pages of LMDB's tables, and the memtables."""
         space = self._lmdb.space

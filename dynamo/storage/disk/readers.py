@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
 from dynamo.process.ticks import time_to_next_tick_s
+from dynamo.storage.pending_reads import PendingReads
 
 THREADS: Final = 16
 """The most concurrent reads. Threads are started on demand."""
@@ -97,7 +98,7 @@ class ReaderThreads:
         self._pages_read = pages_read
         self._loop = asyncio.get_running_loop()
         self._threads = ThreadPoolExecutor(THREADS, "read")
-        self._reads = 0
+        self.pending = PendingReads()
         self._missed_at_s = self._blocked_at_s = -math.inf
         self._timer = self._loop.call_later(_SAMPLE_S, self._sample_misses, self._count_misses())
 
@@ -129,17 +130,17 @@ class ReaderThreads:
 
         The result is None if `read` raises, or too many reads are waiting.
         """
-        if self._timer.cancelled() or self._reads >= _READS_MAX:
+        if self._timer.cancelled() or self.pending.count >= _READS_MAX:
             on_done(None)
             return
 
         def ended(reading: asyncio.Future[_T]) -> None:
-            self._reads -= 1
+            self.pending.record_end(self._loop.time())
             has_failed = reading.cancelled() or reading.exception()
             if not self._timer.cancelled():
                 on_done(None if has_failed else reading.result())
 
-        self._reads += 1
+        self.pending.record_start(self._loop.time())
         self._loop.run_in_executor(self._threads, read).add_done_callback(ended)
 
     def close(self) -> None:

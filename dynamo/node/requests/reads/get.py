@@ -2,12 +2,17 @@
 
 An ordinary GET, on which R primaries agree, does not come here. It takes the same four steps in
 `read_batches.py`.
+
+If a sloppy read misses its quorum because lagging nodes stay silent, it is repeated as if they were
+down. Other primaries that fail are not replaced: they may hold a value that no stand-in has, and
+will probably answer the client's next attempt.
 """
 
 import asyncio
 from typing import Protocol
 
-from dynamo.errors import DeadlineExceeded, StaleEpoch
+from dynamo.core.ids import NodeId
+from dynamo.errors import DeadlineExceeded, QuorumError, StaleEpoch
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -67,12 +72,15 @@ class Reader:
     async def read(self, request: AnyKeyRequest, until_s: float) -> None:
         """Set `request.state` to the merge of the replicas' answers, unless a batch has done so."""
         ctx, key, quorum = self._ctx, request.encoded, request.read
+        hung: set[NodeId] = set()
         while (phase := request.phase) is not HAS_READ:
             if isinstance(phase, ReadingPhase):  # a batch has already sent the requests
                 read = phase.read
             else:
                 # 1. Find the first N reachable nodes of the key's preference list (4.3, 4.6).
                 route = self._view.route(key, quorum.n, sloppy=quorum.sloppy)
+                if hung:
+                    route = self._view.sloppy_route_without(route, hung)
                 # 2. Ask them all for their versions.
                 trace_recorder = None if request.trace is None else request.trace.begin_read(ctx.me)
                 condition = request.attempt.read_condition
@@ -93,6 +101,11 @@ class Reader:
             except CopyRemoved:
                 if ctx.loop.time() >= until_s:
                     raise DeadlineExceeded(definite=True) from None
+            except QuorumError:
+                newly_hung = (read.silent_nodes() & self._view.lagging) - hung
+                if not (quorum.sloppy and newly_hung):
+                    raise
+                hung |= newly_hung
             except StaleEpoch:
                 await self._senders.epochs.wait_for_newer_placement(read.route, until_s)
             finally:

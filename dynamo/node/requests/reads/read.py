@@ -31,6 +31,7 @@ from dynamo.errors import (
     CodecError,
     DeadlineExceeded,
     DynamoError,
+    PeerLost,
     QuorumError,
     StaleEpoch,
 )
@@ -331,6 +332,10 @@ class SlowPathRead:
             self._stands_in_for[node] is None and node not in lacking
             for node in self._copies.clocks
         )
+
+    def silent_nodes(self) -> set[NodeId]:
+        """The nodes that were asked, and have not answered in time."""
+        return {node for node, (reply, _) in self._replies.items() if isinstance(reply, PeerLost)}
 
     def is_unanimous(self) -> bool:
         """Whether all replicas that have answered hold the same version of the key."""

@@ -1,6 +1,7 @@
 """A store counts as cold while its process spends much time waiting for pages."""
 
 import asyncio
+import threading
 from types import SimpleNamespace
 
 import pytest
@@ -115,3 +116,20 @@ def test_a_quiet_store_is_sampled_rarely_and_found_cold_within_half_a_second(sys
 
 def test_a_file_that_cannot_be_read_gives_no_time(tmp_path):
     assert readers._time_page_read(tmp_path / "missing") is None
+
+
+async def test_reads_stall_from_the_end_of_the_last_one_for_as_long_as_any_waits(monkeypatch):
+    loop, disk, ends = asyncio.get_running_loop(), threading.Semaphore(0), asyncio.Queue()
+    now = SimpleNamespace(s=0.0)
+    monkeypatch.setattr(loop, "time", lambda: now.s)
+    monkeypatch.setattr(readers.ReaderThreads, "_sample_misses", lambda *_: None)
+    reading, stalls_s = readers.ReaderThreads(None, lambda _: None, lambda: 0), []
+    for now.s in (10.0, 11.0):
+        reading.run(disk.acquire, ends.put_nowait)
+    for now.s in (13.0, 17.0):
+        stalls_s.append(reading.pending.stall_s)
+        disk.release()
+        await ends.get()
+    now.s = 30.0
+    reading.close()
+    assert [*stalls_s, reading.pending.stall_s] == [3, 4, 0]
