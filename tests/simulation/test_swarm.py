@@ -116,6 +116,11 @@ def test_the_rules_hold_where_features_share_keys(seed):
 
 
 @pytest.mark.slow
+def test_a_cluster_keeps_answering_beside_a_disk_that_answers_no_reads():
+    assert "its reads hang" in str(check_holds(61402).trace)
+
+
+@pytest.mark.slow
 def test_the_rules_hold_in_every_kind_of_trouble():
     never, last = set(SOMETIMES), 1005  # seeds below 1000 draw no Redis clients
     for seed in (*SHORT_SEEDS, *[None] * FURTHER_SEEDS_MAX):

@@ -15,7 +15,11 @@ async def fall_sick(world, kind, rng, lasts_s):
     links = [link for link in links if machine.name in (link.source, link.target)]
     if kind != SLOW:
         delay_s = lasts_s if kind == HANG else 3 * delay_s
-        machine.stall_s = lambda: max(min(delay_s, until_s - now_s()), 0)
+        if kind == HANG and machine.engine and machine.engine.is_cold and rng.random() < 0.5:
+            kind, usual_s = "its reads hang", machine.engine.read_s
+            machine.engine.read_s = lambda: max(usual_s(), until_s - now_s())
+        else:
+            machine.stall_s = lambda: max(min(delay_s, until_s - now_s()), 0)
     world.note_fault(machine.name, f"{machine.name} is sick: {kind}, by {delay_s:.1f} s")
     machine.is_sick = True
     for link in links:
