@@ -200,8 +200,11 @@ class Engine(PageCache, Protocol):
         ...
 
     @property
-    def read_stall_s(self) -> float:
-        """How long background reads have waited without any of them ending; 0 if none waits."""
+    def read_delay_s(self) -> float:
+        """How long the last background read took, or the wait for the next to end if longer.
+
+        It is 0 while no read is under way.
+        """
         ...
 
     @property

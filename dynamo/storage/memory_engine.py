@@ -290,14 +290,15 @@ class MemoryEngine:
 
     def _after_reading(self, load: Callable[[], None], on_done: Callable[[], None]) -> None:
         def end() -> None:
-            self._pending_reads.record_end(loop.time())
+            self._pending_reads.record_end(began_s, loop.time())
             if not self._is_closing:
                 load()
                 on_done()
 
         if self.is_cold:
             loop = asyncio.get_running_loop()
-            self._pending_reads.record_start(loop.time())
+            began_s = loop.time()
+            self._pending_reads.record_start(began_s)
             loop.call_later(self.read_s(), end)
         else:
             on_done()
@@ -318,8 +319,8 @@ class MemoryEngine:
         return self._queue.delay_s
 
     @property
-    def read_stall_s(self) -> float:
-        return self._pending_reads.stall_s
+    def read_delay_s(self) -> float:
+        return self._pending_reads.delay_s
 
     @property
     def size(self) -> StoreSize:

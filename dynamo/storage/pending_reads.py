@@ -1,30 +1,32 @@
-"""Counts the background reads that wait for the disk, to notice when it stops answering them."""
+"""Times the background reads of a store, to notice a disk that crawls or hangs."""
 
 import asyncio
 
 
 class PendingReads:
-    """The background reads that have begun and not ended. Used on the event loop."""
+    """The background reads that have begun and not ended. Times are by the event loop's clock."""
 
     def __init__(self) -> None:
         self.count = 0
-        self._progress_at_s = 0.0
+        self._progress_at_s = self._last_duration_s = 0.0
 
     def record_start(self, now_s: float) -> None:
-        """Record that a read has begun, at this loop time."""
+        """Record that a read has begun."""
         if not self.count:
             self._progress_at_s = now_s
         self.count += 1
 
-    def record_end(self, now_s: float) -> None:
-        """Record that a read has ended, at this loop time."""
+    def record_end(self, began_s: float, now_s: float) -> None:
+        """Record that a read has ended."""
         self.count -= 1
-        self._progress_at_s = now_s
+        self._progress_at_s, self._last_duration_s = now_s, now_s - began_s
 
     @property
-    def stall_s(self) -> float:
-        """How long reads have waited without any of them ending (`Engine.read_stall_s`).
+    def delay_s(self) -> float:
+        """How long the last read took, or the wait for the next to end (`Engine.read_delay_s`).
 
-        So a long queue, or a long scan beside other reads, does not make a working disk seem hung.
+        It is not the age of the oldest read, as one long scan would make a quick disk seem slow.
         """
-        return asyncio.get_running_loop().time() - self._progress_at_s if self.count else 0.0
+        if not self.count:
+            return 0.0
+        return max(asyncio.get_running_loop().time() - self._progress_at_s, self._last_duration_s)

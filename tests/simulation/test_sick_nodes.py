@@ -311,12 +311,32 @@ async def hang_reads_of_primaries(world, count):
     return asked
 
 
-def test_a_node_whose_reads_hang_stops_coordinating():
+@pytest.mark.parametrize("dead_count", [0, 2])
+def test_a_node_whose_reads_hang_stops_coordinating(dead_count):
     async def scenario(world):
         asked = await hang_reads_of_primaries(world, 1)
+        for name in primaries(world.node(asked), KEY)[1 : 1 + dead_count]:
+            world.crash(name)
+        await asyncio.sleep(5)
         await put(world, asked, KEY, "y", WriteQuorum(n=3, w=2))
 
     in_world(1, COLD, scenario)
+
+
+def test_a_node_lags_while_its_reads_crawl_although_they_keep_ending():
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(2)
+        engine, seen = world.machines["n1"].engine, []
+        engine.read_s = lambda: 3.0
+        for _ in range(60):
+            engine.prefetch({}, 0, lambda: None)
+            await asyncio.sleep(0.2)
+            seen.append(lagging(world))
+        assert seen[25:] == [[{"n1"}] * 3] * 35
+        await until(lambda: not any(lagging(world)), within_s=10)
+
+    in_world(1, replace(COLD, nodes=3), scenario)
 
 
 def test_stand_ins_replace_primaries_whose_reads_hang_only_in_a_sloppy_read():

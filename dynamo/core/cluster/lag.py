@@ -1,9 +1,9 @@
 """Decides whether a node lags: it answers heartbeats, but its disk or network does not keep up.
 
-A node's *delay* is its round-trip time to a majority plus the time for which its disk holds up a
-commit, or all reads. The node lags if its delay is long, and also several times the median delay of
-the storing nodes that it reaches, itself included. So if all nodes are slow, none lags. The lower
-median is used, because a node on a bad network may reach only one of its two peers.
+A node's *delay* is its round-trip time to a majority plus the duration of its commits, or of its
+reads if they take longer. The node lags if its delay is long, and also several times the median
+delay of the storing nodes that it reaches, itself included. So if all nodes are slow, none lags.
+The lower median is used, because a node on a bad network may reach only one of its two peers.
 """
 
 import math

@@ -104,7 +104,7 @@ class LagMonitor(Part):
         self._probe_disk()
 
     def _delay_s(self) -> float:
-        disk_delay_s = max(self._engine.commit_delay_s, self._engine.read_stall_s)
+        disk_delay_s = max(self._engine.commit_delay_s, self._engine.read_delay_s)
         return self._heartbeats.median_round_trip_s() + disk_delay_s
 
     def _probe_disk(self) -> None:

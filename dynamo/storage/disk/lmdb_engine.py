@@ -181,8 +181,8 @@ class LmdbEngine:
         return self._queue.delay_s
 
     @property
-    def read_stall_s(self) -> float:
-        return self._readers.pending.stall_s
+    def read_delay_s(self) -> float:
+        return self._readers.pending.delay_s
 
     @property
     def size(self) -> StoreSize:

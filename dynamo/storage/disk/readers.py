@@ -135,12 +135,13 @@ class ReaderThreads:
             return
 
         def ended(reading: asyncio.Future[_T]) -> None:
-            self.pending.record_end(self._loop.time())
+            self.pending.record_end(began_s, self._loop.time())
             has_failed = reading.cancelled() or reading.exception()
             if not self._timer.cancelled():
                 on_done(None if has_failed else reading.result())
 
-        self.pending.record_start(self._loop.time())
+        began_s = self._loop.time()
+        self.pending.record_start(began_s)
         self._loop.run_in_executor(self._threads, read).add_done_callback(ended)
 
     def close(self) -> None:

@@ -118,18 +118,18 @@ def test_a_file_that_cannot_be_read_gives_no_time(tmp_path):
     assert readers._time_page_read(tmp_path / "missing") is None
 
 
-async def test_reads_stall_from_the_end_of_the_last_one_for_as_long_as_any_waits(monkeypatch):
+async def test_waiting_reads_have_the_delay_of_the_last_one_or_the_time_since_its_end(monkeypatch):
     loop, disk, ends = asyncio.get_running_loop(), threading.Semaphore(0), asyncio.Queue()
-    now = SimpleNamespace(s=0.0)
+    now = SimpleNamespace(s=10.0)
     monkeypatch.setattr(loop, "time", lambda: now.s)
     monkeypatch.setattr(readers.ReaderThreads, "_sample_misses", lambda *_: None)
-    reading, stalls_s = readers.ReaderThreads(None, lambda _: None, lambda: 0), []
-    for now.s in (10.0, 11.0):
+    reading, delays_s = readers.ReaderThreads(None, lambda _: None, lambda: 0), []
+    for _ in range(2):
         reading.run(disk.acquire, ends.put_nowait)
     for now.s in (13.0, 17.0):
-        stalls_s.append(reading.pending.stall_s)
+        delays_s.append(reading.pending.delay_s)
         disk.release()
         await ends.get()
-    now.s = 30.0
+        delays_s.append(reading.pending.delay_s)
     reading.close()
-    assert [*stalls_s, reading.pending.stall_s] == [3, 4, 0]
+    assert delays_s == [3, 3, 4, 0]
