@@ -95,6 +95,11 @@ class ObjectPrefetcher:
         return self._engine.is_cold
 
     @property
+    def read_delay_s(self) -> float:
+        """About how long a fetch waits for the disk now (`Engine.read_delay_s`)."""
+        return self._engine.read_delay_s
+
+    @property
     def is_fetch_needed(self) -> bool:
         """Whether `would_wait` may be true for any key."""
         return self._engine.is_cold or self._large.exist

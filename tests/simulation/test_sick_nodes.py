@@ -2,7 +2,7 @@
 
 import asyncio
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 
 import pytest
 
@@ -12,10 +12,14 @@ from dynamo.api.databases import DATABASES
 from dynamo.core.dumps.contents import RestorePageRequest
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import QuorumError
-from tests.simulation.support.asking import get, put, seen_in
+from dynamo.storage.engine import DeleteRow
+from dynamo.storage.tables import Table
+from tests.simulation.support.asking import get, put, seen_in, shown_in
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.redis_clients import Error, send
+from tests.simulation.support.reshaping import changed
 from tests.simulation.support.restoring import dumped
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
@@ -297,6 +301,36 @@ def test_a_write_whose_coordinator_commits_late_is_acknowledged_only_if_two_disk
     assert in_world(1, replace(OPTIONS, nodes=nodes), scenario) in {4: (None, 2), 5: (2,)}[nodes]
 
 
+def full_disk(world, name):
+    world.machines[name].disk.full = True
+
+
+@pytest.mark.parametrize("fault", [hung_disk, full_disk])
+def test_two_healthy_nodes_beside_a_sick_one_take_sloppy_writes_during_a_move(fault):
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(2)
+        leave = asyncio.create_task(changed(world, MembershipChanges(leave=["n5"])))
+        await until(
+            lambda: all(node.ring.placement.targets for node in world.running_nodes()),
+            within_s=60,
+            every_s=0.001,
+        )
+        for name in ("n1", "n5"):
+            world.crash(name)
+        fault(world, "n4")
+        await asyncio.sleep(10)
+        keys = [Key(b"default", b"b", b"k%d" % number) for number in range(32)]
+        await asyncio.gather(*(put(world, "n2", key, "x", WriteQuorum(n=3, w=2)) for key in keys))
+        leave.cancel()
+        await asyncio.gather(leave, return_exceptions=True)
+
+    options = replace(OPTIONS, nodes=5, partitions=16)
+    in_world(
+        1, options, scenario, excused=["a write could not be stored", "a hint could not be stored"]
+    )
+
+
 async def hang_reads_of_primaries(world, count):
     """Store `KEY`, and let a read find its first primaries hung. Returns a node that is none."""
     await world.start_all()
@@ -321,6 +355,42 @@ def test_a_node_whose_reads_hang_stops_coordinating(dead_count):
         await put(world, asked, KEY, "y", WriteQuorum(n=3, w=2))
 
     in_world(1, COLD, scenario)
+
+
+def test_primaries_that_only_crawl_still_put_writes_in_order_whatever_the_clocks_say():
+    async def scenario(world):
+        await world.start_all()
+        owners = primaries(world.node("n1"), KEY)
+        ahead, right, *_ = (name for name in world.names if name not in owners)
+        world.set_clock(ahead, 1900)
+        for name in owners:
+            slow_disk(world, name, 0.7)
+        write = partial(put, quorum=WriteQuorum(n=3, w=2), conflicts=Conflicts.LATEST)
+        await write(world, right, KEY, "zeroth")
+        await until(lambda: lagging(world) == [{*owners}] * 7, within_s=10)
+        await write(world, ahead, KEY, "first")
+        await write(world, right, KEY, "second")
+        await asyncio.sleep(10)
+        return shown_in(await get(world, right, KEY, ReadQuorum(n=3, r=3)), Conflicts.LATEST)
+
+    assert in_world(1, replace(OPTIONS, nodes=7), scenario) == {"second"}
+
+
+@pytest.mark.slow
+def test_nodes_of_a_large_cluster_lag_although_the_first_peers_that_they_ask_hang_too():
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(2)
+        hung = sorted(world.names)[:13:2]
+        for name in hung:
+            hung_disk(world, name)
+            world.machines[name].engine.commit([DeleteRow(Table.META, b"k")], lambda _: None)
+        await until(lambda: lagging(world) == [{*hung}] * 18, within_s=12, every_s=0.5)
+        for _ in range(20):
+            await asyncio.sleep(0.5)
+            assert lagging(world) == [{*hung}] * 18
+
+    in_world(1, replace(OPTIONS, nodes=18, partitions=32), scenario)
 
 
 def test_a_node_lags_while_its_reads_crawl_although_they_keep_ending():

@@ -12,6 +12,7 @@ miss a write of the other (`core/cluster/placement.py` has the proof).
 A node in both sets counts in both. A stand-in counts where the node that it replaces does. If there
 are too few stand-ins for a set, a sloppy quorum needs only as many answers as the set has reachable
 nodes and stand-ins, and W nodes in all. So any W nodes take a sloppy write, as when nothing moves.
+A replica that fails, and has no stand-in, counts as unreachable (`Tally.record_no_stand_in`).
 
 The sets can have different sizes: the cluster or the bucket's `n_val` grows or shrinks. Then a set
 of s nodes needs the same fraction of them, R * s / N rounded up. Since R + W > N, two such quorums

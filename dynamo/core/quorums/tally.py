@@ -6,6 +6,7 @@ would still be too few, so it fails at once and not at its deadline.
 
 import enum
 from collections.abc import Iterable, Mapping, Sequence, Set
+from functools import partial
 
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -42,9 +43,11 @@ class Tally:
     ) -> None:
         """Count replies from `slots`. `sets` and `machines` come from the preference list."""
         self._stands_in_for = dict(slots)
-        self._requirements = requirements_of(
-            quorum, self._stands_in_for.items(), sets, machines or {}
+        self._slots = [*self._stands_in_for.items()]
+        self._requirements_for = partial(
+            requirements_of, quorum, sets=sets, machines=machines or {}
         )
+        self._requirements = self._requirements_for(self._slots)
         self._waiting = set(self._stands_in_for)
         self.good: set[NodeId] = set()
 
@@ -52,6 +55,14 @@ class Tally:
         """Record that a stand-in was asked for `primary`. A lost quorum may be pending again."""
         self._stands_in_for[stand_in] = primary
         self._waiting.add(stand_in)
+
+    def record_no_stand_in(self, primary: NodeId) -> None:
+        """Record that no node can take the place of `primary` in a write.
+
+        During a move, a sloppy quorum then needs no more than if that primary were unreachable.
+        """
+        self._slots = [(node, place) for node, place in self._slots if (place or node) != primary]
+        self._requirements = self._requirements_for(self._slots)
 
     def record_success(self, node: NodeId) -> None:
         """Record a success: the node stored the write, or a read found a value or tombstone."""

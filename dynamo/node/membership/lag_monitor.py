@@ -41,6 +41,12 @@ BUSY_S: Final = 0.1
 The event loop is busy then, which inflates all measurements.
 """
 
+_CHECKS_PER_SAMPLE: Final = round(LEASE_S / CHECK_INTERVAL_S)
+"""In a large cluster, a slow node compares itself with one sample of its peers after another.
+
+Most of a sample may be slow too. Each is kept for as long as its answers may take.
+"""
+
 _DISK_PROBE_BATCH: Final = (DeleteRow(Table.META, b"probe"),)
 """A write that changes nothing, committed only to measure the disk's flush latency."""
 
@@ -63,6 +69,7 @@ class LagMonitor(Part):
         self._clock_s = ctx.clock_s
         self._detector = LagDetector()
         self._delays_s: dict[NodeId, float | None] = {}
+        self._comparisons = 0
         self._peer_reported_at_s: dict[NodeId, float] = {}
         self._verdict_due_at_s: dict[NodeId, float] = {}
         heartbeats.on_too_slow_to_dial_back = self._presume_lag
@@ -87,11 +94,14 @@ class LagMonitor(Part):
         if view.level < CompareDelay.level or not (was_lagging or delay_s > DELAY_S_MAX):
             detector.check(delay_s, (), now_s, is_needed=False)
             self._delays_s.clear()
+            self._comparisons = 0
             return
         peers = sorted(view.reachable - {view.me})
         # Compare with storage nodes only: a gateway writes no data, so its delay is not typical.
         storing = sorted(view.reachable_storage_nodes() - {view.me})
-        sample = storing[:: self._heartbeats.intervals_per_rotation]
+        step = 1 if was_lagging else self._heartbeats.intervals_per_rotation
+        sample = storing[self._comparisons // _CHECKS_PER_SAMPLE % step :: step]
+        self._comparisons += 1
         delays_s = [*map(self._delays_s.get, sample)]
         detector.check(
             delay_s, delays_s, now_s, is_needed=view.me not in view.lagging_nodes_to_avoid()

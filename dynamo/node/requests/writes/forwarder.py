@@ -5,7 +5,7 @@ the key's clock. A batch makes the first attempt. If that fails, the slow path c
 reply, and does not send the write again.
 """
 
-from collections.abc import Callable, Set
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
@@ -57,18 +57,6 @@ class WriteForwarder:
         self._accept = accept
         self._fall_back = fall_back
 
-    def coordinators_to_ask(self, request: AnyWriteRequest, route: Route) -> list[NodeId]:
-        """The primaries to offer a write to, in order; none if this node should coordinate it.
-
-        If they all lag, a write that stand-ins can take is not forwarded. A coordinator reads its
-        own copy first, so a disk that hangs would hold the write until its deadline.
-        """
-        nodes, lagging = primaries_before_me(self._ctx.me, route), self._view.lagging
-        all_lag = lagging.issuperset(nodes) and self._ctx.me not in lagging
-        if all_lag and not request.needs_first_primary and self._may_skip(request, route, lagging):
-            return []
-        return nodes
-
     def begin(self, request: AnyWriteRequest, route: Route, node: NodeId) -> None:
         """Forward a batched write to `node`, the first primary that can coordinate it."""
         ctx = self._ctx
@@ -116,7 +104,7 @@ class WriteForwarder:
         ctx = self._ctx
         while True:
             try:
-                nodes = self.coordinators_to_ask(request, route)
+                nodes = primaries_before_me(ctx.me, route)
                 is_done = await self.forward_to_any(request, nodes, route.epoch)
             except StaleEpoch:  # nothing was stored
                 await self._senders.epochs.wait_for_newer_placement(route, request.deadline_s)
@@ -135,17 +123,11 @@ class WriteForwarder:
 
     def _may_do_better(self, request: AnyWriteRequest, route: Route, refusal: DynamoError) -> bool:
         """Whether this node should coordinate a write that the primaries before it have refused."""
-        if isinstance(refusal, QuorumError):  # this node may reach more replicas
-            return route.can_coordinate(self._ctx.me) or request.write.sloppy
-        return self._may_skip(request, route)
-
-    def _may_skip(
-        self, request: AnyWriteRequest, route: Route, unfit: Set[NodeId] = frozenset()
-    ) -> bool:
-        """Whether a write can do without the primaries before this node, and the `unfit` nodes."""
         is_primary, quorum = route.can_coordinate(self._ctx.me), request.write
-        stand_ins = self._view.reachable.intersection(route.preference.stand_ins) - unfit
-        has_others = is_primary or (len(stand_ins) >= quorum.required_acks and not quorum.pw)
+        if isinstance(refusal, QuorumError):  # this node may reach more replicas
+            return is_primary or quorum.sloppy
+        others = self._view.reachable & {*route.preference.stand_ins, *route.preference.newcomers}
+        has_others = is_primary or (len(others) >= quorum.required_acks and not quorum.pw)
         return quorum.sloppy and request.steps.may_skip_overloaded(request) and has_others
 
     async def forward_to_any(

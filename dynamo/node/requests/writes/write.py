@@ -216,6 +216,8 @@ class SlowPathWrite:
             if stand_in is not None:
                 self._waiting[stand_in] = primary
                 self._tally.record_stand_in_asked(stand_in, primary)
+            else:
+                self._tally.record_no_stand_in(primary)
             self._tally.record_failure(me)
             if self._tally.verdict is QuorumVerdict.LOST:
                 refusal = _too_few_nodes(self._tally)
@@ -424,11 +426,13 @@ class SlowPathWrite:
         is_awaited = me in self._waiting and me not in self._replies and not self.done.done()
         if is_awaited and self._ctx.loop.time() <= self._replaces_until_s:
             self._ask_stand_in(self._waiting[me] or me, me)
+            self._conclude()
 
     def _ask_stand_in(self, primary: NodeId, failed: NodeId) -> bool:
         """Send the write to the next stand-in for `primary`. Returns False if there is none."""
         node = self._next_stand_in(failed)
         if node is None:
+            self._tally.record_no_stand_in(primary)
             return False
         self._ctx.counters.stand_ins_asked += 1
         self._waiting[node] = primary

@@ -83,6 +83,19 @@ def test_a_majority_spares_a_minority_of_a_set_of_any_size():
         assert scaled_quorum(n // 2 + 1, size, n) == size // 2 + 1
 
 
+@given(THREE, THREE, st.sets(st.sampled_from(NODES)), st.booleans(), st.integers(0, 2))
+def test_a_replica_that_fails_without_a_stand_in_counts_as_unreachable(old, new, bad, sloppy, pw):
+    quorum = WriteQuorum(n=3, w=2, pw=pw, sloppy=sloppy)
+    good, failing = (old | new) - bad, asking(Tally, quorum, old, new)
+    unreachable = Tally(quorum, [(node, None) for node in good], (old, new))
+    for record in (failing.record_failure, failing.record_no_stand_in):
+        tell(record, bad)
+    for tally in (failing, unreachable):
+        tell(tally.record_success, good)
+    assert failing.verdict is unreachable.verdict
+    assert failing.verdict is QuorumVerdict.MET or not (sloppy and not pw and len(good) >= 2)
+
+
 def test_a_stand_in_counts_only_where_its_primary_does():
     slots = [("a", None), ("b", None), ("e", "c"), ("d", None)]
     tally = Tally(WriteQuorum(n=3, w=2), slots, (set("abc"), set("abd")))
