@@ -3,7 +3,7 @@
 An ordinary GET, on which R primaries agree, does not come here. It takes the same four steps in
 `read_batches.py`.
 
-If a sloppy read misses its quorum because lagging nodes stay silent, it is repeated as if they were
+If a sloppy read misses its quorum because lagging nodes are late, it is repeated as if they were
 down. Other primaries that fail are not replaced: they may hold a value that no stand-in has, and
 will probably answer the client's next attempt.
 """
@@ -102,7 +102,7 @@ class Reader:
                 if ctx.loop.time() >= until_s:
                     raise DeadlineExceeded(definite=True) from None
             except QuorumError:
-                newly_hung = (read.silent_nodes() & self._view.lagging) - hung
+                newly_hung = (read.late_nodes() & self._view.lagging) - hung
                 if not (quorum.sloppy and newly_hung):
                     raise
                 hung |= newly_hung

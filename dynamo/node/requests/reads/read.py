@@ -34,6 +34,7 @@ from dynamo.errors import (
     PeerLost,
     QuorumError,
     StaleEpoch,
+    UnknownEpoch,
 )
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -333,9 +334,10 @@ class SlowPathRead:
             for node in self._copies.clocks
         )
 
-    def silent_nodes(self) -> set[NodeId]:
-        """The nodes that were asked, and have not answered in time."""
-        return {node for node, (reply, _) in self._replies.items() if isinstance(reply, PeerLost)}
+    def late_nodes(self) -> set[NodeId]:
+        """The nodes that have not answered in time, or not stored the placement in time."""
+        replies = self._replies.items()
+        return {node for node, (reply, _) in replies if isinstance(reply, PeerLost | UnknownEpoch)}
 
     def is_unanimous(self) -> bool:
         """Whether all replicas that have answered hold the same version of the key."""

@@ -13,9 +13,9 @@ answer. Then C times out. The stand-in D is sent the write, and keeps it as a hi
 
 An overloaded node is replaced only if the quorum would be lost otherwise. A stand-in has to store
 the write and later hand it over, which is additional work while there is too much already. A
-primary that refuses because its placement epoch differs is never replaced: reads still reach that
-primary, so they would not ask its stand-in. If this node's own commit takes longer than the replica
-timeout, a stand-in is asked too. Whichever of the two stores the write first counts, but not both.
+primary that refuses because it lacks the placement is replaced only if it lags, as when its disk
+cannot store the placement. Reads would ask the stand-in of no other. If this node's own commit
+takes longer than the replica timeout, a stand-in is asked too, and the two count once.
 
 A node that refuses for a temporary reason is asked again: a stand-in that a burst of writes has
 overloaded, and other nodes if `WriteHooks` say so.
@@ -26,7 +26,7 @@ refused.
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from copy import copy
 from functools import partial
 from typing import Protocol
@@ -118,6 +118,7 @@ class SlowPathWrite:
         check_free_space: CheckFreeSpace,
         replaces_until_s: float,
         trace_recorder: TraceRecorder | None = None,
+        lagging: Container[NodeId] = (),
     ) -> None:
         """Prepare the write; `start` sends it.
 
@@ -133,6 +134,7 @@ class SlowPathWrite:
             replaces_until_s: loop time after which no node is replaced, because the write may have
                 been deleted and collected since.
             trace_recorder: the record for the receipt, if the client wants one.
+            lagging: the nodes that lag.
 
         Raises:
             QuorumError: too few nodes can be asked. The request had no effect (`definite`).
@@ -151,6 +153,7 @@ class SlowPathWrite:
         self._asked_s: dict[NodeId, float] = {}
         self._replies: Replies = {}
         self._trace_recorder = trace_recorder
+        self._lagging = lagging
         self._state = self._condition = b""
         # Whether the write is certainly stored nowhere: every failure so far was definite, and no
         # hint was stored.
@@ -410,7 +413,7 @@ class SlowPathWrite:
         if isinstance(error, Overloaded):
             may_replace = self._tally.verdict is QuorumVerdict.LOST and not self.done.done()
         else:
-            may_replace = not isinstance(error, UnknownEpoch)
+            may_replace = not isinstance(error, UnknownEpoch) or failed in self._lagging
         replaced = may_replace and self._ask_stand_in(primary, failed)
         # If this node failed as a stand-in for a large collection, it can still keep a hint,
         # because such a hint needs no chunks.
