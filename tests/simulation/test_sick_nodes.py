@@ -331,9 +331,14 @@ def test_two_healthy_nodes_beside_a_sick_one_take_sloppy_writes_during_a_move(fa
     )
 
 
-def test_stand_ins_replace_lagging_primaries_that_cannot_store_a_new_placement():
+def exhausted_disk(world, name):
+    world.machines[name].disk.exhausted = True
+
+
+@pytest.mark.parametrize("fault", [hung_disk, exhausted_disk])
+def test_stand_ins_replace_primaries_that_cannot_store_a_new_placement(fault):
     async def scenario(world):
-        await fall_sick(world, hung_disk, "n4", "n5")
+        await fall_sick(world, fault, "n4", "n5")
         keys = [Key(b"default", b"b", b"k%d" % number) for number in range(32)]
 
         async def write_and_read(key):
@@ -341,14 +346,17 @@ def test_stand_ins_replace_lagging_primaries_that_cannot_store_a_new_placement()
             await get(world, "n2", key, ReadQuorum(n=3, r=2))
 
         await asyncio.gather(*map(write_and_read, keys))
-        await until(lambda: lagging(world) == [{"n4", "n5"}] * 5, within_s=10)
-        leave = asyncio.create_task(changed(world, MembershipChanges(leave=["n5"])))
+        await asyncio.sleep(5)
+        await world.start(world.add_machine())
         await until(lambda: world.node("n2").ring.epoch > world.node("n4").ring.epoch, within_s=60)
         await asyncio.gather(*map(write_and_read, keys))
-        leave.cancel()
-        await asyncio.gather(leave, return_exceptions=True)
 
-    in_world(1, replace(OPTIONS, nodes=5, partitions=16), scenario)
+    in_world(
+        1,
+        replace(OPTIONS, nodes=5, partitions=16),
+        scenario,
+        excused=["a write could not be stored"],
+    )
 
 
 async def hang_reads_of_primaries(world, count):

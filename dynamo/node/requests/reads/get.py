@@ -3,9 +3,9 @@
 An ordinary GET, on which R primaries agree, does not come here. It takes the same four steps in
 `read_batches.py`.
 
-If a sloppy read misses its quorum because lagging nodes are late, it is repeated as if they were
-down. Other primaries that fail are not replaced: they may hold a value that no stand-in has, and
-will probably answer the client's next attempt.
+If a sloppy read misses its quorum because nodes are stuck on their disks, it is repeated as if they
+were down. Other primaries that fail are not replaced: they may hold a value that no stand-in has,
+and will probably answer the client's next attempt.
 """
 
 import asyncio
@@ -72,15 +72,15 @@ class Reader:
     async def read(self, request: AnyKeyRequest, until_s: float) -> None:
         """Set `request.state` to the merge of the replicas' answers, unless a batch has done so."""
         ctx, key, quorum = self._ctx, request.encoded, request.read
-        hung: set[NodeId] = set()
+        stuck: set[NodeId] = set()
         while (phase := request.phase) is not HAS_READ:
             if isinstance(phase, ReadingPhase):  # a batch has already sent the requests
                 read = phase.read
             else:
                 # 1. Find the first N reachable nodes of the key's preference list (4.3, 4.6).
                 route = self._view.route(key, quorum.n, sloppy=quorum.sloppy)
-                if hung:
-                    route = self._view.sloppy_route_without(route, hung)
+                if stuck:
+                    route = self._view.sloppy_route_without(route, stuck)
                 # 2. Ask them all for their versions.
                 trace_recorder = None if request.trace is None else request.trace.begin_read(ctx.me)
                 condition = request.attempt.read_condition
@@ -102,10 +102,10 @@ class Reader:
                 if ctx.loop.time() >= until_s:
                     raise DeadlineExceeded(definite=True) from None
             except QuorumError:
-                newly_hung = (read.late_nodes() & self._view.lagging) - hung
-                if not (quorum.sloppy and newly_hung):
+                newly_stuck = read.stuck_nodes(self._view.lagging) - stuck
+                if not (quorum.sloppy and newly_stuck):
                     raise
-                hung |= newly_hung
+                stuck |= newly_stuck
             except StaleEpoch:
                 await self._senders.epochs.wait_for_newer_placement(read.route, until_s)
             finally:

@@ -15,7 +15,7 @@ causes no read repair.
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from typing import Any
 
 from dynamo.core.cluster.ring import Route
@@ -334,10 +334,13 @@ class SlowPathRead:
             for node in self._copies.clocks
         )
 
-    def late_nodes(self) -> set[NodeId]:
-        """The nodes that have not answered in time, or not stored the placement in time."""
-        replies = self._replies.items()
-        return {node for node, (reply, _) in replies if isinstance(reply, PeerLost | UnknownEpoch)}
+    def stuck_nodes(self, lagging: Container[NodeId]) -> set[NodeId]:
+        """The nodes that lag and have stayed silent, or could not store the placement in time."""
+        return {
+            node
+            for node, (reply, _) in self._replies.items()
+            if type(reply) is UnknownEpoch or (isinstance(reply, PeerLost) and node in lagging)
+        }
 
     def is_unanimous(self) -> bool:
         """Whether all replicas that have answered hold the same version of the key."""

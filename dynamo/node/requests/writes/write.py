@@ -12,10 +12,10 @@ Example: the primaries are A, B and C, and W = 2. A and B store the write, and t
 answer. Then C times out. The stand-in D is sent the write, and keeps it as a hint for C.
 
 An overloaded node is replaced only if the quorum would be lost otherwise. A stand-in has to store
-the write and later hand it over, which is additional work while there is too much already. A
-primary that refuses because it lacks the placement is replaced only if it lags, as when its disk
-cannot store the placement. Reads would ask the stand-in of no other. If this node's own commit
-takes longer than the replica timeout, a stand-in is asked too, and the two count once.
+the write and later hand it over, which is additional work while there is too much already. The same
+goes for a primary that has not stored the placement, since reads ask its stand-in only as a last
+resort. If this node's own commit takes longer than the replica timeout, a stand-in is asked too,
+and the two count once.
 
 A node that refuses for a temporary reason is asked again: a stand-in that a burst of writes has
 overloaded, and other nodes if `WriteHooks` say so.
@@ -26,7 +26,7 @@ refused.
 """
 
 import asyncio
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from copy import copy
 from functools import partial
 from typing import Protocol
@@ -118,7 +118,6 @@ class SlowPathWrite:
         check_free_space: CheckFreeSpace,
         replaces_until_s: float,
         trace_recorder: TraceRecorder | None = None,
-        lagging: Container[NodeId] = (),
     ) -> None:
         """Prepare the write; `start` sends it.
 
@@ -134,7 +133,6 @@ class SlowPathWrite:
             replaces_until_s: loop time after which no node is replaced, because the write may have
                 been deleted and collected since.
             trace_recorder: the record for the receipt, if the client wants one.
-            lagging: the nodes that lag.
 
         Raises:
             QuorumError: too few nodes can be asked. The request had no effect (`definite`).
@@ -153,7 +151,6 @@ class SlowPathWrite:
         self._asked_s: dict[NodeId, float] = {}
         self._replies: Replies = {}
         self._trace_recorder = trace_recorder
-        self._lagging = lagging
         self._state = self._condition = b""
         # Whether the write is certainly stored nowhere: every failure so far was definite, and no
         # hint was stored.
@@ -410,11 +407,11 @@ class SlowPathWrite:
         """After `failed` failed, send the write to a stand-in for `primary` or keep a hint here."""
         if self._ctx.loop.time() > self._replaces_until_s:
             return
-        if isinstance(error, Overloaded):
-            may_replace = self._tally.verdict is QuorumVerdict.LOST and not self.done.done()
-        else:
-            may_replace = not isinstance(error, UnknownEpoch) or failed in self._lagging
+        is_needed = self._tally.verdict is QuorumVerdict.LOST and not self.done.done()
+        may_replace = is_needed or not isinstance(error, Overloaded | UnknownEpoch)
         replaced = may_replace and self._ask_stand_in(primary, failed)
+        if not may_replace:
+            self._tally.record_no_stand_in(primary)
         # If this node failed as a stand-in for a large collection, it can still keep a hint,
         # because such a hint needs no chunks.
         me = self._ctx.me
