@@ -57,11 +57,15 @@ class Tally:
         self._waiting.add(stand_in)
 
     def record_no_stand_in(self, primary: NodeId) -> None:
-        """Record that no node can take the place of `primary` in a write.
+        """Record that a write has no stand-in for `primary`, which has failed or is late.
 
         During a move, a sloppy quorum then needs no more than if that primary were unreachable.
         """
-        self._slots = [(node, place) for node, place in self._slots if (place or node) != primary]
+        self._slots = [
+            (node, stands_in_for)
+            for node, stands_in_for in self._slots
+            if (stands_in_for or node) != primary
+        ]
         self._requirements = self._requirements_for(self._slots)
 
     def record_success(self, node: NodeId) -> None:
@@ -118,10 +122,10 @@ class Tally:
 
         A late node and its stand-in may both store a write, but handoff then leaves one copy.
         """
-        places = {self._stands_in_for.get(node) or node for node in nodes}
+        primaries = {self._stands_in_for.get(node) or node for node in nodes}
         if requirement.among is not None:
-            places &= requirement.among
-        return min(requirement.count_acks(nodes, self._stands_in_for), len(places))
+            primaries &= requirement.among
+        return min(requirement.count_acks(nodes, self._stands_in_for), len(primaries))
 
     def _answered(self, _requirement: QuorumRequirement) -> Set[NodeId]:
         """The nodes whose answers may count towards a requirement."""
