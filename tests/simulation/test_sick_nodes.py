@@ -42,6 +42,11 @@ def hung_reads(world, name):
     engine.read_s = lambda: 3000.0
 
 
+def hung_read_under_way(world, name):
+    hung_reads(world, name)
+    world.machines[name].engine.prefetch({}, 0, lambda: None)
+
+
 def slow_disk(world, name, delay_s=0.9):
     hung_disk(world, name, delay_s)
 
@@ -381,6 +386,43 @@ def test_a_node_whose_reads_hang_stops_coordinating(dead_count):
             world.crash(name)
         await asyncio.sleep(5)
         await put(world, asked, KEY, "y", WriteQuorum(n=3, w=2))
+
+    in_world(1, COLD, scenario)
+
+
+def test_a_newcomer_and_one_stand_in_take_a_write_that_the_last_old_primary_cannot_read():
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "x", WriteQuorum(n=3, w=3))
+        await asyncio.sleep(2)
+        old = primaries(world.node("n1"), KEY)
+        leave = asyncio.create_task(changed(world, MembershipChanges(leave=[old[0]])))
+        await until(
+            lambda: all(len(primaries(node, KEY)) == 4 for node in world.running_nodes()),
+            within_s=60,
+            every_s=0.001,
+        )
+        newcomer = primaries(world.node("n1"), KEY)[-1]
+        for name in old[:2]:
+            world.crash(name)
+        hung_read_under_way(world, old[2])
+        await asyncio.sleep(10)
+        await put(world, newcomer, KEY, "y", WriteQuorum(n=3, w=2))
+        leave.cancel()
+        await asyncio.gather(leave, return_exceptions=True)
+
+    in_world(1, COLD, scenario)
+
+
+@pytest.mark.parametrize("asked", ["n1", "n2"])
+def test_redis_commands_succeed_beside_a_coordinator_whose_reads_hang(asked):
+    async def scenario(world):
+        await world.start_all()
+        key = key_of(world, "n1")
+        assert await send(world, asked, f"INCR {key}") == [1]
+        hung_read_under_way(world, "n1")
+        await asyncio.sleep(5)
+        assert await send(world, asked, f"INCR {key}", f"GET {key}") == [2, "2"]
 
     in_world(1, COLD, scenario)
 

@@ -37,6 +37,7 @@ def _write(
     stand_ins: tuple[NodeId, ...] = (),
     *,
     me: NodeId = ME,
+    moves_to: tuple[NodeId, ...] = (),
     check_free_space: CheckFreeSpace = lambda target, key, state: None,
     replaces_for_s: float = 10.0,
     **quorum: int,
@@ -45,7 +46,7 @@ def _write(
     return replicas.write(
         me,
         b"key",
-        route(slots),
+        route(slots, moves_to),
         needed,
         stand_ins=lambda key, quorum: list(stand_ins),
         check_free_space=check_free_space,
@@ -248,6 +249,16 @@ async def test_a_full_coordinator_writes_if_the_other_nodes_are_enough():
     await write.done
 
 
+async def test_during_a_move_any_two_nodes_are_enough_beside_a_full_coordinator():
+    replicas, slots = Replicas(), (Slot(ME, N1), Slot(N3), Slot(N4))
+    write = _write(replicas, slots, moves_to=(N1, N2, N4), check_free_space=full)
+    write.replace_self_if_hint_full(b"state")
+    write.start(b"state", stored_by=None)
+    for node in (N3, N4):
+        replicas.answer(node, Done())
+    await write.done
+
+
 async def test_a_stand_in_without_free_space_is_replaced():
     replicas = Replicas()
     write = _write(replicas, SLOTS_OF_ME, stand_ins=(N5,))
@@ -299,6 +310,17 @@ async def test_an_overloaded_primary_is_replaced_only_if_the_quorum_needs_that(
     assert replicas.request_to(N4) == hint_for(N3)
     replicas.answer(N1, Done())
     replicas.answer(N4, Done())
+    await write.done
+
+
+async def test_during_a_move_any_two_nodes_are_enough_beside_an_overloaded_primary() -> None:
+    replicas = Replicas()
+    write = _write(replicas, (*PRIMARIES, Slot(N4)), moves_to=(N1, N2, N4))
+    write.start(b"state", stored_by=None)
+    replicas.answer(N1, OVERLOADED)
+    replicas.answer(N2, PeerLost("gone"))
+    for node in (N3, N4):
+        replicas.answer(node, Done())
     await write.done
 
 
