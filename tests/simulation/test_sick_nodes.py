@@ -364,6 +364,22 @@ def test_stand_ins_replace_primaries_that_cannot_store_a_new_placement(fault):
     )
 
 
+def test_a_node_lags_for_as_long_as_it_cannot_store_a_new_placement():
+    async def scenario(world):
+        await fall_sick(world, exhausted_disk, "n1")
+        await world.start(world.add_machine())
+        await until(lambda: world.node("n2").ring.epoch > world.node("n1").ring.epoch, within_s=60)
+        await asyncio.sleep(5)
+        for count, asked in enumerate(("n2", "n3", "n4"), start=1):
+            assert await send(world, asked, f"INCR {key_of(world, 'n1')}") == [count]
+        assert lagging(world) == [{"n1"}] * 4
+        assert world.machines["n1"].api.readiness.why_not_ready()
+        world.machines["n1"].disk.exhausted = False
+        await until(lambda: not any(lagging(world)), within_s=10)
+
+    in_world(1, OPTIONS, scenario, excused=["a write could not be stored"])
+
+
 async def hang_reads_of_primaries(world, count):
     """Store `KEY`, and let a read find its first primaries hung. Returns a node that is none."""
     await world.start_all()

@@ -33,7 +33,7 @@ from dynamo.core.cluster.membership import (
     decode_member,
     member_fact_name,
 )
-from dynamo.core.cluster.placement import Placement, decode_placement
+from dynamo.core.cluster.placement import NAME, Placement, decode_placement
 from dynamo.core.cluster.replica_counts import NVals, ReplicaCountOverrides
 from dynamo.core.cluster.ring import PreferenceList, Ring, Route, ring_of
 from dynamo.core.cluster.token_ring import placement_of_tokens
@@ -243,6 +243,12 @@ class ClusterView:
             or (old.to_fact() > now.to_fact() and not now.is_of_other_cluster(old))
         ):
             self._apply(old)
+
+    @property
+    def known_epoch(self) -> int:
+        """The epoch of the newest gossiped placement, which may not be on disk and in use yet."""
+        fact = self.facts.get(NAME)
+        return 0 if fact is None else decode_placement(fact).epoch
 
     def adopt_stored_placement(self, placement: Placement) -> None:
         """Use a placement that is on disk now, if it is newer than the one in use."""

@@ -70,6 +70,7 @@ class LagMonitor(Part):
         self._detector = LagDetector()
         self._delays_s: dict[NodeId, float | None] = {}
         self._comparisons = 0
+        self._unstored_since_s = math.inf
         self._peer_reported_at_s: dict[NodeId, float] = {}
         self._verdict_due_at_s: dict[NodeId, float] = {}
         heartbeats.on_too_slow_to_dial_back = self._presume_lag
@@ -114,8 +115,21 @@ class LagMonitor(Part):
         self._probe_disk()
 
     def _delay_s(self) -> float:
-        disk_delay_s = max(self._engine.commit_delay_s, self._engine.read_delay_s)
+        engine = self._engine
+        disk_delay_s = max(engine.commit_delay_s, engine.read_delay_s, self._placement_wait_s())
         return self._heartbeats.median_round_trip_s() + disk_delay_s
+
+    def _placement_wait_s(self) -> float:
+        """Measure how long a new placement has been waiting for the disk; 0 if none is waiting.
+
+        A full disk refuses it quickly, but the node can coordinate no more than if that disk hung.
+        """
+        if self._view.known_epoch <= self._view.ring.epoch:
+            self._unstored_since_s = math.inf
+            return 0.0
+        now_s = self._clock_s()
+        self._unstored_since_s = min(self._unstored_since_s, now_s)
+        return now_s - self._unstored_since_s
 
     def _probe_disk(self) -> None:
         """Commit a no-op if the disk is idle, so that its measured latency stays current."""

@@ -21,7 +21,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from dynamo.core.cluster.facts import PLACEMENT, Fact, decode_fact, encode_fact
-from dynamo.core.cluster.placement import NAME, decode_placement
+from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.cluster.ring import Route
 from dynamo.core.ids import NodeId
 from dynamo.errors import (
@@ -289,8 +289,7 @@ class EpochSynchroniser(Part):
 
     def _catch_up(self, node: NodeId, refused: Request[Any]) -> None:
         """Fetch the newer placement from a node that refused a request, unless it has arrived."""
-        known = self._view.facts.get(NAME)
-        if known and decode_placement(known).epoch > getattr(refused, "epoch", ANY_EPOCH):
+        if self._view.known_epoch > getattr(refused, "epoch", ANY_EPOCH):
             return
         if node in self._reading_from or len(self._reading_from) >= READINGS_MAX:
             return
