@@ -380,6 +380,37 @@ def test_a_node_lags_for_as_long_as_it_cannot_store_a_new_placement():
     in_world(1, OPTIONS, scenario, excused=["a write could not be stored"])
 
 
+async def exhaust_disks_as_a_placement_arrives(world, names):
+    await world.start_all()
+    await asyncio.sleep(2)
+    known = world.node("n1").view.placement
+    for name in names:
+        exhausted_disk(world, name)
+    for node in world.running_nodes():
+        node.view.merge_fact(replace(known, epoch=known.epoch + 1).to_fact())
+    await asyncio.sleep(10)
+
+
+def test_nodes_that_cannot_store_a_placement_do_not_hide_a_hung_one():
+    async def scenario(world):
+        await exhaust_disks_as_a_placement_arrives(world, ["n3", "n4"])
+        hung_disk(world, "n1")
+        await asyncio.sleep(5)
+        assert lagging(world) == [{"n1", "n3", "n4"}] * 5
+
+    in_world(1, replace(OPTIONS, nodes=5), scenario)
+
+
+def test_if_no_node_can_store_a_placement_all_stay_ready_and_serve_reads():
+    async def scenario(world):
+        await exhaust_disks_as_a_placement_arrives(world, world.names)
+        for name, machine in world.machines.items():
+            assert not machine.api.readiness.why_not_ready()
+            assert await send(world, name, "GET k") == [None]
+
+    in_world(1, OPTIONS, scenario)
+
+
 async def hang_reads_of_primaries(world, count):
     """Store `KEY`, and let a read find its first primaries hung. Returns a node that is none."""
     await world.start_all()

@@ -74,6 +74,7 @@ class LagMonitor(Part):
         self._peer_reported_at_s: dict[NodeId, float] = {}
         self._verdict_due_at_s: dict[NodeId, float] = {}
         heartbeats.on_too_slow_to_dial_back = self._presume_lag
+        view.on_placement.append(self._on_placement)
 
     def handlers(self) -> Handlers:
         return {CompareDelay: self._answer}
@@ -91,7 +92,8 @@ class LagMonitor(Part):
         now_s, was_lagging = self._clock_s(), detector.is_lagging
         for node in sorted(view.lagging - {view.me}):
             self._note(node, is_lagging=now_s - self._peer_reported_at_s[node] < LEASE_S)
-        delay_s = self._delay_s() if now_s - due_s < BUSY_S else 0.0
+        is_busy = now_s - due_s >= BUSY_S
+        delay_s = 0.0 if is_busy else max(self._delay_s(), self._placement_wait_s(now_s))
         if view.level < CompareDelay.level or not (was_lagging or delay_s > DELAY_S_MAX):
             detector.check(delay_s, (), now_s, is_needed=False)
             self._delays_s.clear()
@@ -115,21 +117,22 @@ class LagMonitor(Part):
         self._probe_disk()
 
     def _delay_s(self) -> float:
-        engine = self._engine
-        disk_delay_s = max(engine.commit_delay_s, engine.read_delay_s, self._placement_wait_s())
+        disk_delay_s = max(self._engine.commit_delay_s, self._engine.read_delay_s)
         return self._heartbeats.median_round_trip_s() + disk_delay_s
 
-    def _placement_wait_s(self) -> float:
-        """Measure how long a new placement has been waiting for the disk; 0 if none is waiting.
+    def _placement_wait_s(self, now_s: float) -> float:
+        """How long a new placement has been waiting for the disk; 0 if none is waiting.
 
         A full disk refuses it quickly, but the node can coordinate no more than if that disk hung.
+        Peers do not compare themselves with this wait, since it would make a slow one look usual.
         """
         if self._view.known_epoch <= self._view.ring.epoch:
-            self._unstored_since_s = math.inf
             return 0.0
-        now_s = self._clock_s()
         self._unstored_since_s = min(self._unstored_since_s, now_s)
         return now_s - self._unstored_since_s
+
+    def _on_placement(self) -> None:
+        self._unstored_since_s = math.inf
 
     def _probe_disk(self) -> None:
         """Commit a no-op if the disk is idle, so that its measured latency stays current."""
