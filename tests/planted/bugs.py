@@ -9,7 +9,7 @@ no switch for them.
 import asyncio
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from random import Random
 from typing import Any, Final
@@ -25,7 +25,7 @@ from dynamo.core.objects import conflicts
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.versioning.siblings import EMPTY, Context, ShortContext, Siblings
-from dynamo.errors import QuorumError
+from dynamo.errors import Overloaded, QuorumError
 from dynamo.node.anti_entropy import comparison
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
@@ -200,7 +200,8 @@ def collects_tombstones_early() -> Iterator[None]:
                 for key, *_ in it._store.page(partition, b"", 1000)[0]:
                     state = it._objects.newest_state(key)
                     if state is not None and is_dead(state, 0):
-                        it._objects.remove_if_unchanged(key, state, lambda error: None)
+                        with suppress(Overloaded):  # the next round tries again
+                            it._objects.remove_if_unchanged(key, state, lambda error: None)
             await asyncio.sleep(1.0)
 
         return step

@@ -228,7 +228,8 @@ def test_write_tally_agrees_with_a_model(
 ) -> None:
     w, pw, dw, node_confirms = counts
     quorum = WriteQuorum(n=5, w=w, pw=pw, dw=dw, node_confirms=node_confirms)
-    tally = Tally(quorum, [(i, None if primary else "a") for i, (primary, _) in enumerate(nodes)])
+    slots = [(i, None if primary else f"down{i}") for i, (primary, _) in enumerate(nodes)]
+    tally = Tally(quorum, slots)
     model = _WriteModel(
         quorum,
         primaries={i for i, (primary, _) in enumerate(nodes) if primary},

@@ -56,7 +56,7 @@ def failing(names, down, refilling, quorums):
         live = [node for node in primaries if node not in down]
         spare = [node for node in names if node not in {*down, *primaries}]
         asked = live + spare[: (len(primaries) - len(live)) * quorums.read.sloppy]
-        slots = [(node, None if node in live else "down") for node in asked]
+        slots = [(node, None if node in live else f"down-{node}") for node in asked]
         read, write = ReadTally(quorums.read, slots), Tally(quorums.write, slots)
         for node in asked:
             answer = read.record_failure if node in refilling else read.record_success
