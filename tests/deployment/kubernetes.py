@@ -26,7 +26,8 @@ _SERVERS = {
         " --service-account-key-file accounts.key --service-account-signing-key-file accounts.key"
         " --service-cluster-ip-range 10.96.0.0/24 --disable-admission-plugins TaintNodesByCondition"
     ),
-    "kube-scheduler": _MANAGER,
+    # It can miss that a pod's volume was bound (kubernetes#73216), and by default waits 5 min then.
+    "kube-scheduler": f"{_MANAGER} --pod-max-in-unschedulable-pods-duration 1s",
     "kube-controller-manager": f"{_MANAGER} --controllers {_CONTROLLERS}",
 }
 _SHELL = "touch .shell; . ./.shell; set -a\n{}\n{{ export -p; declare -f; }} > .shell"
