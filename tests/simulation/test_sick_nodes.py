@@ -404,6 +404,7 @@ def test_nodes_that_cannot_store_a_placement_do_not_hide_a_hung_one():
 def test_if_no_node_can_store_a_placement_all_stay_ready_and_serve_reads():
     async def scenario(world):
         await exhaust_disks_as_a_placement_arrives(world, world.names)
+        assert lagging(world) == [{*world.names}] * 3
         for name, machine in world.machines.items():
             assert not machine.api.readiness.why_not_ready()
             assert await send(world, name, "GET k") == [None]
@@ -443,7 +444,7 @@ def test_a_newcomer_and_one_stand_in_take_a_write_that_the_last_old_primary_cann
         await put(world, "n1", KEY, "x", WriteQuorum(n=3, w=3))
         await asyncio.sleep(2)
         old = primaries(world.node("n1"), KEY)
-        leave = asyncio.create_task(changed(world, MembershipChanges(leave=[old[0]])))
+        await changed(world, MembershipChanges(leave=[old[0]]))
         await until(
             lambda: all(len(primaries(node, KEY)) == 4 for node in world.running_nodes()),
             within_s=60,
@@ -455,8 +456,6 @@ def test_a_newcomer_and_one_stand_in_take_a_write_that_the_last_old_primary_cann
         hung_read_under_way(world, old[2])
         await asyncio.sleep(10)
         await put(world, newcomer, KEY, "y", WriteQuorum(n=3, w=2))
-        leave.cancel()
-        await asyncio.gather(leave, return_exceptions=True)
 
     in_world(1, COLD, scenario)
 
