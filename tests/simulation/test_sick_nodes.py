@@ -381,33 +381,62 @@ def test_a_node_lags_for_as_long_as_it_cannot_store_a_new_placement():
 
 
 async def exhaust_disks_as_a_placement_arrives(world, names):
-    await world.start_all()
-    await asyncio.sleep(2)
     known = world.node("n1").view.placement
     for name in names:
         exhausted_disk(world, name)
     for node in world.running_nodes():
         node.view.merge_fact(replace(known, epoch=known.epoch + 1).to_fact())
-    await asyncio.sleep(10)
+    await asyncio.sleep(1)
+    await asyncio.gather(*(send(world, "n2", f"GET k{number}") for number in range(16)))
+    await asyncio.sleep(5)
+
+
+def ready_nodes(world):
+    return {name for name, one in world.machines.items() if not one.api.readiness.why_not_ready()}
 
 
 def test_nodes_that_cannot_store_a_placement_do_not_hide_a_hung_one():
     async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(2)
         await exhaust_disks_as_a_placement_arrives(world, ["n3", "n4"])
         hung_disk(world, "n1")
         await asyncio.sleep(5)
         assert lagging(world) == [{"n1", "n3", "n4"}] * 5
+        assert ready_nodes(world) == {"n2", "n5"}
+        assert {*world.machines["n2"].api.readiness.redis_nodes()} == {"n2", "n5"}
 
-    in_world(1, replace(OPTIONS, nodes=5), scenario)
+    settings = replace(OPTIONS.settings, redis_port=6379)
+    in_world(1, replace(OPTIONS, nodes=5, settings=settings), scenario)
 
 
-def test_if_no_node_can_store_a_placement_all_stay_ready_and_serve_reads():
+@pytest.mark.parametrize("slow", [[], ["n1"]])
+def test_if_no_node_can_store_a_placement_the_quick_ones_stay_ready_and_serve_reads(slow):
     async def scenario(world):
+        await fall_sick(world, slow_network, *slow)
+        await asyncio.sleep(5)
         await exhaust_disks_as_a_placement_arrives(world, world.names)
-        assert lagging(world) == [{*world.names}] * 3
-        for name, machine in world.machines.items():
-            assert not machine.api.readiness.why_not_ready()
+        assert ready_nodes(world) == {*world.names} - {*slow}
+        assert lagging(world) == [{*slow}] * 3
+        for name in world.names:
             assert await send(world, name, "GET k") == [None]
+
+    in_world(1, OPTIONS, scenario)
+
+
+@pytest.mark.parametrize("full", [[], ["n1"]])
+def test_a_node_that_is_short_of_cpu_lags_only_if_it_cannot_store_a_placement(full):
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(2)
+        arrival = asyncio.create_task(exhaust_disks_as_a_placement_arrives(world, full))
+        while not arrival.done():
+            world.pause("n1")
+            await asyncio.sleep(0.21)
+            world.resume("n1")
+            await asyncio.sleep(0.005)
+        await arrival
+        assert lagging(world) == [{*full}] * 3
 
     in_world(1, OPTIONS, scenario)
 

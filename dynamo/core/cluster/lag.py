@@ -1,8 +1,10 @@
 """Decides whether a node lags: it answers heartbeats, but its disk or network does not keep up.
 
 A node's *delay* is its round-trip time to a majority plus the duration of its commits, or of its
-reads if they take longer. The node lags if its delay is long, and also several times the median
-delay of the storing nodes that it reaches, itself included. So if all nodes are slow, none lags.
+reads if they take longer. The wait for space to store a placement counts as a delay too.
+
+The node lags if its delay is long, and also several times the median delay of the storing nodes
+that it reaches, itself included. So if all nodes are slow, none lags.
 The lower median is used, because a node on a bad network may reach only one of its two peers.
 """
 
@@ -51,9 +53,15 @@ def is_lag_evident(round_trip_s: float, own_delay_s: float) -> bool:
 
 
 class LagDetector:
-    """Decides whether this node itself lags. Callers pass the current time."""
+    """Decides whether this node itself lags. Callers pass the current time.
+
+    Attributes:
+        is_slow: the last check found the node far slower than its peers.
+        is_lagging: it is slow, or on probation since it was.
+    """
 
     def __init__(self) -> None:
+        self.is_slow = False
         self.is_lagging = False
         self._slow_checks = 0
         self._last_slow_at_s = -math.inf
@@ -71,7 +79,8 @@ class LagDetector:
         self._slow_checks = self._slow_checks + 1 if delay_s > DELAY_S_MAX else 0
         usual_s = median_low([delay_s, *(math.inf if one is None else one for one in peers_s)])
         kept_up_s = now_s - self._last_slow_at_s
-        if self._slow_checks >= SLOW_CHECKS_MIN and delay_s > DELAY_RATIO_MAX * usual_s:
+        self.is_slow = self._slow_checks >= SLOW_CHECKS_MIN and delay_s > DELAY_RATIO_MAX * usual_s
+        if self.is_slow:
             if not self.is_lagging:
                 doubled_s = min(2 * self._probation_s, PROBATION_S_MAX)
                 self._probation_s = doubled_s if kept_up_s < RELAPSE_S_MAX else PROBATION_S_MIN

@@ -82,6 +82,8 @@ class ClusterView:
         ring: the placement of partitions, as it is on disk.
         reachable: the nodes that can be reached, including this one.
         lagging: the nodes whose disk or network does not keep up (`lag_monitor.py`).
+        is_slow: this node lags, and is not merely on probation.
+        peer_epoch: a peer is known to use a placement of this epoch, or of a later one.
         on_change: called after a new fact was learnt, with the merged fact.
         on_return: called after a node became reachable.
         on_placement: called after the ring has changed.
@@ -105,6 +107,8 @@ class ClusterView:
         self.ring = Ring(partitions)
         self.reachable: set[NodeId] = {me}
         self.lagging: set[NodeId] = set()
+        self.is_slow = False
+        self.peer_epoch = 0
         self.on_change: list[Callable[[Fact], None]] = []
         self.on_return: list[Callable[[], None]] = []
         self.on_placement: list[Callable[[], None]] = []
@@ -380,12 +384,15 @@ class ClusterView:
     def lagging_nodes_to_avoid(self) -> set[NodeId]:
         """The lagging (unusually slow) nodes that clients should avoid.
 
-        Empty if most of the reachable storage nodes lag.
+        If most of the reachable storage nodes lag, those on probation are needed. Only a node
+        itself knows whether it is still slow, so the result then names no peer.
         """
         if not self.lagging:
             return set()
         storing = self.reachable_storage_nodes()
-        return self.lagging if 2 * len(storing - self.lagging) >= len(storing) else set()
+        if 2 * len(storing - self.lagging) >= len(storing):
+            return self.lagging
+        return {self.me} if self.is_slow else set()
 
     def sort_lagging_last(self, nodes: Iterable[NodeId]) -> list[NodeId]:
         """The nodes in the given order, except that lagging nodes come last."""

@@ -93,7 +93,7 @@ class LagMonitor(Part):
         for node in sorted(view.lagging - {view.me}):
             self._note(node, is_lagging=now_s - self._peer_reported_at_s[node] < LEASE_S)
         is_busy = now_s - due_s >= BUSY_S
-        delay_s = 0.0 if is_busy else max(self._delay_s(), self._placement_wait_s(now_s))
+        delay_s = max(0.0 if is_busy else self._delay_s(), self._placement_wait_s(now_s))
         if view.level < CompareDelay.level or not (was_lagging or delay_s > DELAY_S_MAX):
             detector.check(delay_s, (), now_s, is_needed=False)
             self._delays_s.clear()
@@ -109,6 +109,7 @@ class LagMonitor(Part):
         detector.check(
             delay_s, delays_s, now_s, is_needed=view.me not in view.lagging_nodes_to_avoid()
         )
+        view.is_slow = detector.is_slow
         self._note(view.me, is_lagging=detector.is_lagging)
         # This is sent before any write that this node forwards, so the peer already knows that this
         # node lags, and does not forward the write back.
@@ -121,12 +122,13 @@ class LagMonitor(Part):
         return self._heartbeats.median_round_trip_s() + disk_delay_s
 
     def _placement_wait_s(self, now_s: float) -> float:
-        """How long a new placement has been waiting for the disk; 0 if none is waiting.
+        """How long a placement that a peer uses has been waiting for the disk; 0 if none is.
 
         A full disk refuses it quickly, but the node can coordinate no more than if that disk hung.
         Peers do not compare themselves with this wait, since it would make a slow one look usual.
         """
-        if self._view.known_epoch <= self._view.ring.epoch:
+        view = self._view
+        if view.ring.epoch >= view.peer_epoch or view.ring.epoch >= view.known_epoch:
             return 0.0
         self._unstored_since_s = min(self._unstored_since_s, now_s)
         return now_s - self._unstored_since_s

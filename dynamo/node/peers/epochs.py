@@ -115,6 +115,7 @@ class EpochSynchroniser(Part):
         if epoch in (ring.epoch, ANY_EPOCH) or getattr(request, "stands_in_for", None):
             return
         if epoch > ring.epoch:
+            self._note_peer_epoch(epoch)
             raise UnknownEpoch(f"epoch {epoch} is not known, but {ring.epoch}")
         match fence:
             case EpochCheck.KEY | EpochCheck.KEYS:
@@ -128,6 +129,9 @@ class EpochSynchroniser(Part):
                 has_changed = fence is EpochCheck.ALL
         if has_changed:
             raise StaleEpoch(f"epoch {epoch} has passed, now is {ring.epoch}")
+
+    def _note_peer_epoch(self, epoch: int) -> None:
+        self._view.peer_epoch = max(self._view.peer_epoch, epoch)
 
     def _learn_placement(self, request: LearnPlacement, asked: IncomingCall) -> None:
         fact = decode_fact(request.fact)
@@ -289,7 +293,9 @@ class EpochSynchroniser(Part):
 
     def _catch_up(self, node: NodeId, refused: Request[Any]) -> None:
         """Fetch the newer placement from a node that refused a request, unless it has arrived."""
-        if self._view.known_epoch > getattr(refused, "epoch", ANY_EPOCH):
+        refused_epoch = getattr(refused, "epoch", ANY_EPOCH)
+        self._note_peer_epoch(refused_epoch + 1)
+        if self._view.known_epoch > refused_epoch:
             return
         if node in self._reading_from or len(self._reading_from) >= READINGS_MAX:
             return

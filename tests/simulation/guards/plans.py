@@ -11,7 +11,7 @@ TRIGGERS = (
 )
 """Methods of `Triggers`. One that is named twice is twice as likely."""
 
-VARIANTS = {"distance": "redial", "restart": "move"}
+VARIANTS = {"distance": "redial", "restart": "move", "full": "placement"}
 """Further methods, each of which takes the place of a trigger in half of its worlds."""
 
 
@@ -51,7 +51,7 @@ def draw(seed):
     killed = absent if outage == "kill" else []
     running = [name for name in storing if name not in killed]
     # Writes are promised only while two nodes can store them.
-    most = max(len(running) - 2, 1) if trigger in ("hang", "full") else len(running)
+    most = max(len(running) - 2, 1) if trigger in ("hang", "full", "placement") else len(running)
     return Plan(
         nodes=nodes,
         gateways=gateways,

@@ -24,6 +24,7 @@ pytestmark = pytest.mark.simulation
         pytest.param(1582, "writes without a primary", id="two of five are cut off"),
         pytest.param(1006, "promised sloppy writes", id="all links are too slow to redial"),
         pytest.param(1182, "promised sloppy writes", id="all former coordinators are silent"),
+        pytest.param(3574, "promised sloppy writes", id="two of four cannot store a placement"),
     ],
 )
 def test_no_guard_causes_an_outage_or_a_loss(seed, promise):

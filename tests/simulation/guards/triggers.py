@@ -3,6 +3,7 @@
 import asyncio
 import math
 from contextlib import suppress
+from dataclasses import replace
 from itertools import cycle, product
 from types import SimpleNamespace
 
@@ -19,7 +20,7 @@ LASTS_S = 40.0
 TURNS_S = 70.0
 TURN_S, PAUSE_S = 3.0, 2.0
 
-DISABLING = ("stall", "crawl", "hang", "short", "full", "hints")
+DISABLING = ("stall", "crawl", "hang", "short", "full", "placement", "hints")
 """A node that suffers one of these may be unable to store a write."""
 
 
@@ -120,6 +121,16 @@ class Triggers:
 
     async def _full(self, machine, lasts_s):
         await self._short(machine, lasts_s, free_share=0)
+
+    async def _placement(self, machine, lasts_s):
+        """A new placement, which moves nothing, arrives when its disk has no reserve left."""
+        machine.disk.exhausted = True
+        nodes = self._world.running_nodes()
+        newest = max((node.view.placement for node in nodes), key=lambda one: one.epoch)
+        for node in nodes:
+            node.view.merge_fact(replace(newest, epoch=newest.epoch + 1).to_fact())
+        await asyncio.sleep(lasts_s)
+        machine.disk.exhausted = False
 
     async def _hints(self, machine, lasts_s):
         quota = machine.node.stores.hints.quota
