@@ -260,7 +260,7 @@ def test_gateways_do_not_make_slow_disks_lag():
 
 
 @pytest.mark.parametrize(("lag", "avoided"), [("1", "1"), ("12", ""), ("123", "")])
-def test_lag_sends_clients_away_only_while_half_of_the_nodes_keep_up(lag, avoided):
+def test_probation_sends_clients_away_only_while_half_of_the_nodes_keep_up(lag, avoided):
     async def scenario(world):
         await world.start_all()
         view = world.node("n1").view

@@ -83,7 +83,7 @@ class LagMonitor(Part):
         return {"lag": self._step}
 
     def metrics(self) -> Sequence[Metric]:
-        meaning = "1 while this node is far slower than most, or has no space for a new placement"
+        meaning = "1 while this node is far slower than most, or cannot store its peers' placement"
         return [Gauge("lagging", meaning, lambda: int(self._detector.is_lagging))]
 
     async def _step(self) -> None:
