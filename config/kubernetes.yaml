@@ -76,7 +76,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: dynamo}
       containers:
         - name: dynamo
-          image: dynamo:0.6.0
+          image: dynamo:0.7.0
           # Links, so that renewed certificates need no restart. A pod whose node has left gets
           # a new id from the secret, because a cluster never takes a name back.
           command:

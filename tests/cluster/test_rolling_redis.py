@@ -134,6 +134,7 @@ class Rivals:
         Release("e2f7086", "0.3.0"),
         Release("92cb812", "0.4.0"),
         Release("acf2c71", "0.5.0"),
+        Release("d603bca", "0.6.0"),
     ],
     ids=lambda it: it.version,
 )

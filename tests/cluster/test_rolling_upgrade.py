@@ -155,7 +155,7 @@ async def test_nodes_go_forward_and_back_and_the_level_is_raised_under_load(rele
         await n1.stop()
         await n1.start(old)
         assert await n1.ends() == 1
-        assert "format 11" in n1.log.read_text()
+        assert "format 12" in n1.log.read_text()
         await restart(n1, NEW)
     await clients.read_all(urls)
     assert (clients.failures, clients.wrong) == ([], [])

@@ -77,7 +77,7 @@ def test_a_cluster_is_deployed_grown_repaired_and_linked_as_the_pages_say(machin
     query = "promtool query instant http://localhost:9090 dynamo_verdict"
 
     printed = do("operate/deployment.md", "Three machines")
-    assert "cluster shop, 3 nodes, 3 answer, level 6" in printed, printed
+    assert "cluster shop, 3 nodes, 3 answer, level 7" in printed, printed
     assert "the dump is whole: 1 key" in front("dynamo restore --check /var/backups/dynamo/*")
     until(lambda: front(query).count("=> 0 ") == 3)
     master = (

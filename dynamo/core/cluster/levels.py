@@ -15,7 +15,7 @@ from dynamo.version import VERSION
 
 NAME: Final = LEVEL + b"cluster"
 
-LEVEL_MAX: Final = 6
+LEVEL_MAX: Final = 7
 """The highest cluster feature level that this release supports."""
 
 _NAMED_MAX: Final = 10
