@@ -218,7 +218,7 @@ def soak(duration_s: float, **options: Unpack[_Options]) -> None:
 @main.command()
 @click.argument("directory", type=click.Path(exists=True, file_okay=False, path_type=Path))
 def report(directory: Path) -> None:
-    """Judge the run or set in DIRECTORY again, from its files, and rewrite its report."""
+    """Recheck the run or set in DIRECTORY and rewrite its report."""
     raise SystemExit(EXIT_STATUS[batch.rebuild_reports(directory, Console())])
 
 
@@ -262,7 +262,7 @@ def check(file: str, level: str) -> None:
 @main.command()
 @_out
 def ring(out: Path) -> None:
-    """Compare hash mod N with the ring: how much moves when a node is added or lost.
+    """Compare how much data hash mod N and the ring move on a resize.
 
     It starts no cluster, and writes the picture ring.png.
     """

@@ -177,7 +177,7 @@ def search(
     command: tuple[str, ...],
     **options: Any,  # noqa: ANN401
 ) -> None:
-    """Try every fault at every request of COMMAND, on simulated nodes behind real ports.
+    """Try every fault at every request of COMMAND, on simulated nodes.
 
     Each run has a new cluster. DYNAMO_NODES and DYNAMO_REDIS_URLS give the commands its addresses,
     and a request to DYNAMO_RECOVER_URL ends the faults early. Without --check, the exit status of

@@ -77,7 +77,7 @@ _DECLARED_IN = {
 """Lazily loaded commands, as "module:attribute". A module is imported when its command runs."""
 
 _HELP_SECTIONS = {
-    "Try it": "demo up put get delete status chaos",
+    "Commands": "demo up put get delete status chaos",  # scripts look for click's usual heading
     "Watch the mechanisms": "locate hints gossip divergence tombstones",
     "Keys and buckets": "keys touch buckets bucket bucket-type",
     "Data types": "counter set map hll",
@@ -108,8 +108,6 @@ class LazyCommandGroup(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, self.list_commands(ctx)))
         limit = formatter.width - width - 6  # 6 columns are click's indent and gap
-        formatter.write_paragraph()
-        formatter.write_heading("Commands")  # scripts that parse the help look for this heading
         for heading, names in _HELP_SECTIONS.items():
             with formatter.section(heading):
                 formatter.write_dl(
@@ -196,7 +194,7 @@ def _examples(*lines: str) -> str:
 )
 @click.version_option(VERSION, prog_name="dynamo")
 def main() -> None:
-    """A key-value store with no leader, after Amazon's Dynamo, for Redis and Riak clients.
+    """A leaderless, highly available key-value store based on Amazon's Dynamo, with a chaos lab.
 
     `dynamo demo` starts a cluster that you can split, and `dynamo up` a plain one. `dynamo prepare`
     writes the files for a cluster on several machines. Most other commands use a running cluster.
@@ -331,7 +329,7 @@ def up(
     "--process", type=click.IntRange(1), hidden=True, help="For the supervisor: which one this is."
 )
 def serve(config: Path, stop_on_eof: bool, processes: int | None, process: int | None) -> None:
-    """Run one node in the foreground, or one for each core, until SIGTERM or Ctrl-C.
+    """Run one node, or one per core, until SIGTERM or Ctrl-C.
 
     Each prints one line on standard output when it is ready to serve. The log goes to standard
     error.

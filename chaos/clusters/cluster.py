@@ -1,7 +1,7 @@
 """The one interface for breaking a cluster, whether its nodes are real or simulated.
 
     await cluster.inject(Fault.parse("split n1,n2"), key)
-    await cluster.wait_until_noticed()
+    await cluster.wait_until_faults_noticed()
     ...
     await cluster.heal(key)
     await cluster.wait_for_handoff()
@@ -76,7 +76,7 @@ class Cluster(ABC):
         self.faults.begin(key, fault, self.nodes, self.clients)
 
     async def inject(self, fault: Fault, key: object = None) -> TimeBounds:
-        """Begin a fault, which `heal(key)` ends. Raises as `begin` and `apply_faults` do."""
+        """Begin a fault, which `heal(key)` ends. Raises as `add_fault` and `apply_faults` do."""
         self.add_fault(fault, key)
         return await self.apply_faults()
 

@@ -197,7 +197,7 @@ def bench(
     json_path: Path | None,
     **quorums: str | None,
 ) -> None:
-    """Measure a cluster: requests per second, latencies, CPU time per operation.
+    """Measure throughput, latency and CPU time per operation.
 
     Works with any server that has Riak's HTTP API. The CPU time of the nodes is measured only if
     they run on this machine.

@@ -114,7 +114,7 @@ def _print_names(names: Iterable[str], *, as_json: bool) -> None:
     epilog=help_examples("dynamo bucket show fruit", "dynamo bucket update cache '{\"ttl_s\":60}'")
 )
 def bucket() -> None:
-    """Show and change the properties of a bucket; count or flush its keys.
+    """Manage a bucket's properties, or count or flush its keys.
 
     A bucket need not be created. It has the properties of its type, unless they are changed here.
     """

@@ -40,7 +40,7 @@ Examples:
 @click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
 @click.argument("nodes", nargs=-1, metavar="[NODE[=HOST,...]]...")
 def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence[str]) -> None:
-    """Make or renew the certificates of nodes, and the cluster's authority if there is none.
+    """Create or renew node certificates, creating a CA if needed.
 
     Each node gets a folder in DIRECTORY: copy it to that node, and set certs_dir to it. A running
     node takes up new files by itself. HOSTs are the names and addresses by which clients reach the

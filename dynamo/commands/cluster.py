@@ -72,7 +72,7 @@ def _parse_weights(
 
 @click.group()
 def cluster() -> None:
-    """Add, replace, retire and upgrade nodes while the cluster serves."""
+    """Add, replace, retire and upgrade nodes without downtime."""
 
 
 cluster.add_command(upgrade)
@@ -166,7 +166,7 @@ def change(urls: list[str], plan: str | None, as_json: bool, **changes: object) 
 )
 @_json_option
 def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
-    """Show each node's part of the ring, and the progress of a move (rebalancing)."""
+    """Show ring ownership and rebalancing progress."""
     answer = _ask(urls, lambda client: _wait_until_settled(client, wait_s or 0.0))
     now = parse_report(answer, MoveStatus)
     if as_json:

@@ -206,7 +206,7 @@ def share(
     deletes: Deletes | None,
     yes: bool,
 ) -> None:
-    """Replicate (share) a bucket, a bucket type or channels, or change the regions that do.
+    """Set which regions replicate a bucket, bucket type or channels.
 
     Run it in each of these regions, first in the one that has the data. In the others the bucket
     must be empty, and answers 503 until it is filled.
@@ -276,9 +276,9 @@ def unshare(urls: list[str], bucket_type: str, bucket: str, prefix: str, yes: bo
 @with_node_options
 @_other
 def pause(urls: list[str], name: str) -> None:
-    """Stop talking to a region during a long outage, so that new tombstones can be collected.
+    """Pause replication to a region during a long outage.
 
-    Run it in all other regions. No write is lost.
+    This allows new tombstones to be collected. Run it in all other regions. No write is lost.
     """
     click.echo(f"{_ask(urls, lambda it: it.turn(name, 'paused')).name} has paused {name}")
 
@@ -324,7 +324,7 @@ def wait(urls: list[str], timeout_s: int, name: str) -> None:
 @with_node_options
 @as_json
 def status(urls: list[str], as_json: bool) -> None:
-    """Show the replication lag of each region and the state of each shared bucket.
+    """Show replication lag and the state of each replicated bucket.
 
     "compared" is the time since the last anti-entropy with a region. Clients can use a shared
     bucket once its stage is "serving". "dead keys" are tombstones and expired keys that are not

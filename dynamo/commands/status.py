@@ -67,7 +67,7 @@ class _StatusReports(NamedTuple):
 )
 @options.as_json
 def status(urls: list[str], check: bool, wait_s: float | None, as_json: bool) -> None:
-    """Show the nodes of a cluster, whether data is safe, and what clients notice.
+    """Show node health, data safety and the impact on clients.
 
     One node is asked, and it asks the others. "level" is the feature level, which `dynamo cluster
     upgrade` raises. "replicas" counts the partitions of which a node holds a replica, and "hints"

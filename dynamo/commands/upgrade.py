@@ -21,7 +21,7 @@ TIMEOUT_S: Final = 30.0
 @with_node_options
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def upgrade(urls: list[str], yes: bool) -> None:
-    """Switch on the features of a new version, after all nodes were restarted with it.
+    """Enable a new version's features once every node runs it.
 
     Until then each node can go back to the old version. The cluster serves throughout. If the
     command is interrupted, run it again.

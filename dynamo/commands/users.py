@@ -170,7 +170,7 @@ def show(urls: list[str], as_json: bool, name: str) -> None:
 @with_node_options
 @click.argument("words", nargs=-1, metavar="PERMISSION,... on any|TYPE [BUCKET] to USER")
 def grant(urls: list[str], words: Sequence[str]) -> None:
-    """Grant permissions on everything, on a bucket type, or on one bucket."""
+    """Grant permissions globally, or on a bucket type or bucket."""
     name, permissions, scope = _parse_grant(words, "to")
     with _users_client(urls) as users:
         changed = users.grant(name, permissions, *scope)

@@ -99,7 +99,7 @@ def prepare(
     machines: Sequence[str],
     **fixed: int | None,
 ) -> None:
-    """Write the files of a cluster with TLS and logins, and print how to install them.
+    """Generate deployment files with TLS and authentication.
 
     The new directory NAME gets a folder for the node on each HOST, the first logins, and the files
     for HAProxy, Prometheus and a nightly dump. No machine is contacted. A ZONE is what fails
