@@ -42,7 +42,7 @@ from tests.benchmarks.figures import tell
 from tests.benchmarks.http_store import dynamo_cluster
 from tests.benchmarks.socket_load import zipfian_mix
 from tests.benchmarks.store_loads import ALL_NODES, CLIENTS, FAULTS
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 TITLES = {
     "put": f"PUT, {CLIENTS} clients",

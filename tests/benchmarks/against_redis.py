@@ -33,7 +33,7 @@ from dynamo.bench.cpu import cpu_s
 from dynamo.bench.report import describe_interpreter
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import bench, tell
-from tests.cluster.harness import eventually, free_base_port
+from tests.support.processes import eventually, free_base_port
 
 KEYS = 10_000
 VALUE_BYTES = 1024

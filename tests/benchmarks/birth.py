@@ -13,7 +13,7 @@ from dynamo.bench.cpu import cpu_s, rss_bytes
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import tell
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 
 async def main():

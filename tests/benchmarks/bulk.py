@@ -18,7 +18,7 @@ from dynamo.bench.cpu import cpu_s
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import bench, tell
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 KEYS = 10_000
 REQUESTS_AT_ONCE = 3

@@ -26,7 +26,7 @@ from pathlib import Path
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import tell
 from tests.benchmarks.slow_disk import delayed_reads
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 NODES = 3
 CLIENTS = 32

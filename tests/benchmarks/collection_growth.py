@@ -14,9 +14,9 @@ import uvloop
 from dynamo.bench.cpu import cpu_s
 from tests.benchmarks.figures import tell
 from tests.benchmarks.leaderboard import three_nodes
-from tests.cluster.harness import dynamo
 from tests.conformance.redis.real_server import redis_server
-from tests.unit.resp.talk import Error, connected
+from tests.support.processes import dynamo
+from tests.support.redis_client import Error, connected
 
 ROUNDS, STEPS = 3, 300
 COMMANDS = (

@@ -13,8 +13,8 @@ import click
 from dynamo.bench.cpu import cpu_s
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
 from tests.console.browser import Tab, chromium
+from tests.support.processes import free_base_port
 
 VIEWS = ["overview"] * 6 + ["ring", "traffic"] * 2
 

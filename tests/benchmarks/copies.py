@@ -28,7 +28,7 @@ from dynamo.settings.toml_files import Settings
 from tests.benchmarks.figures import memory_mb, tell
 from tests.benchmarks.move import Foreground
 from tests.benchmarks.stores import empty, preload
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 STEPS = ("refill", "restore", "repeat", "hints", "join")
 STEP_S_MAX = 7200.0

@@ -18,8 +18,8 @@ from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import tell
-from tests.cluster.harness import free_base_port
-from tests.unit.http.talk import connected
+from tests.support.http_client import connected
+from tests.support.processes import free_base_port
 
 CONNECTIONS_PER_NODE = 8
 MEMBERS = 1000

@@ -21,7 +21,7 @@ from random import Random
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import memory_mb, tell
-from tests.cluster.harness import dynamo, free_base_port
+from tests.support.processes import dynamo, free_base_port
 
 AT_ONCE = 1000
 

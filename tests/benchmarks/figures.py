@@ -5,7 +5,7 @@ import re
 import sys
 from pathlib import Path
 
-from tests.cluster.harness import dynamo
+from tests.support.processes import dynamo
 
 
 def tell(line):

@@ -26,7 +26,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import RPC_PORT_OFFSET, LocalCluster
 from tests.benchmarks.figures import bench, tell
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 QUIET_S = 20.0
 HEALING_S = 20.0

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 PHASE_S = 1.0
 TARGET = b" /buckets/b/keys/k HTTP/1.1\r\nHost: localhost\r\n"

@@ -18,7 +18,7 @@ from dynamo.bench.cpu import cpu_s
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.dump import measure
 from tests.benchmarks.figures import bench, tell
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 
 async def single_puts(cluster, value_bytes):

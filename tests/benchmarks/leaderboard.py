@@ -23,9 +23,9 @@ from dynamo.bench.cpu import cpu_s
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import memory_mb, tell
 from tests.benchmarks.long_joins import scores
-from tests.cluster.harness import dynamo, free_base_port
 from tests.conformance.redis.real_server import redis_server
-from tests.unit.resp.talk import Error, connected
+from tests.support.processes import dynamo, free_base_port
+from tests.support.redis_client import Error, connected
 
 CLIENTS = 32
 

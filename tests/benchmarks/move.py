@@ -47,7 +47,7 @@ from dynamo.node.tasks import Tasks
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.settings.toml_files import Settings
 from tests.benchmarks.figures import bench, tell
-from tests.cluster.harness import eventually, free_base_port
+from tests.support.processes import eventually, free_base_port
 
 SHARE_OF_FOURTH = 3 / 4
 FOREGROUND_KEYS = 1000

@@ -24,7 +24,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 NICE = 5
 

@@ -24,8 +24,8 @@ from dynamo.bench.report import describe_interpreter
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.against_redis import redis_server
 from tests.benchmarks.figures import tell
-from tests.cluster.harness import eventually, free_base_port
-from tests.unit.resp.talk import connected, encoded
+from tests.support.processes import eventually, free_base_port
+from tests.support.redis_client import connected, encoded
 
 TEXT = "x" * 100
 KEYS = 1000

@@ -19,7 +19,7 @@ from dynamo import Client, Put
 from dynamo.bench.cpu import cpu_s
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import tell
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 BODY = make_incompressible_text(1024).encode()
 AT_ONCE = 8

@@ -26,8 +26,8 @@ from dynamo.bench.report import describe_interpreter
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.against_redis import redis_server
 from tests.benchmarks.figures import tell
-from tests.cluster.harness import free_base_port
-from tests.unit.resp.talk import connected
+from tests.support.processes import free_base_port
+from tests.support.redis_client import connected
 
 JOB = b"j" * 100
 CLIENTS = 32

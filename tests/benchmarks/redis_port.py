@@ -31,8 +31,8 @@ from tests.benchmarks.against_redis import (
     redis_server,
 )
 from tests.benchmarks.figures import tell
-from tests.cluster.harness import free_base_port
-from tests.unit.resp.talk import connected
+from tests.support.processes import free_base_port
+from tests.support.redis_client import connected
 
 DEPTH = 16
 """Commands of a pipeline, and keys of an MGET."""

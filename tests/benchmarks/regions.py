@@ -18,9 +18,9 @@ from dynamo import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.regions import DelayProxy
 from tests.benchmarks.figures import bench, tell
-from tests.cluster.harness import free_base_port
 from tests.cluster.regions import share, status_of, sync_barrier, two_regions
-from tests.unit.resp.talk import connected
+from tests.support.processes import free_base_port
+from tests.support.redis_client import connected
 
 SAMPLED_NODE = """
 import signal, sys, traceback

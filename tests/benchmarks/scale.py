@@ -29,7 +29,7 @@ from dynamo.bench.cpu import cpu_s
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import bench, memory_mb, tell
-from tests.cluster.harness import eventually, free_base_port
+from tests.support.processes import eventually, free_base_port
 
 FEW_KEYS = 10_000
 VALUE_BYTES = 100

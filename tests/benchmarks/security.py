@@ -18,7 +18,7 @@ from dynamo.bench.plan import BenchPlan, NodeAddress
 from dynamo.bench.run import BenchEnvironment, run_benchmark
 from dynamo.credentials import find_credentials
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 ROUNDS = 5
 

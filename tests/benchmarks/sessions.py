@@ -15,9 +15,9 @@ from collections import Counter
 from chaos.simulation.world import WorldOptions
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.settings.schema import ClusterConfig
-from tests.simulation.support.nemesis import LINKS, Nemesis, Troubles
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.visitors import LONG_S, Visitors, Visits
+from tests.simulation.swarm.cluster.nemesis import LINKS, Nemesis, Troubles
+from tests.simulation.swarm.cluster.ttl_clients import LONG_S, Visitors, Visits
 
 OPTIONS = WorldOptions(
     nodes=5, clocks_ms=5000, cluster=ClusterConfig(bucket_types={"siblings": {"allow_mult": True}})

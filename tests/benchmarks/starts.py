@@ -38,7 +38,7 @@ from dynamo.storage import tree_index
 from dynamo.storage.records import PARTITION_BYTES, partition_prefix, seal, unseal
 from dynamo.storage.tables import Table
 from tests.benchmarks.figures import tell
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 _BULK_KEYS = 250
 _CLIENTS = 3

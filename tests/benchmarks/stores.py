@@ -20,7 +20,7 @@ from dynamo.storage.records import PARTITION_BYTES, partition_prefix, seal, unse
 from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import entry_operation, entry_storage_key, state_digest
 from dynamo.storage.tree_snapshots import HEADER_KEY
-from tests.unit.resp.talk import connected
+from tests.support.redis_client import connected
 
 _SAMPLES = (b"sample:lasting", b"sample:expires")
 

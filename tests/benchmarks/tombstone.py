@@ -26,7 +26,7 @@ from pathlib import Path
 from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 CONNECTIONS = 64
 SAMPLE_S = 10.0

@@ -16,7 +16,7 @@ from pathlib import Path
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import bench, tell
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 
 async def main() -> None:

@@ -13,7 +13,7 @@ from tests.benchmarks import copies
 from tests.benchmarks.copies import BulkSteps, until
 from tests.benchmarks.figures import tell
 from tests.benchmarks.stores import preload
-from tests.unit.resp.talk import connected
+from tests.support.redis_client import connected
 
 
 class DatabaseSteps(BulkSteps):

@@ -15,8 +15,8 @@ from dynamo import JSON
 from dynamo.client.network.transport import _send_once
 from dynamo.core.ids import Key
 from tests.search import sized
-from tests.simulation.conditions.consistent_keys import CONSISTENT, MIXES, ConsistentKey
-from tests.simulation.conditions.http_ports import Reply
+from tests.simulation.swarm.conditions.consistent_keys import CONSISTENT, MIXES, ConsistentKey
+from tests.simulation.swarm.conditions.http_ports import Reply
 
 FAULTS = (
     "split n1,n2 n3,n4,n5",

@@ -32,7 +32,7 @@ from chaos.faults.links import (
     split,
 )
 from dynamo.core.ids import Address, NodeId
-from tests.cluster.harness import eventually
+from tests.support.processes import eventually
 from tests.unit.chaos.directions import between, isolate, replies_only, requests_only
 
 pytestmark = pytest.mark.chaos

@@ -26,8 +26,8 @@ from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import COMMAND, NodeProcess
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.settings.toml_files import Settings
-from tests.cluster.harness import eventually, free_base_port
 from tests.planted.process import command_of
+from tests.support.processes import eventually, free_base_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
 

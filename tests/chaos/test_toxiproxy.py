@@ -29,7 +29,7 @@ from chaos.errors import MeshError
 from chaos.faults.links import AddToxic, LinkEffect, RemoveToxic, Stream, latency
 from dynamo.core.ids import Address
 from tests.chaos.conftest import NOWHERE
-from tests.cluster.harness import eventually, is_alive
+from tests.support.processes import eventually, is_alive
 
 pytestmark = pytest.mark.chaos
 

@@ -23,7 +23,7 @@ from dynamo.core.ids import NodeId
 from dynamo.local.cluster import LocalCluster
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.settings.toml_files import Settings
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 pytestmark = pytest.mark.cluster
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 
 @pytest.fixture

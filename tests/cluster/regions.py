@@ -7,7 +7,7 @@ from dataclasses import replace
 from chaos.clusters.local.ports import free_ports
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.regions import PORTS_APART, admin_client_of, run_local_regions
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 AMONG = ("eu", "us")
 

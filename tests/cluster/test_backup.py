@@ -10,7 +10,7 @@ import pytest
 from chaos.checkers.recordings.values import make_incompressible_text
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import dynamo, free_base_port
+from tests.support.processes import dynamo, free_base_port
 
 pytestmark = pytest.mark.cluster
 

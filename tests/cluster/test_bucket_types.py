@@ -7,7 +7,7 @@ import pytest
 
 from dynamo.commands.printing import ExitStatus
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import dynamo, eventually
+from tests.support.processes import dynamo, eventually
 
 pytestmark = pytest.mark.cluster
 

@@ -11,7 +11,7 @@ from dynamo.client.client import Client
 from dynamo.errors import StartupError
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.lineage import LineageFile
-from tests.cluster.harness import dynamo, free_base_port
+from tests.support.processes import dynamo, free_base_port
 
 pytestmark = pytest.mark.cluster
 

@@ -9,7 +9,7 @@ import pytest
 
 from dynamo import Client
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 RECIPE = Path(__file__).parents[2] / "docs/recipes/copy_bucket.py"
 

@@ -22,7 +22,7 @@ from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.log.logged_store import LogLimits
 from dynamo.storage.engine import PutRow
 from dynamo.storage.tables import Table
-from tests.cluster.harness import dynamo, eventually, free_base_port
+from tests.support.processes import dynamo, eventually, free_base_port
 from tests.unit.storage.engines import committed
 
 pytestmark = [pytest.mark.cluster, pytest.mark.linux]

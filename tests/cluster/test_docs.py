@@ -31,7 +31,7 @@ from typing import NamedTuple
 import pytest
 
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import NO_ROOT_CERTIFICATES, dynamo, free_base_port
+from tests.support.processes import NO_ROOT_CERTIFICATES, dynamo, free_base_port
 
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"

@@ -11,10 +11,10 @@ from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.lmdb_check import open_without_lock
 from dynamo.storage.tables import Table
-from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.cluster.witnesses import Witnesses
 from tests.simulation.support.chunks import missing_and_left_over
-from tests.unit.resp.talk import connected
+from tests.support.processes import dynamo, eventually, free_base_port
+from tests.support.redis_client import connected
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
 

@@ -9,7 +9,7 @@ import pytest
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import eventually, free_base_port
+from tests.support.processes import eventually, free_base_port
 
 pytestmark = pytest.mark.cluster
 

@@ -12,7 +12,7 @@ import pytest
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.directory import FORMAT_VERSION
-from tests.cluster.harness import free_base_port, unpack
+from tests.support.processes import free_base_port, unpack
 
 pytestmark = pytest.mark.cluster
 

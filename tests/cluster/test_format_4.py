@@ -23,7 +23,7 @@ from dynamo.client.client import Client
 from dynamo.client.reports import Located, fetch_member_list, parse_report
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.directory import FORMAT_VERSION
-from tests.cluster.harness import eventually, free_base_port, unpack
+from tests.support.processes import eventually, free_base_port, unpack
 
 pytestmark = pytest.mark.cluster
 

@@ -10,9 +10,9 @@ from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.settings.toml_files import Settings
-from tests.cluster.harness import eventually, free_base_port
 from tests.cluster.witnesses import CLIENTS, Witnesses
 from tests.search import sized
+from tests.support.processes import eventually, free_base_port
 
 pytestmark = pytest.mark.cluster
 

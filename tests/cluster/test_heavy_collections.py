@@ -17,12 +17,12 @@ import pytest
 from dynamo.http.routes.table import ROUTES
 from dynamo.local.cluster import LocalCluster
 from dynamo.resp.commands.table import COMMANDS
-from tests.cluster.harness import eventually, free_base_port
 from tests.conformance.unharmed import private_bytes, require_unharmed
 from tests.search import sized
+from tests.support import http_client as http
+from tests.support.processes import eventually, free_base_port
+from tests.support.redis_client import CLOSED, Error, connected
 from tests.unit.bounds.redis_requests import example
-from tests.unit.http import talk as http
-from tests.unit.resp.talk import CLOSED, Error, connected
 
 pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 

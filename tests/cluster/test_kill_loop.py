@@ -17,8 +17,8 @@ from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
-from tests.cluster.harness import free_base_port
 from tests.search import sized
+from tests.support.processes import free_base_port
 
 KILLS = sized(6, thorough=200)
 

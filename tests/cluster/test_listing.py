@@ -18,8 +18,8 @@ from dynamo.core.ids import NodeId
 from dynamo.local.cluster import RPC_PORT_OFFSET, LocalCluster
 from dynamo.local.node_process import NodeProcess
 from dynamo.settings.toml_files import Settings, write
-from tests.cluster.harness import Command, dynamo, free_base_port
 from tests.search import sized
+from tests.support.processes import Command, dynamo, free_base_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 

@@ -22,8 +22,8 @@ from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import ProcessState
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.settings.toml_files import Settings, load
-from tests.cluster.harness import eventually, free_base_port, is_alive
 from tests.conformance.replay import ask
+from tests.support.processes import eventually, free_base_port, is_alive
 
 pytestmark = pytest.mark.cluster
 

@@ -18,8 +18,8 @@ from dynamo.bench.cpu import cpu_s, rss_bytes
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import tell
-from tests.cluster.harness import eventually, free_base_port
 from tests.cluster.witnesses import CLIENTS, Witnesses
+from tests.support.processes import eventually, free_base_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(1800)]
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.client.client import Client
-from tests.cluster.harness import START_S_MAX, dynamo, eventually, free_base_port, is_port_free
+from tests.support.processes import START_S_MAX, dynamo, eventually, free_base_port, is_port_free
 
 pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 

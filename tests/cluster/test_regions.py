@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from dynamo.local.regions import PORTS_APART
-from tests.cluster.harness import dynamo, free_base_port
+from tests.support.processes import dynamo, free_base_port
 
 pytestmark = pytest.mark.cluster
 

@@ -19,7 +19,7 @@ from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
 from dynamo.settings.schema import NodeConfig
-from tests.cluster.harness import eventually, free_base_port
+from tests.support.processes import eventually, free_base_port
 
 pytestmark = pytest.mark.cluster
 

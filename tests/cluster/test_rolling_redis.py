@@ -9,8 +9,8 @@ import pytest
 from redis import RedisError
 from redis.asyncio import Redis
 
-from tests.cluster.harness import eventually, free_base_port
 from tests.cluster.test_rolling_upgrade import BAD_LOG, NEW, Node, Release, built, upgrade, whole
+from tests.support.processes import eventually, free_base_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
 

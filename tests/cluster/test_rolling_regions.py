@@ -8,10 +8,10 @@ from contextlib import asynccontextmanager
 import pytest
 
 from dynamo import JSON, Client
-from tests.cluster.harness import eventually, free_base_port
 from tests.cluster.test_regions import run
 from tests.cluster.test_rolling_upgrade import BAD_LOG, NEW, Node, Release, built, upgrade, whole
-from tests.unit.resp.talk import connected
+from tests.support.processes import eventually, free_base_port
+from tests.support.redis_client import connected
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(1200)]
 

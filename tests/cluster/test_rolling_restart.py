@@ -3,8 +3,8 @@
 import pytest
 
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
 from tests.cluster.witnesses import Witnesses
+from tests.support.processes import free_base_port
 
 pytestmark = pytest.mark.cluster
 

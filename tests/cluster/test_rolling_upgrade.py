@@ -16,8 +16,8 @@ from dynamo.client.client import Client
 from dynamo.client.errors import Refused
 from dynamo.errors import DynamoError
 from dynamo.version import VERSION
-from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.cluster.witnesses import Witnesses
+from tests.support.processes import dynamo, eventually, free_base_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
 

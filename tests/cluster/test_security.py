@@ -20,8 +20,8 @@ from dynamo.bench.cpu import rss_bytes
 from dynamo.cli import main
 from dynamo.credentials import find_credentials, read_login_file
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.cluster.witnesses import Witnesses
+from tests.support.processes import dynamo, eventually, free_base_port
 
 pytestmark = pytest.mark.cluster
 

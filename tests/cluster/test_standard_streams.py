@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError
-from tests.cluster.harness import Command, dynamo, eventually, free_base_port
+from tests.support.processes import Command, dynamo, eventually, free_base_port
 
 pytestmark = pytest.mark.cluster
 

@@ -14,9 +14,9 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from tests.cluster.harness import dynamo, eventually, free_base_port, unpack
 from tests.search import sized
-from tests.simulation.support.stored_trees import restored, wrong_partitions
+from tests.simulation.swarm.cluster.stored_trees import restored, wrong_partitions
+from tests.support.processes import dynamo, eventually, free_base_port, unpack
 
 CRASHES = sized(4, thorough=60)
 

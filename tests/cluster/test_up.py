@@ -16,7 +16,7 @@ import aiohttp
 import pytest
 
 from dynamo.client.client import Client
-from tests.cluster.harness import dynamo, eventually, free_base_port, is_alive, is_port_free
+from tests.support.processes import dynamo, eventually, free_base_port, is_alive, is_port_free
 
 pytestmark = pytest.mark.cluster
 

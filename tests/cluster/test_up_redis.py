@@ -6,8 +6,8 @@ import socket
 import pytest
 
 from dynamo.local.cluster import REDIS_PORT_OFFSET
-from tests.cluster.harness import dynamo, free_base_port, is_port_free
-from tests.unit.resp.talk import connected
+from tests.support.processes import dynamo, free_base_port, is_port_free
+from tests.support.redis_client import connected
 
 pytestmark = pytest.mark.cluster
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.harness import dynamo, free_base_port
+from tests.support.processes import dynamo, free_base_port
 
 pytestmark = pytest.mark.cluster
 

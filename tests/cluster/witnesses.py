@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError
-from tests.cluster.harness import eventually
 from tests.search import sized
+from tests.support.processes import eventually
 
 CLIENTS = 4
 

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from tests.conformance.pairs import Pairs
 from tests.conformance.record import Exchange
-from tests.unit.http.talk import Told
+from tests.support.http_client import Told
 
 _CHOSEN: Final = ("etag", "x-riak-vclock")
 _COMPARED: Final = (

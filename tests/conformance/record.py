@@ -8,7 +8,7 @@ import json
 from pathlib import Path
 from typing import NamedTuple
 
-from tests.unit.http.talk import Told
+from tests.support.http_client import Told
 
 RECORD = Path(__file__).with_name("riak-3.2.jsonl")
 

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 from tests.conformance.comparing import differences, learn, outcome
 from tests.conformance.pairs import Pairs
 from tests.conformance.record import Exchange
-from tests.unit.http.talk import Talk, Told
+from tests.support.http_client import Talk, Told
 
 ANSWER_S_MAX = 30.0
 

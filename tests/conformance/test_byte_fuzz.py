@@ -26,10 +26,10 @@ from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
 from dynamo.settings.toml_files import Settings, load_shared
-from tests.cluster.harness import free_base_port
 from tests.conformance.mutations import Sent, corpus, sent
 from tests.conformance.unharmed import private_bytes, require_idle, require_unharmed
 from tests.search import SEARCH, sized
+from tests.support.processes import free_base_port
 
 SHARED = load_shared(Path(__file__).parent / "schemathesis-types.toml")
 

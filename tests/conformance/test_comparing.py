@@ -7,7 +7,7 @@ import pytest
 from tests.conformance.comparing import differences, learn, outcome
 from tests.conformance.pairs import Pairs
 from tests.conformance.record import Exchange
-from tests.unit.http.talk import Told
+from tests.support.http_client import Told
 
 OBJECT = {
     "content-type": "text/plain",

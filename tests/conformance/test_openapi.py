@@ -16,8 +16,8 @@ from dynamo.http.openapi.parameters import PARAMETERS
 from dynamo.http.parameters import BOOLEAN_PARAMETERS, QUORUM_PARAMETERS
 from dynamo.http.paths import PathTable
 from dynamo.http.routes.table import ROUTES
+from tests.support.http_client import talking
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import talking
 
 Json = Mapping[str, object]
 

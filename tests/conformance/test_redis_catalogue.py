@@ -4,7 +4,7 @@ import pytest
 
 from dynamo.resp.commands.table import COMMANDS
 from tests.conformance.redis.real_server import needs_redis, redis_server
-from tests.unit.resp.talk import connected, front_end
+from tests.support.redis_client import connected, front_end
 
 pytestmark = needs_redis
 

@@ -8,9 +8,9 @@ import pytest
 from dynamo.commands.transfer.from_redis.discovery import TopologyDiscovery
 from dynamo.commands.transfer.from_redis.url import parse_url
 from tests.conformance.redis.real_server import needs_redis, redis_server
+from tests.support.http_client import serving
+from tests.support.redis_client import connected, front_end
 from tests.unit.commands.running import run
-from tests.unit.http.talk import serving
-from tests.unit.resp.talk import connected, front_end
 
 pytestmark = needs_redis
 

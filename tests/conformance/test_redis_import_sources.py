@@ -12,7 +12,7 @@ from chaos.clusters.local.ports import free_ports
 from dynamo.tls.authority import CertificateAuthority
 from tests.conformance.redis.real_server import needs_redis
 from tests.conformance.redis.sources import lab, until
-from tests.unit.resp.talk import Error
+from tests.support.redis_client import Error
 
 pytestmark = needs_redis
 

@@ -12,10 +12,10 @@ import pytest
 
 from chaos.clusters.local.ports import free_ports
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
 from tests.conformance.redis.real_server import needs_redis, redis_server
 from tests.search import SEARCH, sized
-from tests.unit.resp.talk import connected
+from tests.support.processes import free_base_port
+from tests.support.redis_client import connected
 
 pytestmark = [needs_redis, pytest.mark.cluster]
 

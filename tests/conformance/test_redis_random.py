@@ -13,7 +13,7 @@ from dynamo.core.chunks import workspace
 from dynamo.core.datatypes import bulk
 from tests.conformance.redis.real_server import needs_redis, redis_server
 from tests.search import SEARCH, sized
-from tests.unit.resp.talk import connected, front_end
+from tests.support.redis_client import connected, front_end
 
 pytestmark = needs_redis
 

@@ -8,9 +8,9 @@ import pytest
 from chaos.clusters.local.ports import free_ports
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
 from tests.conformance.redis.replay import CLIENTS, differences
-from tests.unit.resp.talk import connected
+from tests.support.processes import free_base_port
+from tests.support.redis_client import connected
 
 pytestmark = pytest.mark.cluster
 

@@ -23,7 +23,7 @@ from tests.conformance.redis.record_edges import (
 )
 from tests.conformance.redis.replay import is_equal, play
 from tests.search import SEARCH, sized
-from tests.unit.resp.talk import front_end
+from tests.support.redis_client import front_end
 
 pytestmark = needs_redis
 

@@ -15,9 +15,9 @@ import pytest
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
 from dynamo.settings.toml_files import load_shared
-from tests.cluster.harness import dynamo, eventually, free_base_port
 from tests.conformance.record import exchanges
 from tests.conformance.replay import Differing, Replay, ask
+from tests.support.processes import dynamo, eventually, free_base_port
 
 HERE = Path(__file__).parent
 DOCUMENTED = HERE.parents[1] / "docs" / "http/riak-differences.md"

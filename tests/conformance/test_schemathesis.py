@@ -16,9 +16,9 @@ from dynamo import Client
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess
 from dynamo.settings.toml_files import load_shared
-from tests.cluster.harness import free_base_port
 from tests.conformance.unharmed import require_unharmed
 from tests.search import SEARCH, sized
+from tests.support.processes import free_base_port
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from dynamo.client.client import Client
 from dynamo.local.node_process import NodeProcess
-from tests.cluster.harness import eventually
+from tests.support.processes import eventually
 
 
 async def require_unharmed(*nodes: NodeProcess) -> None:

@@ -4,8 +4,8 @@ import pytest_asyncio
 
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
 from tests.console.browser import WIDE, Tab, chromium
+from tests.support.processes import free_base_port
 
 shared = pytest_asyncio.fixture(scope="package", loop_scope="session")
 

@@ -12,9 +12,9 @@ from pathlib import Path
 
 from chaos.demo.server import start_demo
 from chaos.faults.fault import Fault
-from tests.cluster.harness import free_base_port
 from tests.console.browser import chromium
 from tests.console.demo_tab import FULL_HD, SMALL, DemoTab
+from tests.support.processes import free_base_port
 
 
 async def main(directory, data, nodes, scene_s):

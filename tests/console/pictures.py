@@ -18,9 +18,9 @@ from pathlib import Path
 from dynamo.client.client import Client
 from dynamo.errors import DynamoError
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
 from tests.console.browser import Tab, chromium
 from tests.console.canned import thirty_nodes
+from tests.support.processes import free_base_port
 
 VIEWS = {
     "overview": "overview",

@@ -5,8 +5,8 @@ from playwright.async_api import expect
 
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
 from tests.console.browser import Tab
+from tests.support.processes import free_base_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
 

@@ -10,7 +10,7 @@ from aiohttp.test_utils import RawTestServer
 from playwright.async_api import Error
 
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
 

@@ -10,8 +10,8 @@ from playwright.async_api import expect
 from dynamo.core.reports.hidden_writes import NodeHiddenWrites, add_up_hidden_writes
 from dynamo.core.reports.regions import Regions, RegionStatus, ShareStatus
 from dynamo.errors import DynamoError
-from tests.cluster.harness import dynamo
 from tests.console.canned import thirty_nodes
+from tests.support.processes import dynamo
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
 

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from pathlib import Path
 
-from tests.cluster.harness import START_S_MAX, eventually
+from tests.support.processes import START_S_MAX, eventually
 
 
 def processes_of(directory):

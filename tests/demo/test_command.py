@@ -8,9 +8,9 @@ import pytest
 
 from chaos.clusters.local.ports import HOST, free_ports
 from chaos.faults.kinds import KINDS, FaultScope
-from tests.cluster.harness import dynamo, free_base_port
 from tests.demo.processes import processes_of, until_none_is_left
 from tests.demo.proxies import with_each_proxy
+from tests.support.processes import dynamo, free_base_port
 
 pytestmark = [pytest.mark.chaos, pytest.mark.linux]
 

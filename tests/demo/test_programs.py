@@ -12,8 +12,8 @@ import pytest
 from chaos.clusters.local.packages import EXTRA_MODULES
 from chaos.faults.generator import DEFAULT_KINDS
 from chaos.testing.exec_command import draw_schedule
-from tests.cluster.harness import START_S_MAX, dynamo, eventually
 from tests.demo.processes import processes_of, until_none_is_left
+from tests.support.processes import START_S_MAX, dynamo, eventually
 
 pytestmark = [pytest.mark.chaos, pytest.mark.linux]
 

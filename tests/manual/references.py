@@ -19,7 +19,7 @@ from dynamo.cli import _HELP_SECTIONS, main
 from dynamo.credentials import read_login_file
 from dynamo.local.cluster import LocalCluster
 from dynamo.settings.schema import ClusterConfig, NodeConfig
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 
 DOCS = Path(__file__).parents[2] / "docs"
 

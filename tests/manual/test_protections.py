@@ -43,7 +43,10 @@ SHOWN_BY = {
     "pose as another node": _UNPROVEN,
     "read or write as a node": [
         ("unit/rpc/test_handshake.py", "only_the_first_release_may_leave_out_its_standing"),
-        ("simulation/test_removal.py", "a_removed_node_that_has_not_heard_of_it_cannot_write_or"),
+        (
+            "simulation/membership/test_removal.py",
+            "a_removed_node_that_has_not_heard_of_it_cannot_write_or",
+        ),
     ],
     "log in without a password": [_NO_OTHER_LOGIN],
 }

@@ -14,8 +14,8 @@ from itertools import pairwise, permutations
 from chaos.clusters.local.ports import free_ports
 from dynamo.core.ids import Address
 from dynamo.local.cluster import LocalCluster
-from tests.cluster.harness import eventually, free_base_port
-from tests.unit.resp.talk import CLOSED, connected
+from tests.support.processes import eventually, free_base_port
+from tests.support.redis_client import CLOSED, connected
 
 HOST, NAMES = "127.0.0.1", ("n1", "n2", "n3")
 

@@ -10,9 +10,9 @@ from redis.crc import key_slot
 
 from chaos.clusters.local.ports import free_ports
 from tests.conformance.redis.real_server import redis_server
+from tests.support.http_client import serving
+from tests.support.redis_client import CLOSED, Error, Talk, connected, front_end
 from tests.unit.commands.running import run
-from tests.unit.http.talk import serving
-from tests.unit.resp.talk import CLOSED, Error, Talk, connected, front_end
 
 
 async def until(talk, command, part):

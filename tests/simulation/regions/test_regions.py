@@ -21,10 +21,10 @@ from dynamo.rpc.messages.base import REQUESTS
 from dynamo.rpc.messages.regions import RegionPut, RegionSessionSearch
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.storage.tree_index import state_digest
-from tests.simulation import swarm
-from tests.simulation.regions.channels import ChannelClients
-from tests.simulation.regions.clients import MARKER, RESIDENT
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
+from tests.simulation.swarm import runner
+from tests.simulation.swarm.regions.channels import ChannelClients
+from tests.simulation.swarm.regions.clients import MARKER, RESIDENT
 
 pytestmark = pytest.mark.simulation
 
@@ -358,7 +358,7 @@ def test_mistakes_are_refused_and_change_nothing():
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(0, 24, 2))  # the swarm's odd seeds are long outages
 def test_the_promises_hold_in_the_swarm(seed):
-    result = swarm.run(seed, regions=True)
+    result = runner.run(seed, regions=True)
     assert not result.violations, f"{result.trace}\n{result}"
 
 

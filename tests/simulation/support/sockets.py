@@ -8,7 +8,7 @@ from dynamo.http.server.clients import ClientConnections
 from dynamo.resp.commands.command import ConnectionTotals
 from dynamo.resp.connection import RedisConnection
 from tests.simulation.support.redis_clients import Error
-from tests.unit.resp.talk import encoded
+from tests.support.redis_client import encoded
 
 LIFE_S = 3600.0
 

@@ -28,8 +28,8 @@ from dynamo.http.routes.route import OBJECTS, placeholders_in
 from dynamo.http.routes.table import ROUTES
 from dynamo.http.server.heads import HEADER_LINE_BYTES_MAX
 from tests.search import sized
+from tests.support.http_client import connected, serving
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import connected, serving
 
 _SCHEMAS = json.loads(openapi_document_bytes("0"))["components"]["schemas"]
 _PASSWORD = "of this start"

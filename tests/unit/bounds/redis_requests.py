@@ -4,7 +4,7 @@ All name the key 1. Each database of `contents` has another kind of large value 
 """
 
 from dynamo.resp.session import WORDS_MAX
-from tests.unit.resp.talk import encoded
+from tests.support.redis_client import encoded
 
 END = b"$7\r\nthe end\r\n"
 

@@ -13,9 +13,9 @@ from dynamo.core.datatypes import updates
 from dynamo.resp import connection, output, plans
 from dynamo.resp.commands.table import COMMANDS
 from tests.search import sized
+from tests.support.redis_client import front_end
 from tests.unit.bounds import http_requests, redis_requests
 from tests.unit.bounds.meter import cost_of, exchange
-from tests.unit.resp.talk import front_end
 
 pytestmark = pytest.mark.slow
 

@@ -10,9 +10,9 @@ from dynamo.client.bulk import pages
 from dynamo.client.errors import Refused, Unsupported
 from dynamo.core.bulk.bulk import BYTES_MAX
 from dynamo.errors import BadRequest
+from tests.support.http_client import serving
 from tests.unit.client.scripted import hangs_up, node, says
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import serving
 
 STORED = {"status": 204}
 UNMET = {"status": 503, "error": "W-value unsatisfied: 1/2", "definite": True}

@@ -5,9 +5,9 @@ import pytest
 from dynamo import JSON, Client, Put
 from dynamo.client import indexes
 from dynamo.errors import BadRequest
+from tests.support.http_client import serving
 from tests.unit.client import scripted
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import serving
 
 
 @pytest.fixture

@@ -3,9 +3,9 @@
 import pytest
 
 from dynamo.core.ids import Bucket
+from tests.support.http_client import talking
 from tests.unit.commands.reporting import run, words
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import talking
 
 K = "/buckets/b/keys/k"
 CLOCKS = f"/admin/clocks/types/default{K}"

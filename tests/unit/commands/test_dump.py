@@ -19,8 +19,8 @@ from dynamo.client.client import Client
 from dynamo.commands import dump_requests
 from dynamo.errors import NotReady
 from dynamo.node.extensions.coverage import dump_restorer, scans
+from tests.support.http_client import serving
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import serving
 
 NAMES = {f"k{number}" for number in range(12)}
 DUMP, PARTIAL = Path("a.dump"), Path("a.dump.partial")

@@ -12,8 +12,8 @@ from dynamo.cli import main
 from dynamo.commands.printing import new_table
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.text import escape_terminal_output
+from tests.support.http_client import serving
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import serving
 
 CONTROLS = "\x1b]0;title\x07\x9b2J\r\u202e"
 

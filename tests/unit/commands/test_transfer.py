@@ -11,9 +11,9 @@ from dynamo import TEXT, Client, RateLimited, Value
 from dynamo.client.errors import Lost, Unreachable
 from dynamo.commands.transfer import importer, retries
 from dynamo.commands.transfer.requests import TransferClient
+from tests.support.http_client import serving
 from tests.unit.commands.running import run
 from tests.unit.http.nodes import add_members, running
-from tests.unit.http.talk import serving
 
 
 @pytest.fixture

@@ -6,9 +6,9 @@ import pytest
 
 from dynamo import Client, Value
 from dynamo.commands.transfer.requests import TransferClient
+from tests.support.http_client import serving, talking
+from tests.support.redis_client import front_end
 from tests.unit.commands.running import run
-from tests.unit.http.talk import serving, talking
-from tests.unit.resp.talk import front_end
 
 
 @pytest.fixture

@@ -13,8 +13,8 @@ from dynamo.core.users.passwords import generate_password
 from dynamo.credentials import read_login_file, write_login_file
 from dynamo.errors import NotReady
 from dynamo.node.membership.users import UserPublisher
+from tests.support.http_client import serving
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import serving
 from tests.unit.tls.certs import issued, loaded
 
 

@@ -1,7 +1,7 @@
 import pytest
 
+from tests.support.http_client import talking
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import talking
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ from hypothesis import strategies as st
 
 from dynamo.core.support.metrics import values_by_name
 from dynamo.http.openapi.parameters import PARAMETERS
+from tests.support.http_client import connected, serving, talking
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import connected, serving, talking
 
 K = "/buckets/b/keys/k"
 

@@ -7,8 +7,8 @@ from dynamo.http.paths import DATA_PATHS
 from dynamo.http.routes.route import ADMIN
 from dynamo.http.routes.table import ROUTES
 from dynamo.http.server.shedding import method_of_simple_request
+from tests.support.http_client import connected, serving, talking
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import connected, serving, talking
 
 SHOP, K = "https://shop.example", "/buckets/b/keys/k"
 ALLOW = "Access-Control-Allow-Origin"

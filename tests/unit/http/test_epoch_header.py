@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.unit.http.talk import PLAIN, connected, serving
+from tests.support.http_client import PLAIN, connected, serving
 
 K = "/buckets/b/keys/k"
 

@@ -15,8 +15,8 @@ from dynamo.core.users.passwords import generate_password, hash_generated_passwo
 from dynamo.core.users.permissions import OF_CLUSTER, OF_TYPES, Permission
 from dynamo.http.routes.table import ROUTES
 from dynamo.http.server import connection
+from tests.support.http_client import PLAIN, connected, serving
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import PLAIN, connected, serving
 
 NAMES = {
     "field": "f_bin",

@@ -15,7 +15,7 @@ from dynamo.local.supervisor import Supervisor, next_restart_delay_s
 from dynamo.settings.schema import NodeConfig, Seed
 from dynamo.storage.disk.directory import DataDirectory
 from dynamo.tls.certificates import certificates_of
-from tests.cluster.harness import eventually
+from tests.support.processes import eventually
 from tests.unit.tls.certs import issued
 
 ONE = NodeConfig(node_id="db", data_dir=Path("data"), redis_port=6379)

@@ -1,7 +1,7 @@
 """Every step of the proof in `node/tombstones/collector.py` is needed.
 
 Steps 2, 4 and 5 are about time (`test_tombstone_waits.py`), step 3 about the network
-(`simulation/test_planted_bugs.py`).
+(`simulation/swarm/test_planted_bugs.py`).
 """
 
 import asyncio

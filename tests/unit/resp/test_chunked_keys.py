@@ -18,9 +18,9 @@ from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ObjectTooLarge
 from dynamo.node.extensions.collections import member_reads
+from tests.support.http_client import serving, talking
+from tests.support.redis_client import front_end
 from tests.unit.commands.running import run
-from tests.unit.http.talk import serving, talking
-from tests.unit.resp.talk import front_end
 
 NAMES = sorted(f"m{at}" for at in range(100))
 KEY, BUCKET = Key(*DATABASES[0], b"k"), "/types/redis/buckets/0"

@@ -16,8 +16,8 @@ from dynamo.resp import plans
 from dynamo.resp.commands.table import COMMANDS
 from tests.conformance.redis.replay import EDGES, differences
 from tests.search import SEARCH, sized
+from tests.support.redis_client import HeldUpdates, encoded, front_end
 from tests.unit.http.nodes import BUCKET_TYPES, HeldReads, until
-from tests.unit.resp.talk import HeldUpdates, encoded, front_end
 
 DEFINITE = QuorumError("W", needed=2, got=1, definite=True)
 

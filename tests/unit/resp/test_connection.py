@@ -7,8 +7,8 @@ import pytest
 from dynamo.http.server import clients
 from dynamo.resp import connection
 from dynamo.resp.session import WORDS_MAX
+from tests.support.redis_client import CLOSED, HeldUpdates, encoded, front_end
 from tests.unit.http.nodes import until
-from tests.unit.resp.talk import CLOSED, HeldUpdates, encoded, front_end
 
 MIB = 2**20
 SMALL = {"object_bytes_max": MIB, "queued_bytes_max": MIB}

@@ -2,7 +2,7 @@
 
 from dynamo.core.reports.health_summary import Severity
 from dynamo.resp.error_stats import CODES_MAX, LOGGED_REFUSALS_MAX, ErrorStats
-from tests.unit.resp.talk import front_end
+from tests.support.redis_client import front_end
 
 TWO_KEYS = ("EVAL", "return 1", 2, "a", "b")
 

@@ -16,9 +16,9 @@ from dynamo.core.datatypes.members import order, selector
 from dynamo.core.ids import Key
 from dynamo.core.reports import key_copies
 from dynamo.errors import BadRequest
+from tests.support.http_client import serving, talking
+from tests.support.redis_client import front_end
 from tests.unit.commands.running import run
-from tests.unit.http.talk import serving, talking
-from tests.unit.resp.talk import front_end
 
 NAMES = [f"m{at}" for at in range(100)]
 

@@ -9,7 +9,7 @@ from dynamo.core.users.permissions import OF_CLUSTER, Grant, Permission
 from dynamo.errors import Overloaded
 from dynamo.resp import connection
 from dynamo.resp.commands.table import COMMANDS
-from tests.unit.resp.talk import CLOSED, front_end
+from tests.support.redis_client import CLOSED, front_end
 
 GET, PUT, DELETE = Permission.GET, Permission.PUT, Permission.DELETE
 SECRET = b"4711081542"

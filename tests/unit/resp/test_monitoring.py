@@ -7,8 +7,8 @@ from dynamo.core.ids import Bucket
 from dynamo.core.users.permissions import Permission
 from dynamo.node.reports import keyspace
 from dynamo.resp import activity
+from tests.support.redis_client import encoded, front_end
 from tests.unit.http.nodes import until
-from tests.unit.resp.talk import encoded, front_end
 from tests.unit.resp.test_logins import user
 
 OWNER = ("AUTH", "local-admin", "of this start")

@@ -2,7 +2,7 @@
 
 from dynamo.core.datatypes import updates
 from dynamo.resp import output
-from tests.unit.resp.talk import front_end
+from tests.support.redis_client import front_end
 
 MIB = 2**20
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from dynamo.resp.parser import WORD_BYTES, CommandLimits, MalformedCommand, Parser
 from dynamo.rpc.frames import encode_frame
-from tests.unit.resp.talk import encoded
+from tests.support.redis_client import encoded
 
 LIMITS = CommandLimits(words_max=5, bytes_max=5 * WORD_BYTES + 100, line_bytes_max=40)
 

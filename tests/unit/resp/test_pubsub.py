@@ -10,8 +10,8 @@ from dynamo.core.users.permissions import Grant, Permission
 from dynamo.errors import BadRequest, LevelTooLow
 from dynamo.node.extensions.pubsub import broker, table
 from dynamo.resp import mailbox, output
+from tests.support.redis_client import CLOSED, HeldUpdates, front_end
 from tests.unit.http.nodes import until
-from tests.unit.resp.talk import CLOSED, HeldUpdates, front_end
 
 PUBLISH, SUBSCRIBE = Permission.PUBLISH, Permission.SUBSCRIBE
 ANNOUNCE = "redis.call('set', KEYS[1], 1) return redis.call('publish', 'c', 'm')"

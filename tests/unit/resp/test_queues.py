@@ -10,8 +10,8 @@ from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant
 from dynamo.node.extensions.blocking_pops import waiters
+from tests.support.redis_client import CLOSED, front_end
 from tests.unit.http.nodes import HeldKeyRequests
-from tests.unit.resp.talk import CLOSED, front_end
 from tests.unit.resp.test_logins import GET, PUT, user
 
 pytestmark = pytest.mark.slow

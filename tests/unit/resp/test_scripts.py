@@ -9,7 +9,7 @@ from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
 from dynamo.errors import LevelTooLow
-from tests.unit.resp.talk import front_end
+from tests.support.redis_client import front_end
 
 COUNT = "return redis.call('incrby', KEYS[1], ARGV[1])"
 ENDLESS = "while true do end"

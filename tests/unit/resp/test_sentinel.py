@@ -9,8 +9,8 @@ from dynamo.api.logins import ConnectionOrigin
 from dynamo.api.readiness import FrontEnd
 from dynamo.core.ids import Address, Bucket
 from dynamo.resp import connection, failover
+from tests.support.redis_client import CLOSED, front_end
 from tests.unit.http.nodes import add_members
-from tests.unit.resp.talk import CLOSED, front_end
 
 ADDRESS = ("SENTINEL", "get-master-addr-by-name", "alone")
 SWITCH = b"+switch-master"

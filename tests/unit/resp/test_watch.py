@@ -8,7 +8,7 @@ from redis.asyncio import Redis
 from dynamo.api.databases import DATABASES
 from dynamo.core.ids import Bucket
 from dynamo.errors import BadRequest
-from tests.unit.resp.talk import front_end
+from tests.support.redis_client import front_end
 
 LOOSE = {"sloppy_quorum": True}
 

@@ -21,7 +21,7 @@ from dynamo.rpc.regions.wire import PlainRegionWire, region_wire
 from dynamo.rpc.server import RpcServer
 from dynamo.rpc.wire import TcpWire
 from dynamo.settings.schema import NodeConfig
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 from tests.unit.rpc.harness import answer_done
 from tests.unit.tls.certs import issued, loaded, today_s
 

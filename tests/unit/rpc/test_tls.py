@@ -14,7 +14,7 @@ from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.rpc.server import RpcServer
 from dynamo.rpc.wire import TcpWire
-from tests.cluster.harness import free_base_port
+from tests.support.processes import free_base_port
 from tests.unit.rpc.harness import (
     N1,
     N2,

@@ -17,8 +17,8 @@ from dynamo.settings.advice import warnings_about_open_ports
 from dynamo.settings.schema import NodeConfig
 from dynamo.settings.toml_files import load
 from dynamo.tls.authority import CA_LIFE, NODE_LIFE
+from tests.support.http_client import serving
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import serving
 from tests.unit.tls.certs import issued, loaded, today_s
 
 

@@ -13,7 +13,7 @@ from dynamo.client.network import failover, routing
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ConfigError, DynamoError
-from tests.cluster.harness import eventually
+from tests.support.processes import eventually
 from tests.unit.client.test_client import hangs_up, is_silent, node, says
 
 KEYS = [b"k%d" % number for number in range(16)]

@@ -8,7 +8,7 @@ import pytest
 
 from dynamo.http.flow.compression import AT_ONCE_MAX, LOOP_BYTES_MAX, WAITING_MAX, Compressor
 from dynamo.http.reply import HTML, PLAIN, VARY, HttpReply, StreamedReply, text_reply
-from tests.unit.http.talk import PLAIN as SENT_AS_PLAIN
+from tests.support.http_client import PLAIN as SENT_AS_PLAIN
 
 GZIP = {"Accept-Encoding": "gzip"}
 

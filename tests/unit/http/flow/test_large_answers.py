@@ -13,8 +13,8 @@ from dynamo.api.large_answers import LargeAnswerBudget
 from dynamo.core.support.metrics import values_by_name
 from dynamo.errors import Overloaded
 from dynamo.http.server import connection
+from tests.support.http_client import connected, serving
 from tests.unit.http.nodes import running, until
-from tests.unit.http.talk import connected, serving
 
 K = "/buckets/b/keys/k"
 BODY = bytes(2**24)

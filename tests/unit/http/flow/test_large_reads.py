@@ -9,8 +9,8 @@ from dynamo.api import large_reads
 from dynamo.api.large_reads import AT_ONCE_MAX, VALUE_BYTES, LargeReadLimiter
 from dynamo.core.ids import Bucket, Key
 from dynamo.node.requests.key_request import KeyRequest
+from tests.support.http_client import connected, serving
 from tests.unit.http.nodes import HeldReads, running, until
-from tests.unit.http.talk import connected, serving
 
 K = "/buckets/b/keys/k"
 

@@ -6,8 +6,8 @@ import pytest
 
 from dynamo.core.reports.divergence import ComparedPartition, Divergence, DivergentKey
 from dynamo.http.value_headers import context_of
+from tests.support.http_client import talking
 from tests.unit.http.nodes import STARTED_AT_MS, add_members, running
-from tests.unit.http.talk import talking
 
 K = "/buckets/b/keys/k"
 

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from tests.support.http_client import talking
 from tests.unit.http.nodes import TYPE_PROPERTIES, add_members, running
-from tests.unit.http.talk import talking
 
 CARTS = "/admin/bucket-types/carts"
 AS_JSON = {"Content-Type": "application/json"}

@@ -7,8 +7,8 @@ import pytest
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.errors import QuorumError
 from dynamo.http.resources import buckets
+from tests.support.http_client import connected, serving, talking
 from tests.unit.http.nodes import PROPERTIES, TYPE_PROPERTIES, running, until
-from tests.unit.http.talk import connected, serving, talking
 
 AS_JSON = {"Content-Type": "application/json"}
 B = "/buckets/b/props"

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from tests.support.http_client import talking
 from tests.unit.http.nodes import add_members, running
-from tests.unit.http.talk import talking
 
 
 async def post(talk, what, body=b""):

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.unit.http.talk import PLAIN
+from tests.support.http_client import PLAIN
 
 BUCKET = "/types/one/buckets/b"
 K = f"{BUCKET}/keys/k"

@@ -10,7 +10,7 @@ from dynamo.api.contexts import ContextBinder, context_for_key
 from dynamo.core.encoding.codec import bind_context_to_key, decode_context, encode_context
 from dynamo.core.ids import Key
 from dynamo.core.versioning.siblings import ShortContext
-from tests.unit.http.talk import serving
+from tests.support.http_client import serving
 
 CARTS = "/types/multi/buckets/carts"
 ANN, BOB = f"{CARTS}/keys/ann", f"{CARTS}/keys/bob"

@@ -15,8 +15,8 @@ from dynamo.core.datatypes.versions import DEPTH_MAX
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest
 from dynamo.http.datatype_json import parse_update
+from tests.support.http_client import talking
 from tests.unit.http.nodes import running
-from tests.unit.http.talk import talking
 
 JSON = {"Content-Type": "application/json"}
 KINDS = "counter", "set", "map", "hll", "gset"

@@ -17,9 +17,9 @@ from dynamo.http.resources.metrics import MetricsHandler
 from dynamo.node.reports import reports
 from dynamo.node.stats import Counters, Stats
 from dynamo.version import VERSION
+from tests.support.http_client import talking
 from tests.unit.core.reports.situations import situation
 from tests.unit.http.nodes import add_members, running
-from tests.unit.http.talk import talking
 
 OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
 PROMETHEUS = (

@@ -11,8 +11,8 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.receipts import decode_receipt
 from dynamo.http.render import http_date
 from dynamo.node.requests.tracing import Trace
+from tests.support.http_client import PLAIN
 from tests.unit.http.nodes import STARTED_AT_MS, add_members
-from tests.unit.http.talk import PLAIN
 
 K = "/buckets/b/keys/k"
 M = "/types/multi/buckets/b/keys/k"

@@ -4,8 +4,8 @@ import json
 from dynamo.api import api
 from dynamo.api.admission import AdmissionControl
 from dynamo.node.reports.last_minute import LastMinuteCounts
+from tests.support.http_client import talking
 from tests.unit.http.nodes import add_members, running, until
-from tests.unit.http.talk import talking
 
 K = "/buckets/b/keys/k"
 

@@ -6,8 +6,8 @@ import pytest
 
 from dynamo import TEXT, Client, StandInWarning
 from dynamo.errors import QuorumError
+from tests.support.http_client import PLAIN, serving
 from tests.unit.http.nodes import add_members, running
-from tests.unit.http.talk import PLAIN, serving
 
 IF_ABSENT = {**PLAIN, "If-None-Match": "*"}
 JSON = {"Content-Type": "application/json"}

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from dynamo.http.server import connection
+from tests.support.http_client import connected, serving, talking
 from tests.unit.http.nodes import HeldReads, running, until
-from tests.unit.http.talk import connected, serving, talking
 
 K = "/buckets/b/keys/k"
 GET = f"GET {K} HTTP/1.1\r\nHost: x\r\n\r\n".encode()

@@ -7,8 +7,8 @@ import pytest
 
 from dynamo.http.server import connection, heads
 from dynamo.http.server.heads import HEAD_BYTES_COMMON, HEAD_BYTES_MAX
+from tests.support.http_client import PLAIN, connected, serving, talking
 from tests.unit.http.nodes import running, until
-from tests.unit.http.talk import PLAIN, connected, serving, talking
 
 K = "/buckets/b/keys/k"
 BEGINNING = f"PUT {K} HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\n".encode()

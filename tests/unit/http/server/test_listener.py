@@ -10,8 +10,8 @@ import uvloop
 
 from dynamo.core.ids import Address
 from dynamo.net import listener
+from tests.support.http_client import connected, serving
 from tests.unit.http.nodes import running, until
-from tests.unit.http.talk import connected, serving
 
 
 @pytest.mark.slow

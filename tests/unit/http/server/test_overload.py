@@ -9,8 +9,8 @@ import pytest
 from dynamo.api import api
 from dynamo.http.server import connection as connection_module
 from dynamo.net.open_files import CLIENTS_MOST, ClientFileBudget
+from tests.support.http_client import connected, serving
 from tests.unit.http.nodes import HeldReads, running, until
-from tests.unit.http.talk import connected, serving
 
 K = "/buckets/b/keys/k"
 WHOLE_PUT = (

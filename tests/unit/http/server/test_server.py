@@ -11,8 +11,8 @@ from dynamo.http.flow import bodies
 from dynamo.http.server import clients, connection, sender
 from dynamo.http.server.server import HttpServer
 from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
+from tests.support.http_client import PLAIN, connected, serving, talking
 from tests.unit.http.nodes import HeldReads, running, until
-from tests.unit.http.talk import PLAIN, connected, serving, talking
 
 K = "/buckets/b/keys/k"
 HEAD = f"PUT {K} HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\n"

@@ -6,8 +6,8 @@ import socket
 import pytest
 
 from dynamo.http.server import clients
+from tests.support.http_client import Talk, connected, serving, talking
 from tests.unit.http.nodes import until
-from tests.unit.http.talk import Talk, connected, serving, talking
 
 K = "/buckets/b/keys/k"
 PUT = f"PUT {K} HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\nContent-Length: 2\r\n\r\nhi".encode()

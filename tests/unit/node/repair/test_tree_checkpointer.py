@@ -22,7 +22,7 @@ from dynamo.storage.tables import Table
 from dynamo.storage.trees import MerkleTrees
 from tests.planted.tree_bugs import replay_ignores_gaps
 from tests.search import sized
-from tests.simulation.support.stored_trees import restored, small_journal, wrong_partitions
+from tests.simulation.swarm.cluster.stored_trees import restored, small_journal, wrong_partitions
 from tests.unit.node.repair.test_scrubber import (
     KEYS,
     LONG,

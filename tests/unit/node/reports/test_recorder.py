@@ -3,8 +3,8 @@ from dynamo.core.support.metrics import Gauge
 from dynamo.node.reports.machine import process_metrics
 from dynamo.node.reports.recorder import MetricsRecorder
 from dynamo.node.stats import Stats
-from tests.unit.http.talk import talking
-from tests.unit.resp.talk import front_end
+from tests.support.http_client import talking
+from tests.support.redis_client import front_end
 
 
 def test_the_use_of_the_cpu_is_its_time_for_each_second_and_unknown_without_the_metric():

@@ -21,7 +21,7 @@ from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log
 from dynamo.storage.disk.log.logged_store import LogLimits
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.tables import Table
-from tests.cluster.harness import eventually
+from tests.support.processes import eventually
 from tests.unit.storage.engines import committed, files_of_at_most
 
 OBJECTS = Table.OBJECTS

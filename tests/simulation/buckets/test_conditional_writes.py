@@ -1,0 +1,259 @@
+"""In an ordinary bucket, one node decides the conditional writes of a key, one at a time."""
+
+import asyncio
+
+import pytest
+
+from chaos.simulation.links import Cut, LatencyProfile
+from chaos.simulation.world import WorldOptions, until
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Add, Update
+from dynamo.core.ids import Key, encode_key
+from dynamo.core.values import Value
+from dynamo.core.versioning.conditions import ANY_TAG, ONLY_CREATES, Condition
+from dynamo.errors import QuorumError, RequestError
+from dynamo.settings.schema import ClusterConfig
+from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.one_object import (
+    bodies,
+    context_in,
+    if_match,
+    read,
+    remove,
+    split,
+    write,
+)
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.scenario import in_world
+
+pytestmark = pytest.mark.simulation
+
+TYPES = {
+    "siblings": {},
+    "newest": {"allow_mult": False},
+    "strict": {"allow_mult": False, "sloppy_quorum": False},
+    "lww": {"allow_mult": False, "last_write_wins": True, "dvv_enabled": False},
+    "ones": {"r": 1, "w": 1, "dw": 1},
+}
+FIVE = WorldOptions(
+    nodes=5,
+    partitions=8,
+    weather=LatencyProfile(spike_share=0),
+    cluster=ClusterConfig(bucket_types={**TYPES, "sets": {"datatype": "set"}}),
+)
+KEY = Key(b"siblings", b"b", b"k")
+HOUR_MS = 3_600_000
+
+in_each_bucket = pytest.mark.parametrize(
+    "key", [Key(t.encode(), b"b", b"k") for t in TYPES], ids=TYPES
+)
+
+
+def story(key=KEY, level=LEVEL_MAX, excused=()):
+    """Runs a story in a started world. It gets the primaries of the key, then the other nodes."""
+
+    def run(told):
+        async def scenario(world):
+            for machine in world.machines.values():
+                machine.level_max = level
+            await world.start_all()
+            first = primaries(world.node("n1"), key)
+            return await told(world, *first, *sorted({*world.names} - {*first}))
+
+        return in_world(1, FIVE, scenario, excused=excused)
+
+    return run
+
+
+async def winners(world, nodes, key, condition):
+    won = await asyncio.gather(*(write(world, n, key, n.encode(), condition) for n in nodes))
+    return [node.encode() for node, has_won in zip(nodes, won, strict=True) if has_won]
+
+
+@in_each_bucket
+def test_one_of_five_racing_writes_wins_and_is_shown_whatever_the_clocks_say(key):
+    @story(key)
+    async def _(world, *nodes):
+        for number in range(4):
+            condition = if_match(await read(world, "n1", key, r=3)) if number else ONLY_CREATES
+            [winner] = await winners(world, nodes, key, condition)
+            assert bodies(await read(world, "n1", key, r=3)) == [winner]
+            for node in nodes:
+                world.set_clock(node, -(number + 1) * HOUR_MS)
+
+
+@in_each_bucket
+def test_of_a_put_and_a_delete_of_one_version_one_wins(key):
+    @story(key)
+    async def _(world, first, second, third, *_):
+        await write(world, first, key, b"old", w=3)
+        condition = if_match(await read(world, first, key))
+        put, deleted = await asyncio.gather(
+            write(world, second, key, b"new", condition), remove(world, third, key, condition)
+        )
+        assert put != deleted
+        assert bodies(await read(world, first, key, r=3)) == [b"new"] * put
+
+
+def test_a_write_wins_over_a_value_from_a_fast_clock_that_its_coordinator_has_missed():
+    key = Key(b"newest", b"b", b"k")
+
+    @story(key)
+    async def _(world, first, second, *_):
+        world.set_clock(second, HOUR_MS)
+        split(world, [first], Cut.REFUSE)
+        await write(world, second, key, b"fast", sloppy_quorum=False)
+        seen = await read(world, second, key)
+        world.network.heal_all()
+        await until(lambda: not world.describe_disagreements(), within_s=30, every_s=0.001)
+        assert await write(world, first, key, b"slow", if_match(seen))
+        assert bodies(await read(world, second, key, r=3)) == [b"slow"]
+
+
+@pytest.mark.parametrize("key", [KEY, Key(b"ones", b"b", b"k")], ids=["quorum", "one"])
+@pytest.mark.parametrize("full_count", [1, 2, 3])
+def test_one_write_wins_although_the_disks_of_its_primaries_are_full(key, full_count):
+    @story(key, excused=["a write could not be stored"])
+    async def _(world, *nodes):
+        for node in nodes[:full_count]:
+            world.machines[node].disk.bytes_max = world.machines[node].disk.held_bytes
+        assert len(await winners(world, nodes, key, ONLY_CREATES)) == 1
+        for pause_s in (0, 1.5, 5):
+            await asyncio.sleep(pause_s)
+            assert not await winners(world, nodes, key, ONLY_CREATES)
+
+
+def test_only_a_condition_that_names_the_version_replaces_siblings():
+    @story()
+    async def _(world, first, second, *_):
+        await write(world, first, KEY, b"a")
+        assert await write(world, second, KEY, b"b", Condition(if_match=(ANY_TAG,)))
+        both = await read(world, first, KEY)
+        assert bodies(both) == [b"a", b"b"]
+        assert await write(world, second, KEY, b"c", Condition(if_not_modified=context_in(both)))
+        assert bodies(await read(world, first, KEY)) == [b"c"]
+
+
+def test_a_condition_that_fails_stores_nothing():
+    @story()
+    async def _(world, *nodes):
+        assert not await winners(world, nodes, KEY, Condition(if_match=(ANY_TAG,)))
+        assert not holders(world, KEY)
+
+
+@pytest.mark.parametrize("bucket", [(b"sets", b"b"), (b"redis", b"0")], ids=["set", "redis"])
+def test_a_data_type_is_deleted_only_in_the_version_that_was_read(bucket):
+    key = Key(*bucket, b"k")
+
+    @story(key)
+    async def _(world, first, second, *_):
+        async def add(member):
+            update = Update((Add(Kind.SET, (member,)),))
+            await world.ask(first, lambda api: api.datatypes.update(key, update, NO_OPTIONS, 5))
+            return if_match(await read(world, second, key))
+
+        stale, current = await add(b"a"), await add(b"b")
+        assert not await remove(world, second, key, stale)
+        assert await remove(world, second, key, current)
+        assert not (await read(world, first, key)).exists
+        assert await redis(world, first, "SADD k c") == [1]
+        assert await redis(world, first, "SCARD k") == [1]
+
+
+def test_each_side_of_a_split_has_one_winner_also_without_a_primary():
+    @story()
+    async def _(world, *nodes):
+        split(world, nodes[3:], Cut.REFUSE)
+        await asyncio.sleep(5)
+        won = [
+            *await winners(world, nodes[:3], KEY, ONLY_CREATES),
+            *await winners(world, nodes[3:], KEY, ONLY_CREATES),
+        ]
+        assert len(won) == 2
+        await world.heal_all()
+        await until(
+            lambda: all(node.stores.hints.is_empty for node in world.running_nodes()), within_s=60
+        )
+        assert bodies(await read(world, "n1", KEY, r=3)) == sorted(won)
+
+
+def test_stand_ins_alone_create_no_key_in_a_bucket_without_siblings():
+    key = Key(b"newest", b"b", b"k")
+
+    @story(key)
+    async def _(world, *nodes):
+        split(world, nodes[3:], Cut.REFUSE)
+        await asyncio.sleep(5)
+        for node in nodes[3:]:
+            with pytest.raises(QuorumError) as refusal:
+                await write(world, node, key, b"x", ONLY_CREATES)
+            assert refusal.value.definite
+
+
+@pytest.mark.parametrize("cut", list(Cut))
+def test_a_split_refuses_no_more_conditional_writes_than_at_level_5(cut):
+    async def refusals(world, *_):
+        async def sign_up(number):
+            await asyncio.sleep(number * 0.05)
+            key, node = Key(b"siblings", b"b", b"%d" % number), world.names[number % 5]
+            try:
+                return not await write(world, node, key, b"x", ONLY_CREATES, timeout_s=10)
+            except RequestError:
+                return True
+
+        split(world, world.names[:2], cut)
+        return sum(await asyncio.gather(*map(sign_up, range(120))))
+
+    assert story()(refusals) <= story(level=5)(refusals)
+
+
+@pytest.mark.parametrize("cut", [Cut.REFUSE, Cut.DROP])
+def test_a_write_whose_answer_is_lost_is_not_sent_to_a_second_coordinator(cut):
+    @story()
+    async def _(world, first, second, *_):
+        writing = asyncio.create_task(write(world, second, KEY, b"once", ONLY_CREATES))
+        copies = world.node(first).stores.objects
+        await until(lambda: copies.newest_state(encode_key(KEY)), within_s=1, every_s=0.0001)
+        world.network.cut(first, second, cut)
+        with pytest.raises(RequestError) as unknown:
+            await writing
+        assert not unknown.value.definite
+        await world.heal_all()
+        assert bodies(await read(world, first, KEY, r=3)) == [b"once"]
+
+
+def test_a_write_gets_the_new_object_and_advances_its_session():
+    @story()
+    async def _(world, first, *others):
+        async def create(api):
+            session, value = api.objects.decode_session_token("new"), Value(body=b"x")
+            stored = await api.objects.put(
+                KEY,
+                value,
+                None,
+                NO_OPTIONS,
+                5,
+                None,
+                session,
+                return_object=True,
+                condition=ONLY_CREATES,
+            )
+            return stored.view, session.context_with_session_dots(encode_key(KEY), {})
+
+        view, known = await world.ask(others[-1], create)
+        assert bodies(view) == [b"x"]
+        assert known == view.state.version_vector()
+        assert view.context == (await read(world, first, KEY)).context
+
+
+def test_below_level_6_a_condition_is_checked_by_a_read_and_nothing_is_forwarded():
+    @story(level=5)
+    async def _(world, first, second, *_):
+        assert await write(world, second, KEY, b"a", ONLY_CREATES)
+        seen = await read(world, second, KEY)
+        assert not await write(world, second, KEY, b"b", ONLY_CREATES)
+        assert not await remove(world, second, KEY, ONLY_CREATES)
+        assert await remove(world, second, KEY, if_match(seen))
+        assert not world.sum_counters()["coord_redirs"]

@@ -1,0 +1,125 @@
+"""A key that reads as deleted stays deleted and is collected, whatever its properties become."""
+
+import asyncio
+
+import pytest
+
+from chaos.simulation.world import WorldOptions, until
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
+from dynamo.core.encoding.codec import encode_siblings, encode_value
+from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
+from dynamo.node.calls import await_commit
+from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sides import split
+from tests.simulation.swarm import runner
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+BUCKET = Bucket(b"default", b"b")
+KEY = Key(*BUCKET, b"k")
+ONE = RequestOptions(r=1, w=1, dw=1)
+
+
+def story(told):
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", b"first", RequestOptions(w=3))
+        await told(world)
+
+    in_world(1, WorldOptions(partitions=8), scenario)
+
+
+async def put(world, node, body, options=ONE):
+    def request(api):
+        return api.objects.put(
+            KEY, Value(body=body, modified_at_ms=api.wall_ms()), None, options, 9
+        )
+
+    await world.ask(node, request)
+
+
+async def allow_mult(world, node, is_allowed):
+    await world.ask(
+        node, lambda api: api.buckets.change_properties(BUCKET, {"allow_mult": is_allowed})
+    )
+    await asyncio.sleep(3)
+
+
+async def bodies(world):
+    view = await world.ask("n2", lambda api: api.objects.get(KEY, RequestOptions(r=3), 9))
+    return [value.body for _, value in view.values if not value.deleted]
+
+
+async def cut_off_n1(world):
+    split(world, ["n1"], ["n2", "n3"])
+    await until(lambda: world.node("n2").view.reachable == {"n2", "n3"}, within_s=30)
+
+
+@pytest.mark.parametrize("end", ["delete", "expiry"])
+def test_a_value_that_was_beaten_while_its_node_was_down_stays_away(end):
+    @story
+    async def _(world):
+        await cut_off_n1(world)
+        await put(world, "n1", b"beaten")
+        world.crash("n1")
+        await asyncio.sleep(1)
+        if end == "delete":
+            await world.ask("n2", lambda api: api.objects.delete(KEY, None, NO_OPTIONS, 9))
+        else:
+            await put(world, "n2", b"brief", RequestOptions(ttl_s=1))
+        await allow_mult(world, "n2", True)
+        await world.heal_all()
+        for is_allowed in (True, False, True):
+            await allow_mult(world, "n2", is_allowed)
+            assert await bodies(world) == []
+        await until(lambda: not holders(world, KEY), within_s=300, every_s=1)
+
+
+def test_a_write_with_siblings_survives_the_delete_of_a_node_that_has_not_heard_of_them():
+    @story
+    async def _(world):
+        await cut_off_n1(world)
+        await allow_mult(world, "n2", True)
+        await put(world, "n2", b"kept")
+        await asyncio.sleep(1)
+        await world.ask("n1", lambda api: api.objects.delete(KEY, None, ONE, 9))
+        await world.heal_all()
+        for is_allowed in (True, False, True):
+            await allow_mult(world, "n2", is_allowed)
+            assert await bodies(world) == [b"kept"]
+
+
+def test_the_scan_lets_a_key_be_collected_whose_writes_have_recorded_no_policy():
+    @story
+    async def _(world):
+        node = world.node(primaries(world.node("n1"), KEY)[0])
+        tombstone = Value(body=b"", modified_at_ms=node.wall_ms() + 1, deleted=True)
+        state = encode_siblings(EMPTY.write(b"an actor", encode_value(tombstone), {}, 0))
+        key = encode_key(KEY)
+
+        async def merge_and_scan(node):
+            await await_commit(lambda told: node.stores.objects.merge(key, state, told))
+            await node.maintenance.scrubber.scrub_partition(node.ring.partition_of(key))
+
+        await world.call(node.view.me, merge_and_scan)
+        await allow_mult(world, "n2", True)
+        assert await bodies(world) == []
+        await until(lambda: not holders(world, KEY), within_s=300, every_s=1)
+
+
+@pytest.mark.parametrize(
+    ("feature", "counted"),
+    [
+        ("policies", "keys deleted under all policies"),
+        ("restores", "emptied keys conflict"),
+        ("refusals", "writes refused by full disks"),
+    ],
+)
+@pytest.mark.parametrize("seed", range(4))
+def test_the_rules_hold_in_the_swarm(seed, feature, counted):
+    result = runner.run(seed, only=feature)
+    assert not result.violations, f"{result.trace}\n{result}"
+    assert result.seen[counted]

@@ -1,0 +1,263 @@
+"""Queries for terms and prefixes, through lagging replicas, damage, moves and upgrades."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from chaos.simulation.world import WorldOptions, until
+from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.ids import Bucket, encode_key
+from dynamo.core.queries.query import term_query
+from dynamo.core.queries.rows import key_name_in_row
+from dynamo.core.values import Value
+from dynamo.errors import LevelTooLow, QuorumError
+from dynamo.node.extensions.coverage import queries
+from dynamo.node.extensions.coverage.index_builder import IndexBuilder
+from dynamo.node.extensions.coverage.query_answers import LocalRangeQueryHandler
+from dynamo.storage.engine import DeleteRow, PutRow
+from dynamo.storage.tables import Table
+from tests.planted.replacing import replaced
+from tests.simulation.membership.test_upgrade import install, upgrade
+from tests.simulation.support.asking import key_of
+from tests.simulation.support.scenario import in_world
+
+pytestmark = pytest.mark.simulation
+
+BUCKET = Bucket(*key_of("k")[:2])
+THREE = WorldOptions(nodes=3, partitions=8)
+UNREPAIRED = replace(
+    THREE,
+    settings=replace(THREE.settings, anti_entropy=False, hinted_handoff=False, read_repair=False),
+)
+
+
+async def store(world, name, user, at="n1", **asked):
+    def put(api):
+        indexes = (("user_bin", user),) if user else ()
+        value = Value(body=b"v", indexes=indexes, modified_at_ms=api.wall_ms())
+        return api.objects.put(key_of(name), value, None, RequestOptions(**asked), 10)
+
+    await world.ask(at, put)
+
+
+async def found(world, user, at="n1"):
+    async def query(api):
+        asked = term_query(BUCKET, b"user_bin", user.encode(), user.encode())
+        pages = api.queries.find_rows(BUCKET, asked, 10)
+        return [key_name_in_row(asked.field, row).decode() async for page in pages for row in page]
+
+    return await world.ask(at, query)
+
+
+async def begun_with(world, prefix):
+    async def keys(api):
+        return [
+            key async for page in api.buckets.list_keys(BUCKET, 10, prefix=prefix) for key in page
+        ]
+
+    return await world.ask("n1", keys)
+
+
+def entries(world, name):
+    return world.node(name).stores.engine.keys(Table.TERMS, b"", None, 10_000)
+
+
+def test_a_replica_that_lags_neither_hides_a_new_term_nor_shows_an_old_one():
+    async def scenario(world):
+        await world.start_all()
+        await store(world, "k", "ann", w=3)
+        await world.stop("n3")
+        await store(world, "k", "bob")
+        await world.start_all()
+        for at in world.names:
+            assert (await found(world, "ann", at), await found(world, "bob", at)) == ([], ["k"])
+
+    in_world(1, UNREPAIRED, scenario)
+
+
+def test_with_too_few_primaries_a_query_fails_and_a_prefix_is_listed_as_the_bucket_is():
+    async def scenario(world):
+        await world.start_all()
+        names = [f"a{number}" for number in range(10)]
+        for name in [*names, "b"]:
+            await store(world, name, "ann", w=3)
+        world.crash("n4")
+        assert await found(world, "ann") == [*names, "b"]
+        world.crash("n5")
+        world.crash("n3")
+        await asyncio.sleep(5)
+        with pytest.raises(QuorumError):
+            await found(world, "ann")
+        listed = set(await begun_with(world, None)) - {b"b"}
+        assert listed
+        assert sorted(await begun_with(world, b"a")) == sorted(listed)
+
+    in_world(1, replace(THREE, nodes=5), scenario)
+
+
+def test_a_page_costs_one_message_for_each_node_and_no_read():
+    async def scenario(world):
+        await world.start_all()
+        for number in range(30):
+            await store(world, f"k{number:02}", f"u{number % 10}", w=3)
+        assert await found(world, "u3") == ["k03", "k13", "k23"]
+        assert await begun_with(world, b"k1") == [b"k1%d" % number for number in range(10)]
+        assert (len(asked), world.sum_counters()["vnode_gets"]) == (4, 0)
+
+    asked = []
+    with replaced(
+        LocalRangeQueryHandler, "_page", lambda right: lambda *a: asked.append(1) or right(*a)
+    ):
+        in_world(1, replace(THREE, read_s=(0.001, 0.002)), scenario)
+
+
+def test_a_row_at_the_end_of_a_page_is_listed_once(monkeypatch):
+    """One node's page ends before a row that another node's page has."""
+
+    async def scenario(world):
+        await world.start_all()
+        names = [f"k{number:02}" for number in range(30)]
+        for name in names:
+            await store(world, name, "ann", w=3)
+        assert await found(world, "ann") == names
+
+    monkeypatch.setattr(queries, "ROWS_MAX", 3)
+    in_world(1, replace(THREE, nodes=4), scenario)
+
+
+@pytest.mark.parametrize("is_written_again", [False, True])
+def test_a_surplus_entry_is_struck_unless_a_pending_write_needs_it(is_written_again):
+    async def scenario(world):
+        await world.start_all()
+        await until(
+            lambda: all(n.stores.terms.is_complete for n in world.running_nodes()), within_s=20
+        )
+        await store(world, "k", "ann", w=3)
+        key, first, of_ann = encode_key(key_of("k")), world.node("n1"), entries(world, "n1")[-1]
+        await store(world, "k", "bob", w=3)
+        first.stores.engine.commit([PutRow(Table.TERMS, of_ann, b"")], lambda error: None)
+        await until(lambda: of_ann in entries(world, "n1"), within_s=5)
+        objects, writes = first.stores.objects, []
+        if is_written_again:
+            writes.append(asyncio.create_task(store(world, "k", "ann", w=3)))
+            await until(
+                lambda: objects.newest_state(key) != objects.get(key), within_s=5, every_s=0.001
+            )
+        assert await found(world, "ann") == []
+        await asyncio.gather(*writes, asyncio.sleep(2))
+        assert (of_ann in entries(world, "n1")) == is_written_again
+
+    in_world(1, replace(UNREPAIRED, commit_s=(0.2, 0.2)), scenario)
+
+
+def test_values_from_before_the_switch_are_found_after_it_and_queries_are_never_short():
+    async def slowly(it):
+        await asyncio.sleep(5)
+        await index_all(it)
+
+    async def scenario(world):
+        for machine in world.machines.values():
+            machine.level_max = 2
+        await world.start_all()
+        for name in world.names:
+            await install(world, name, LEVEL_MAX)
+        for name in ("a1", "a2", "b"):
+            await store(world, name, "ann", w=3)
+        assert not entries(world, "n1")
+        assert sorted(await begun_with(world, b"a")) == [b"a1", b"a2"]
+        with pytest.raises(LevelTooLow):
+            await found(world, "ann")
+        await upgrade(world)
+        await store(world, "a2", "bob", w=3)
+        with pytest.raises(QuorumError) as refused:
+            await found(world, "ann")
+        assert "still indexing" in refused.value.reason
+        await install(world, "n1", LEVEL_MAX)
+        await until(
+            lambda: all(n.stores.terms.is_complete for n in world.running_nodes()), within_s=10
+        )
+        assert (await found(world, "ann"), await found(world, "bob")) == (["a1", "b"], ["a2"])
+
+    index_all = IndexBuilder._index_all
+    with replaced(IndexBuilder, "_index_all", lambda _: slowly):
+        in_world(1, THREE, scenario)
+
+
+@pytest.mark.slow
+def test_entries_follow_their_keys_to_a_new_node_and_go_with_expired_keys():
+    async def scenario(world):
+        await world.start_all()
+        names = [f"k{number:02}" for number in range(20)]
+        for name in names:
+            await store(world, name, "ann", w=3, ttl_s=60)
+        world.add_machine()
+        await world.start_all()
+
+        def held():
+            return [len(entries(world, name)) for name in world.names]
+
+        await until(lambda: all(held()) and sum(held()) == 20 * 3 * 2, within_s=50, every_s=1)
+        assert await found(world, "ann", "n4") == names
+        await asyncio.sleep(65 - world.loop.time())
+        assert await found(world, "ann") == []
+        await until(lambda: not any(held()), within_s=300, every_s=1)
+
+    cluster = replace(THREE.cluster, stragglers_s_max=2.0)
+    calm = replace(THREE.settings, heartbeat_interval_s=2.0, gossip_interval_s=2.0)
+    in_world(1, replace(THREE, cluster=cluster, settings=calm), scenario)
+
+
+def test_a_damaged_record_leaves_no_entries_when_a_state_without_any_replaces_it():
+    async def scenario(world):
+        await world.start_all()
+        await store(world, "k", "ann", w=3)
+        place = world.node("n1").stores.objects.storage_key(encode_key(key_of("k")))
+        world.corrupt("n1", Table.OBJECTS, place, world.rng("rot"))
+        assert await found(world, "ann") == ["k"]
+        await asyncio.sleep(1)  # n1 has checked the record, and will not do so again
+        await store(world, "k", None, at="n2", w=3)
+        await asyncio.sleep(1)
+        assert entries(world, "n1") == entries(world, "n2") == []
+
+    in_world(1, UNREPAIRED, scenario, excused=["own copy cannot be read"])
+
+
+def test_replacing_a_damaged_record_reads_no_cold_index_page_on_the_loop():
+    async def scenario(world):
+        await world.start_all()
+        await store(world, "k", "ann", w=3)
+        stores, stalls = world.node("n1").stores, []
+        place = stores.objects.storage_key(encode_key(key_of("k")))
+        world.corrupt("n1", Table.OBJECTS, place, world.rng("rot"))
+        assert await found(world, "ann") == ["k"]
+        await asyncio.sleep(1)
+        stores.engine.cache.evict_all()
+        stores.engine.on_stall = stalls.append
+        await store(world, "k", "bob", w=3)
+        assert stalls == []
+        assert (await found(world, "ann"), await found(world, "bob")) == ([], ["k"])
+        await asyncio.sleep(1)
+        assert entries(world, "n1") == entries(world, "n2")
+
+    cold = replace(UNREPAIRED, read_s=(0.001, 0.001))
+    in_world(1, cold, scenario, excused=["own copy cannot be read"])
+
+
+def test_a_damaged_record_is_asked_of_others_and_scrubbing_stores_lost_entries_again():
+    async def scenario(world):
+        await world.start_all()
+        await store(world, "k", "ann", w=3)
+        key, second = encode_key(key_of("k")), world.node("n2")
+        world.corrupt("n1", Table.OBJECTS, second.stores.objects.storage_key(key), world.rng("rot"))
+        whole = entries(world, "n2")
+        second.stores.engine.commit([DeleteRow(Table.TERMS, whole[-1])], lambda error: None)
+        await asyncio.sleep(1)
+        assert await found(world, "ann") == ["k"]
+        await world.call(
+            "n2", lambda n: n.maintenance.scrubber.scrub_partition(n.ring.partition_of(key))
+        )
+        assert entries(world, "n2") == whole
+
+    in_world(1, UNREPAIRED, scenario, excused=["own copy cannot be read"])

@@ -1,0 +1,523 @@
+"""Large collections between nodes: what is sent, what is freed, and what is repaired."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from itertools import count
+
+import pytest
+from msgspec.structs import replace as replace_fields
+
+from chaos.simulation.links import LatencyProfile
+from chaos.simulation.world import WorldOptions, until
+from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
+from dynamo.core.datatypes import updates
+from dynamo.core.dumps.contents import DumpCursor, DumpPageRequest, KeySelection
+from dynamo.core.dumps.tries import ChunkOrderChecker
+from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.rebalancing.changes import MembershipChanges
+from dynamo.errors import BadRequest, CodecError, NotReady
+from dynamo.node.extensions.chunks import dumps
+from dynamo.node.extensions.chunks.answers import PIN_S_MAX
+from dynamo.settings.schema import ClusterConfig
+from dynamo.storage.engine import DeleteRow
+from dynamo.storage.tables import Table
+from tests.planted import chunk_storage_bugs as bugs
+from tests.simulation.redis.test_expiry_and_ordering import cut_off
+from tests.simulation.regions.globe import on_globe
+from tests.simulation.support.chunks import ALL, lasting_wrong_chunks, small_chunks
+from tests.simulation.support.copies import holders, misplaced, primaries, unsettled
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.reshaping import changed
+from tests.simulation.support.restoring import dumped, restored
+from tests.simulation.support.scenario import in_world
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+THREE = WorldOptions(
+    partitions=8,
+    weather=LatencyProfile(spike_share=0),
+    cluster=ClusterConfig(stragglers_s_max=1.0),
+    settings=replace(WorldOptions().settings, heartbeat_interval_s=1.0, gossip_interval_s=2.0),
+)
+KEY, DATABASE, FIELDS = Key(b"redis", b"0", b"h"), Bucket(b"redis", b"0"), 100
+DAMAGE = "a chunk is damaged", "a damaged copy is given up"
+
+
+@pytest.fixture(autouse=True)
+def few_members_are_many(monkeypatch):
+    monkeypatch.setattr(dumps, "PIECES_MAX", 4)
+    with small_chunks(16, 4, 2**15):
+        yield
+
+
+async def fill(world, at="n1", name="h", fields=FIELDS, text="0"):
+    for first in range(0, fields, 20):
+        pairs = " ".join(f"f{number} {text}" for number in range(first, first + 20))
+        assert await redis(world, at, f"HSET {name} {pairs}") == [20]
+
+
+async def values(world, at):
+    [found] = await redis(world, at, "HVALS h")
+    assert len(found) == FIELDS, found
+    return [*map(int, found)]
+
+
+async def settled(world, n=3):
+    await until(lambda: not unsettled(world, [KEY], n), within_s=120, every_s=0.2)
+
+
+def chunks_at(world, name):
+    return world.machines[name].disk.count(Table.CHUNKS)
+
+
+def chunks_copied(world):
+    return sum(node.chunks.copied for node in world.running_nodes())
+
+
+def replicas(world):
+    return primaries(next(world.running_nodes()), KEY)
+
+
+def story(options=THREE, excused=()):
+    """Runs a story in a cluster that has the hash, and checks the chunks afterwards."""
+
+    def run(told):
+        async def scenario(world):
+            await world.start_all()
+            await fill(world)
+            await settled(world)
+            assert chunks_at(world, replicas(world)[0]) > FIELDS
+            result = await told(world)
+            assert not await lasting_wrong_chunks(world)
+            return result
+
+        return in_world(1, options, scenario, excused=excused)
+
+    return run
+
+
+@asynccontextmanager
+async def increments(world, at, pause_s=0.02):
+    """A client increments one field after the other. Yields its replies, which all are numbers."""
+    replies, ends = [], asyncio.Event()
+
+    async def write():
+        for number in count():
+            replies.extend(await redis(world, at, f"HINCRBY h f{number % FIELDS} 1"))
+            await asyncio.sleep(pause_s)
+            if ends.is_set():
+                return
+
+    task = asyncio.create_task(write())
+    try:
+        yield replies
+    finally:
+        ends.set()
+        await task
+    assert [reply for reply in replies if not isinstance(reply, int)] == []
+
+
+def test_a_write_takes_its_chunks_along():
+    @story()
+    async def _(world):
+        before = chunks_copied(world)
+        await asyncio.gather(*(redis(world, "n2", f"HSET h f{at} 1") for at in range(2)))
+        await settled(world)
+        assert chunks_copied(world) == before
+
+
+def test_a_node_that_returns_is_sent_only_what_differs():
+    @story()
+    async def _(world):
+        world.crash("n3")
+        await asyncio.sleep(5)
+        assert await redis(world, "n1", "HSET h f7 1") == [0]
+        for name in ("n1", "n2"):  # they forget which chunks they have not sent yet
+            world.crash(name)
+        await world.start_all()
+        await settled(world)
+        assert 0 < chunks_copied(world) < 12
+
+
+@pytest.mark.parametrize("rank", [0, 2])
+def test_a_wiped_node_is_refilled_while_every_write_succeeds(rank):
+    @story(replace(THREE, commit_s=(0.06, 0.08)))
+    async def _(world):
+        wiped, other = replicas(world)[rank], replicas(world)[1]
+        world.crash(wiped)
+        world.wipe(wiped)
+        await world.start_all()
+        async with increments(world, other, 0.1) as replies, increments(world, wiped, 0.1) as more:
+            await until(lambda: wiped in holders(world, KEY), within_s=40)
+        await settled(world)
+        assert sum(await values(world, wiped)) == len(replies + more)
+
+
+def test_a_copy_stays_while_the_writes_that_it_missed_are_copied_for_longer_than_a_pin_lasts():
+    @story(replace(THREE, nodes=4))
+    async def _(world):
+        source, key = replicas(world)[0], encode_key(KEY)
+        [new] = {*world.names} - {*replicas(world)}
+        copier = world.node(new).chunks
+        read_page = copier.read_page
+
+        async def slowly(sources, request):
+            await asyncio.sleep(2)
+            copier.store.cache.__init__()  # it holds next to nothing of a really large key
+            return await read_page(sources, request)
+
+        async def fetch(_node):
+            before = copier.copied
+            await copier.fetch_all_chunks(
+                key, root_chunk_ids_in_encoded(world.node(source).stores.objects.get(key))
+            )
+            return copier.copied - before
+
+        copier.read_page = slowly
+        await world.call(new, fetch)
+        for at in range(20):
+            await redis(world, source, f"HSET h f{at} 1")
+        await asyncio.sleep(PIN_S_MAX - 5)
+        differing = {*rows_at(world, source)} - {*rows_at(world, new)}
+        assert await world.call(new, fetch) == len(differing) < FIELDS / 2
+
+
+def test_a_half_copied_key_is_not_stored_and_is_freed_after_a_crash():
+    @story()
+    async def _(world):
+        world.crash("n3")
+        world.wipe("n3")
+        await world.start("n3")
+        await until(lambda: chunks_at(world, "n3") > 50, within_s=60)
+        assert "n3" not in holders(world, KEY)
+        world.crash("n3")
+        await asyncio.sleep(5)
+        assert await redis(world, "n1", "DEL h") == [1]
+        await world.start_all()
+
+
+@pytest.mark.parametrize("command", ["DEL h", "PEXPIRE h 200", "SET h small", "FLUSHDB"])
+def test_all_chunks_of_a_key_that_has_ended_are_freed(command):
+    @story()
+    async def _(world):
+        await redis(world, "n1", command)
+        await until(lambda: not any(chunks_at(world, n) for n in world.names), within_s=120)
+
+
+def test_an_expired_incarnation_keeps_its_chunks_for_a_late_extension():
+    @story()
+    async def _(world):
+        await change(world, r=1, w=1, dw=1)
+        await redis(world, "n1", "PEXPIRE h 12000")
+        await settled(world)
+        cut_off(world, ["n1"])
+        await asyncio.sleep(8)
+        assert await redis(world, "n2", "PERSIST h") == [1]
+        await asyncio.sleep(5)
+        assert await redis(world, "n1", "HSET h new 0", "HLEN h") == [1, 1]
+        await asyncio.sleep(2)
+        assert chunks_at(world, "n1") > FIELDS
+        await world.heal_all()
+        await settled(world)
+        assert await redis(world, "n1", "HLEN h") == [FIELDS + 1]
+
+
+@pytest.mark.parametrize("slice_steps", [4000, 10**6], ids=["long join", "short join"])
+@pytest.mark.parametrize(("late", "left"), [("HDEL h f1", []), ("HSET h late v", ["late"])])
+def test_scrubbing_frees_what_a_sibling_has_deleted(monkeypatch, slice_steps, late, left):
+    monkeypatch.setattr("dynamo.core.chunks.workspace.SLICE_STEPS", slice_steps)
+
+    @story()
+    async def _(world):
+        await change(world, r=1, w=1, dw=1)
+        cut_off(world, ["n1"])
+        await asyncio.sleep(8)
+        assert await redis(world, "n1", "DEL h") == await redis(world, "n2", late) == [1]
+        await world.heal_all()
+        await settled(world)
+        partition = world.node("n2").ring.partition_of(encode_key(KEY))
+        await world.call("n2", lambda it: it.maintenance.scrubber.scrub_partition(partition))
+        await until(lambda: {chunks_at(world, n) for n in world.names} == {len(left)}, within_s=90)
+        assert await redis(world, "n3", "HKEYS h") == [left]
+
+
+def test_eviction_counts_the_chunks_and_takes_no_more_keys_than_needed():
+    @story()
+    async def _(world):
+        await redis(world, "n1", "DEL h")
+        for name in (names := "abcd"):
+            await fill(world, name=name, fields=20, text="v" * 1000)
+        await change(world, eviction="allkeys-random")
+        disk = world.machines["n1"].disk
+        disk.bytes_max = disk.held_bytes * 5 // 4
+        await asyncio.sleep(10)
+        assert await redis(world, "n2", f"EXISTS {' '.join(names)}") == [3]
+
+
+def test_a_key_moves_to_a_new_replica_and_leaves_the_old_one():
+    @story(replace(THREE, nodes=4))
+    async def _(world):
+        old, other, _ = replicas(world)
+        async with increments(world, other, 0.3) as replies:
+            await changed(world, MembershipChanges(weight={old: 0}))
+            await until(lambda: old not in holders(world, KEY), within_s=200, every_s=0.5)
+        await settled(world)
+        assert sum(await values(world, old)) == len(replies)
+
+
+async def change(world, **properties):
+    await world.call("n1", lambda node: node.bucket_properties.change(DATABASE, properties))
+
+
+@pytest.mark.parametrize("n", [1, 4])
+def test_another_n_val_loses_nothing(n):
+    @story(replace(THREE, nodes=4))
+    async def _(world):
+        await change(world, n_val=n)
+        await until(lambda: len(holders(world, KEY)) == n, within_s=200, every_s=0.5)
+        assert not misplaced(world, [KEY], n)
+        assert await redis(world, "n2", "HINCRBY h f1 5") == [5]
+        assert sum(await values(world, "n3")) == 5
+
+
+def test_with_sloppy_quorums_stand_ins_take_a_key_that_fits_its_value():
+    @story(replace(THREE, nodes=5))
+    async def _(world):
+        await change(world, sloppy_quorum=True)
+        first, second, third = replicas(world)
+        await asyncio.sleep(5)
+        world.crash(second)
+        world.crash(third)
+        await asyncio.sleep(8)
+        assert await redis(world, first, "HINCRBY h f1 5") == [5]
+        await world.start_all()
+        await settled(world)
+        assert sum(await values(world, third)) == 5
+
+
+def test_with_sloppy_quorums_only_primaries_count_for_a_large_key(monkeypatch):
+    monkeypatch.setattr(updates, "MEMBERS_MAX", FIELDS - 1)
+
+    @story(replace(THREE, nodes=5))
+    async def _(world):
+        await change(world, sloppy_quorum=True)
+        first, second, third = replicas(world)
+        world.crash(third)
+        await asyncio.sleep(8)
+        assert await redis(world, first, "HINCRBY h f1 5") == [5]
+        world.crash(second)
+        await asyncio.sleep(8)
+        assert await redis(world, first, "HSET h f2 0") != [0]
+        assert holders(world, KEY) == {first}
+        await world.start_all()
+        await settled(world)
+        assert sum(await values(world, third)) == 5
+
+
+def rot(world, name, rows):
+    for row in rows:
+        world.corrupt(name, Table.CHUNKS, row, world.rng(f"{row}"))
+
+
+def rows_at(world, name):
+    return [row for row, _ in world.machines[name].disk.scan(Table.CHUNKS, *ALL)]
+
+
+@pytest.mark.parametrize("found_by", ["a read", "scrubbing", "a restart"])
+def test_damaged_chunks_are_replaced(found_by):
+    @story(excused=DAMAGE)
+    async def _(world):
+        rows, node = rows_at(world, "n2"), world.node("n2")
+        roots = root_chunk_ids_in_encoded(node.stores.objects.get(encode_key(KEY)))
+        rot(world, "n2", {*rows[::10], *(row for row in rows if row[-16:] in roots)})
+        world.machines["n2"].disk.apply(DeleteRow(Table.CHUNKS, rows[1]))
+        if found_by == "a read":
+            assert not any(await values(world, "n2"))
+        elif found_by == "scrubbing":
+            partition = node.ring.partition_of(encode_key(KEY))
+            await world.call("n2", lambda it: it.maintenance.scrubber.scrub_partition(partition))
+        else:
+            world.crash("n2")
+            await world.start_all()
+
+
+def test_a_copy_whose_damaged_chunk_nobody_else_has_is_replaced_by_theirs():
+    @story(excused=DAMAGE)
+    async def _(world):
+        await change(world, r=1, w=1, dw=1)
+        world.crash("n2")
+        world.crash("n3")
+        await asyncio.sleep(8)
+        before = rows_at(world, "n1")
+        assert await redis(world, "n1", "HSET h f1 1") == [0]
+        world.crash("n1")
+        rot(world, "n1", {*rows_at(world, "n1")} - {*before})
+        await world.start_all()
+        await settled(world)
+        assert not any(await values(world, "n1"))
+
+
+# -- dumps -----------------------------------------------------------------------------------------
+
+
+def check(pages):
+    tries = ChunkOrderChecker()
+    for page in pages:
+        tries.add(page)
+
+
+def beginnings(dump):
+    pieces = [piece for page in dump[1] for piece in page.pieces]
+    return sum(piece.is_first and piece.key == encode_key(KEY) for piece in pieces)
+
+
+def restored_values(dump):
+    async def target(world):
+        await world.start_all()
+        assert {*await restored(world, dump)} == {"restored"}
+        assert {*await restored(world, dump, "n2")} == {"kept"}
+        assert not unsettled(world, [KEY])
+        return await values(world, "n3")
+
+    check(dump[1])
+    other = replace(THREE, nodes=4, partitions=16, cluster=replace(THREE.cluster, name="other"))
+    return in_world(2, other, target)
+
+
+def test_a_key_that_is_written_all_the_time_is_dumped_as_it_was_at_one_moment():
+    @story()
+    async def dump(world):
+        async def between():
+            assert next(pages) < 40, "it does not end"
+            await asyncio.sleep(0.5)
+
+        pages = count()
+        for name in "ab":
+            await fill(world, name=name, fields=20)
+        async with increments(world, "n2", 0.04):
+            return await dumped(world, between=between)
+
+    assert beginnings(dump) == 1
+    assert sum(restored_values(dump)) < 100
+    with pytest.raises(CodecError):
+        check([replace_fields(page, pieces=page.pieces[1:]) for page in dump[1]])
+
+
+def test_a_dump_that_is_resumed_late_begins_its_key_again():
+    @story()
+    async def dump(world):
+        async def between():
+            if next(pages) == 1:
+                for at in range(FIELDS):
+                    await redis(world, "n1", f"HSET h f{at} 1")
+                for name in world.names:
+                    world.crash(name)
+                await world.start_all()
+                assert not await lasting_wrong_chunks(world)
+
+        pages = count()
+        return await dumped(world, between=between)
+
+    assert beginnings(dump) == 2
+    assert all(restored_values(dump))
+
+
+def test_a_deleted_key_is_undeleted_from_a_dump():
+    @story()
+    async def _(world):
+        dump = await dumped(world)
+        await redis(world, "n1", "DEL h")
+        assert await restored(world, dump) == {"deleted": 1}
+        assert await restored(world, dump, undelete=True) == {"restored": 1}
+        assert not any(await values(world, "n2"))
+
+
+def test_no_dump_leaves_members_out_silently():
+    @story(excused=DAMAGE)
+    async def _(world):
+        begun = await world.ask("n1", lambda api: api.dumps.begin_dump(KeySelection()))
+        of_format_1 = DumpPageRequest(
+            origin=begun.header.origin,
+            selection=KeySelection(),
+            bucket_types=[b"redis"],
+            behind=[],
+            cursor=DumpCursor(world.node("n1").ring.partition_of(encode_key(KEY))),
+        )
+        with pytest.raises(BadRequest):
+            await world.ask("n1", lambda api: api.dumps.read_page(of_format_1))
+        for name in world.names:
+            world.crash(name)
+            rot(world, name, rows_at(world, name)[:1])
+        await world.start_all()
+        with pytest.raises(NotReady):
+            await dumped(world)
+        assert any(page.may_lack for page in (await dumped(world, best_effort=True))[1])
+        assert await redis(world, "n1", "DEL h") == [1]
+
+
+# -- regions ---------------------------------------------------------------------------------------
+
+
+async def linked_after_a_cut(globe, text="0"):
+    await globe.link("eu", "us")
+    await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="each")
+    globe.cut("eu", "us")
+    await fill(globe.worlds["eu"], "eu1", text=text)
+    await asyncio.sleep(10)
+    globe.heal("eu", "us")
+    return globe.worlds["eu"], globe.worlds["us"]
+
+
+def test_a_region_catches_up_and_then_gets_only_the_chunks_of_each_write():
+    async def told(globe):
+        eu, us = await linked_after_a_cut(globe)
+        async with increments(eu, "eu2", 0.3) as replies:
+            await until(lambda: len(globe.holders(KEY)) == 6, within_s=90)
+        await globe.wait("eu", "us")
+        assert sum(await values(us, "us1")) == len(replies)
+        await asyncio.sleep(3)
+        copied = [chunks_copied(world) for world in (eu, us)]
+        for here, there in ("eu1", "us2"), ("us3", "eu3"):
+            await redis(globe.world_of(here), here, f"HSET h f0 {here}")
+            await asyncio.sleep(0.2)
+            assert await redis(globe.world_of(there), there, "HGET h f0") == [here]
+        assert copied == [chunks_copied(world) for world in (eu, us)]
+
+    on_globe(told)
+
+
+@pytest.mark.thorough
+def test_a_head_whose_chunks_cross_slowly_does_not_outlast_its_tombstone():
+    async def told(globe):
+        eu, us = await linked_after_a_cut(globe, "v" * 2000)
+        globe.narrow("eu", "us", 5000)
+        await until(lambda: any(chunks_at(us, name) for name in us.names), within_s=30)
+        state = eu.node("eu1").stores.merged_copy_and_hints(encode_key(KEY))
+        await globe.delete("us1", KEY, state.context())
+        for _ in range(30):
+            await asyncio.sleep(2)
+            assert await redis(us, "us1", "EXISTS h") == [0]
+        await globe.collected(KEY)
+
+    on_globe(told)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("bug", "test"),
+    [
+        (
+            bugs.frees_expired_incarnations,
+            test_an_expired_incarnation_keeps_its_chunks_for_a_late_extension,
+        ),
+        (bugs.sends_only_what_is_asked, test_a_write_takes_its_chunks_along),
+        (
+            bugs.source_pins_nothing,
+            test_a_key_that_is_written_all_the_time_is_dumped_as_it_was_at_one_moment,
+        ),
+    ],
+)
+def test_a_wrong_rule_is_caught(bug, test):
+    with bug(), pytest.raises(AssertionError):
+        test()

@@ -1,0 +1,264 @@
+"""Updates of data types on whole nodes: splits, replicas that are behind, contested claims."""
+
+import asyncio
+from contextlib import nullcontext
+from dataclasses import replace
+
+import pytest
+
+from chaos.simulation.links import Cut
+from chaos.simulation.world import WorldOptions, until
+from dynamo.api.api import Api
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import (
+    Add,
+    AddInteger,
+    Delete,
+    GetAndDelete,
+    Remove,
+    SetText,
+    Update,
+)
+from dynamo.core.encoding.codec import decode_siblings, has_expiry_or_datatype
+from dynamo.core.ids import Bucket
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.errors import DeadlineExceeded, DynamoError, LevelTooLow, QuorumError, RequestError
+from dynamo.storage.hints.hints import HintStore
+from tests.planted import datatype_bugs as bugs
+from tests.planted.replacing import replaced
+from tests.simulation.support.asking import delete, get, key_of, put
+from tests.simulation.support.copies import held, holders, primaries, unsettled
+from tests.simulation.support.scenario import in_world
+from tests.simulation.swarm.cluster.datatypes import update, value_in
+
+pytestmark = pytest.mark.simulation
+
+KEY = key_of("k")
+ONE = ReadQuorum(n=3, r=1), WriteQuorum(n=3, w=1)
+TWO = ReadQuorum(n=3, r=2, sloppy=False), WriteQuorum(n=3, w=2, sloppy=False)
+ALL = ReadQuorum(n=3, r=3, sloppy=False), WriteQuorum(n=3, w=3, sloppy=False)
+
+PLUS_ONE = AddInteger(Kind.COUNTER, 1)
+THREE = WorldOptions(nodes=3, partitions=8)
+NO_REPAIR = replace(THREE, settings=replace(THREE.settings, anti_entropy=False, read_repair=False))
+
+
+async def split(world, side):
+    for one in side:
+        for other in sorted(set(world.names) - set(side)):
+            world.network.cut(one, other, Cut.REFUSE)
+            world.network.cut(other, one, Cut.REFUSE)
+    await asyncio.sleep(3.0)
+
+
+async def value(world):
+    return value_in(await get(world, "n1", KEY, ALL[0]))
+
+
+def without_hints():
+    """Meanwhile, a replica that misses a write misses it for good."""
+    return replaced(HintStore, "merge", lambda _: lambda *_: None)
+
+
+def test_both_sides_of_a_split_count_also_the_one_without_a_primary():
+    async def scenario(world):
+        await world.start_all()
+        owners = primaries(world.node("n1"), KEY)
+        [outsider] = set(world.names) - set(owners)
+        await update(world, outsider, KEY, *ALL, PLUS_ONE)
+        await split(world, owners)
+        for at in [outsider, owners[0], outsider, owners[1], outsider]:
+            await update(world, at, KEY, *ONE, PLUS_ONE)
+        await world.heal_all()
+        await until(lambda: outsider not in holders(world, KEY), within_s=30.0)
+        return await value(world)
+
+    assert in_world(1, replace(THREE, nodes=4), scenario) == 6
+
+
+@pytest.mark.parametrize("has_context", [True, False])
+def test_an_add_beside_a_delete_survives_alone(has_context):
+    async def scenario(world):
+        await world.start_all()
+        await update(world, "n1", KEY, *ALL, Add(Kind.SET, (b"old",)))
+        context = (await get(world, "n1", KEY, ALL[0])).context() if has_context else None
+        await split(world, ["n1"])
+        await update(world, "n1", KEY, *ONE, Add(Kind.SET, (b"new",)))
+        await delete(world, "n2", KEY, *TWO, context=context)
+        await world.heal_all()
+        return await value(world)
+
+    assert in_world(1, THREE, scenario) == [b"new"]
+
+
+@pytest.mark.parametrize(("bug", "left"), [(nullcontext, 1), (bugs.updates_skip_the_read, None)])
+def test_an_increment_at_a_replica_that_missed_the_delete_before_it_counts(bug, left):
+    async def scenario(world):
+        await world.start_all()
+        await update(world, "n3", KEY, *ALL, PLUS_ONE)
+        await split(world, ["n3"])
+        with without_hints():
+            await update(world, "n1", KEY, *TWO, Delete())
+        await world.heal_all()
+        with bug():
+            await update(world, "n3", KEY, *TWO, PLUS_ONE)
+        return await value(world)
+
+    assert in_world(1, NO_REPAIR, scenario) == left
+
+
+def test_ordered_increments_through_all_nodes_get_numbers_of_their_own():
+    async def scenario(world):
+        await world.start_all()
+        work = [
+            update(world, at, KEY, *TWO, PLUS_ONE, needs_first_primary=True)
+            for at in world.names * 4
+        ]
+        return sorted(result.number for [result] in await asyncio.gather(*work))
+
+    assert in_world(1, THREE, scenario) == list(range(1, 13))
+
+
+@pytest.mark.parametrize("claim", [SetText(b"mine", only_if="missing"), GetAndDelete()])
+@pytest.mark.parametrize(
+    ("bug", "winners_max"), [(nullcontext, 1), (bugs.winner_is_not_confirmed, 2)]
+)
+def test_a_claim_at_two_coordinators_has_at_most_one_winner(claim, bug, winners_max):
+    async def scenario(world):
+        async def wins(at, key, after_s):
+            await asyncio.sleep(after_s)
+            try:
+                [result] = await update(world, at, key, *ONE, claim)
+            except RequestError as error:
+                is_definite = error.definite
+            else:
+                return result.number
+            assert not is_definite
+            return 0
+
+        await world.start_all()
+        winners = []
+        for number in range(12):
+            key = key_of(f"k{number}")
+            if claim == GetAndDelete():
+                await update(world, "n3", key, *ALL, SetText(b"prize"))
+            both = wins("n1", key, 0.0), wins("n2", key, number**2 * 0.0002)
+            winners.append(sum(await asyncio.gather(*both)))
+        return max(winners)
+
+    with bug():
+        assert max(in_world(seed, THREE, scenario) for seed in (1, 2, 3)) == winners_max
+
+
+def test_a_minority_refuses_a_claim_whatever_its_quorum():
+    async def scenario(world):
+        await world.start_all()
+        await split(world, ["n1"])
+        with pytest.raises(QuorumError) as refused:
+            await update(world, "n1", KEY, *ONE, SetText(b"mine", only_if="missing"))
+        assert refused.value.definite
+        assert not holders(world, KEY)
+
+    in_world(1, THREE, scenario)
+
+
+def test_an_update_that_changes_nothing_stores_no_key_but_spreads_what_it_found():
+    async def scenario(world):
+        await world.start_all()
+        await update(world, "n1", KEY, *TWO, Delete())
+        assert not holders(world, KEY)
+        await update(world, "n1", KEY, *ALL, PLUS_ONE)
+        await split(world, ["n1"])
+        with without_hints():
+            await update(world, "n1", KEY, *ONE, Delete())
+        await world.heal_all()
+        [result] = await update(world, "n1", KEY, *ALL, Delete())
+        assert result.number == 0
+        assert {value_in(decode_siblings(copy)) for copy, _ in held(world, KEY).values()} == {None}
+
+    in_world(1, NO_REPAIR, scenario)
+
+
+def test_a_removal_waits_for_a_replica_that_has_seen_its_context():
+    async def scenario(world):
+        await world.start_all()
+        await split(world, ["n1"])
+        with without_hints():
+            await update(world, "n1", KEY, *ONE, Add(Kind.SET, (b"a", b"b")))
+        context = (await get(world, "n1", KEY, ONE[0])).version_vector()
+        with pytest.raises(DynamoError, match="context") as refused:
+            await update(world, "n2", KEY, *ONE, Remove(Kind.SET, (b"a",)), context=context)
+        assert refused.value.definite
+        await world.heal_all()
+        await update(world, "n2", KEY, *ONE, Remove(Kind.SET, (b"a",)), context=context)
+        await asyncio.sleep(0.1)
+        return await value(world)
+
+    assert in_world(1, NO_REPAIR, scenario) == [b"b"]
+
+
+def test_what_was_read_too_long_ago_is_not_written():
+    """Its values may have been deleted and collected since."""
+
+    def slow(right):
+        def were_read(requests):
+            asyncio.get_running_loop().call_later(1.5, right, requests)
+
+        return were_read
+
+    async def scenario(world):
+        await world.start_all()
+        reads = world.node("n1").coordinator.batcher._reads
+        with replaced(reads, "_on_reads_done", slow), pytest.raises(DeadlineExceeded):
+            await update(world, "n1", KEY, *TWO, PLUS_ONE)
+        assert not holders(world, KEY)
+
+    settings = replace(THREE.settings, replica_timeout_s=1.0)
+    cluster = replace(THREE.cluster, stragglers_s_max=1.0)
+    in_world(1, replace(THREE, cluster=cluster, settings=settings), scenario)
+
+
+def test_a_counter_of_which_a_delete_left_nothing_is_neither_read_nor_listed():
+    async def scenario(world):
+        await world.start_all()
+        await update(world, "n1", KEY, *ALL, PLUS_ONE)
+        await split(world, ["n1"])
+        await update(world, "n1", KEY, *ONE, PLUS_ONE)
+        await delete(world, "n2", KEY, *TWO)
+        await world.heal_all()
+        await until(lambda: not unsettled(world, [KEY]), within_s=30.0)
+
+        async def look(node):
+            api = Api(node)
+            await api.buckets.change_properties(Bucket(*KEY[:2]), {"allow_mult": True})
+            view = await api.objects.get(KEY, NO_OPTIONS, 1.0)
+            listed = [
+                key async for page in api.buckets.list_keys(Bucket(*KEY[:2]), 1.0) for key in page
+            ]
+            return len(view.state), view.exists, listed
+
+        return await world.call("n1", look)
+
+    assert in_world(1, THREE, scenario) == (2, False, [])
+
+
+def test_a_cluster_of_level_1_refuses_data_types_and_writes_tombstones_as_it_did():
+    async def scenario(world):
+        for machine in world.machines.values():
+            machine.level_max = 1
+        await world.start_all()
+        for ask in (
+            lambda on: on.read(KEY, NO_OPTIONS, 1.0),
+            lambda on: on.update(KEY, Update((PLUS_ONE,)), NO_OPTIONS, 1.0),
+            lambda on: on.apply_operations(KEY, Update((PLUS_ONE,)), NO_OPTIONS, 1.0),
+        ):
+            with pytest.raises(LevelTooLow, match="dynamo cluster upgrade"):
+                await world.call("n1", lambda node, ask=ask: ask(Api(node).datatypes))
+        assert not holders(world, KEY)
+        written = await put(world, "n1", KEY, "plain", ALL[1], return_state=True)
+        await delete(world, "n1", KEY, *ALL, context=written.state.context())
+        [(_, tombstone)] = (await get(world, "n1", KEY, ALL[0])).dots()
+        assert not has_expiry_or_datatype(tombstone)
+
+    in_world(1, THREE, scenario)

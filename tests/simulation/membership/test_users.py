@@ -1,0 +1,66 @@
+"""Users spread by gossip, and no revocation is lost on the way."""
+
+import pytest
+
+from chaos.simulation.world import WorldOptions
+from dynamo.core.users.changes import UserChange
+from dynamo.core.users.permissions import Grant, Permission
+from dynamo.core.users.registry import UserRegistry
+from dynamo.errors import LevelTooLow
+from tests.simulation.membership.test_upgrade import at_level_1
+from tests.simulation.support.scenario import in_world
+
+pytestmark = pytest.mark.simulation
+
+THREE = WorldOptions(nodes=3, partitions=8)
+READ, WRITE = Grant(Permission.GET), Grant(Permission.PUT)
+
+
+def publish(world, name, make):
+    return world.call(name, lambda node: node.user_publisher.publish(make(node.view.users)))
+
+
+def create(user):
+    return lambda registry: registry.creation_fact(
+        user, b"1", UserChange(grant=[READ]), b"password"
+    )
+
+
+def grant_write(user):
+    return lambda registry: registry.change_fact(user, UserChange(grant=[WRITE]), None)
+
+
+def test_changes_on_both_sides_of_a_split_are_joined_and_survive_restarts():
+    async def scenario(world):
+        await world.start_all()
+        for user in ("stays", "goes"):
+            assert await publish(world, "n1", create(user)) == []
+        world.crash("n3")
+        assert await publish(world, "n1", lambda registry: registry.removal_fact("goes")) == ["n3"]
+        await publish(
+            world,
+            "n1",
+            lambda registry: registry.change_fact("stays", UserChange(revoke=[READ]), None),
+        )
+        for name in ("n1", "n2"):
+            world.crash(name)
+        await world.start("n3")
+        await publish(world, "n3", grant_write("stays"))
+        await publish(world, "n3", grant_write("goes"))
+        await world.start_all()
+        for node in world.running_nodes():
+            assert {name: user.info.grants for name, user in node.view.users.users.items()} == {
+                "stays": [WRITE]
+            }
+
+    in_world(1, THREE, scenario)
+
+
+def test_no_user_is_made_at_level_1():
+    async def scenario(world):
+        await at_level_1(world)
+        with pytest.raises(LevelTooLow):
+            await publish(world, "n1", create("app"))
+        assert world.node("n1").view.users.users == UserRegistry().users
+
+    in_world(1, THREE, scenario)

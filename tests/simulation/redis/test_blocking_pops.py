@@ -1,0 +1,230 @@
+"""Blocking pops on whole nodes: who is woken, and what a waiter survives."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from chaos.simulation.links import Cut
+from chaos.simulation.world import until
+from dynamo.core.rebalancing.changes import MembershipChanges
+from dynamo.errors import PeerLost
+from dynamo.node.extensions.blocking_pops.wait_queues import LEASE_S, WaitQueues
+from dynamo.rpc.messages.replicas import ForwardUpdate
+from dynamo.rpc.peers import Peers
+from dynamo.storage.tables import Table
+from tests.planted.replacing import replaced
+from tests.simulation.redis.test_expiry_and_ordering import KEY, THREE, say, story
+from tests.simulation.support.copies import primaries, stored_key
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.reshaping import changed
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+FOUR = replace(THREE, nodes=4)
+
+
+async def waiting(world, node, keys="k", wait_s=0):
+    """The task of a pop whose tickets have arrived."""
+    waiters = world.node(node).waiters
+    before, task = len(waiters), asyncio.create_task(say(world, node, f"BLPOP {keys} {wait_s}"))
+    await until(lambda: len(waiters) > before, within_s=5)
+    await asyncio.sleep(0.2)
+    return task
+
+
+async def is_served(world, task, through, element="job", within_s=0.2):
+    assert await say(world, through, f"RPUSH k {element}") == 1
+    return (await asyncio.wait_for(task, within_s)) == ["k", element]
+
+
+def without_copy(world, nodes):
+    (node,) = set(world.names) - set(nodes)
+    return node
+
+
+def messages(world):
+    return sum(node.links.server.requests_in for node in world.running_nodes())
+
+
+def test_waiters_of_all_nodes_are_served_in_the_order_of_their_arrival_and_one_for_each_push():
+    @story(FOUR)
+    async def _(world, *nodes):
+        tasks = [await waiting(world, node) for node in [*world.names, *world.names[::-1]]]
+        for number, task in enumerate(tasks):
+            assert await is_served(world, task, nodes[number % 3], f"job{number}")
+        metrics = [one for node in world.running_nodes() for one in node.metrics]
+        assert sum(one.read() for one in metrics if one.name == "wake_ups_sent") <= 3 * len(tasks)
+
+
+def test_a_waiter_that_takes_from_one_key_passes_on_its_turn_at_the_other():
+    @story()
+    async def _(world, first, second, third):
+        for number in range(4):
+            both = await waiting(world, first, f"a{number} b{number}")
+            others = [await waiting(world, second, f"{key}{number}", 2) for key in "ab"]
+            pushes = [f"RPUSH {key}{number} {key}" for key in "ab"]
+            await asyncio.gather(*[say(world, third, push) for push in pushes])
+            replies = await asyncio.gather(both, *others)
+            assert sorted(reply[1] for reply in replies if reply) == ["a", "b"]
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_a_waiter_survives_the_loss_of_the_coordinator(is_silent):
+    @story(FOUR)
+    async def _(world, *nodes):
+        task = await waiting(world, without_copy(world, nodes))
+        world.crash(nodes[0], silent=is_silent)
+        await until(
+            lambda: all(nodes[0] not in one.view.reachable for one in world.running_nodes()),
+            within_s=9,
+        )
+        assert await is_served(world, task, nodes[2])
+
+
+def test_a_waiter_survives_a_restart_of_all_primaries():
+    @story(FOUR)
+    async def _(world, *nodes):
+        task = await waiting(world, without_copy(world, nodes))
+        for node in nodes:
+            world.crash(node)
+        await world.start_all()
+        assert await is_served(world, task, nodes[0], within_s=3)
+
+
+def test_a_waiter_follows_its_key_to_other_nodes():
+    @story(replace(THREE, nodes=5))
+    async def _(world, first, second, third):
+        task = await waiting(world, third)
+        await changed(world, MembershipChanges(leave=(first, second)))
+        await until(
+            lambda: {first, second}.isdisjoint(primaries(world.node(third), KEY)), within_s=120
+        )
+        assert await is_served(world, task, third, within_s=2)
+
+
+def test_a_push_that_misses_the_first_primary_wakes_its_waiter():
+    @story()
+    async def _(world, first, second, third):
+        task = await waiting(world, third)
+        world.network.cut(first, second, Cut.REFUSE)
+        world.network.cut(second, first, Cut.REFUSE)
+        await until(lambda: first not in world.node(second).view.reachable, within_s=9)
+        assert await is_served(world, task, second, within_s=1)
+
+
+def test_the_waiter_of_a_paused_node_holds_up_nobody_and_goes_on_afterwards():
+    @story(FOUR)
+    async def _(world, *nodes):
+        paused = without_copy(world, nodes)
+        older, younger = await waiting(world, paused), await waiting(world, nodes[2])
+        world.pause(paused)
+        assert await is_served(world, younger, nodes[0], within_s=1.5)
+        await asyncio.sleep(2 * LEASE_S)
+        world.resume(paused)
+        await world.wait_until_healthy()
+        assert await is_served(world, older, nodes[0], within_s=3)
+
+
+def test_a_waiter_survives_a_flush():
+    @story()
+    async def _(world, first, second, third):
+        task = await waiting(world, third)
+        assert await redis(world, first, "SET other 1", "FLUSHDB") == ["OK", "OK"]
+        assert await is_served(world, task, second)
+
+
+def test_idle_waiters_cost_no_messages_of_their_own():
+    @story()
+    async def _(world, first, *_):
+        async def in_ten_seconds():
+            before = messages(world)
+            await asyncio.sleep(10)
+            return messages(world) - before
+
+        without = await in_ten_seconds()
+        pops = asyncio.gather(*[say(world, first, f"BLPOP k{at} 14") for at in range(300)])
+        await asyncio.sleep(3)
+        assert len(world.node(first).waiters) == 300
+        assert await in_ten_seconds() < without + 100
+        assert await pops == [None] * 300
+
+
+def test_below_level_4_there_are_no_lists_and_no_pop_blocks():
+    @story(level=3)
+    async def _(world, first, *_):
+        for command in "BZPOPMIN k 1", "RPUSH k 1":
+            assert "needs level 4" in await say(world, first, command)
+
+
+def test_a_blocking_pop_whose_reply_is_lost_takes_no_second_job():
+    lost = []
+
+    def losing_one_reply(send):
+        def sent(peers, node, request, timeout_s, on_reply):
+            if type(request) is not ForwardUpdate or lost:
+                return send(peers, node, request, timeout_s, on_reply)
+            lost.append(request)
+            return send(peers, node, request, timeout_s, lambda *_: on_reply(node, PeerLost("cut")))
+
+        return sent
+
+    with replaced(Peers, "send", losing_one_reply):
+
+        @story()
+        async def _(world, first, second, _third):
+            await say(world, first, "RPUSH k one two")
+            assert str(await say(world, second, "BLPOP k 5")).startswith("ERR outcome unknown")
+            assert await say(world, first, "LRANGE k 0 -1") == ["two"]
+
+
+def test_a_waiter_whose_node_reaches_no_majority_of_its_key_gets_an_error():
+    @story(replace(THREE, nodes=5))
+    async def _(world, first, *others):
+        task = await waiting(world, first)
+        for other in others:
+            world.network.cut(first, other, Cut.REFUSE)
+            world.network.cut(other, first, Cut.REFUSE)
+        assert (await asyncio.wait_for(task, 10)).startswith("TRYAGAIN")
+
+
+async def waiting_on_a_slow_disk(world, node):
+    """Pops of `k` and `other`, and the queues of a node whose pages are all on its disk."""
+    await say(world, node, "RPUSH other gone")
+    await say(world, node, "LPOP other")
+    await say(world, node, "RPUSH k gone")
+    await say(world, node, "LPOP k")
+    tasks = [await waiting(world, node, key) for key in ("k", "other")]
+    engine = world.machines[node].engine
+    engine.is_cold, engine.read_s = True, lambda: 0.01
+    engine.cache.evict_all()
+    [queues] = [one for one in world.node(node)._parts if isinstance(one, WaitQueues)]
+    return tasks, queues
+
+
+def test_waiters_survive_a_damaged_record_that_their_check_finds_on_a_cold_disk():
+    @story()
+    async def _(world, first, second, _third):
+        tasks, queues = await waiting_on_a_slow_disk(world, first)
+        key = stored_key(world, KEY)
+        storage_key = world.node(first).stores.objects.storage_key(key)
+        world.machines[first].disk.corrupt(Table.OBJECTS, storage_key, world.rng("damage"))
+        queues._schedule_check(key)
+        await asyncio.sleep(1)
+        assert await is_served(world, tasks[0], second, within_s=1)
+        tasks[1].cancel()
+
+
+def test_a_failed_commit_has_all_queues_checked_also_while_a_check_waits_for_the_disk():
+    @story()
+    async def _(world, first, *_others):
+        tasks, queues = await waiting_on_a_slow_disk(world, first)
+        checked, key = set(), stored_key(world, KEY)
+        queues._tickets_to_wake = lambda key, _queue: checked.add(key) or []
+        queues._schedule_check(key)
+        await asyncio.sleep(0.005)
+        queues.mark_suspect(b"")
+        await asyncio.sleep(0.1)
+        assert len(checked) == 2
+        for task in tasks:
+            task.cancel()

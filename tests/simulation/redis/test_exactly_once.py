@@ -1,0 +1,146 @@
+"""A command takes effect once or is refused: at its deadline, in a RENAME, and beside a flush."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from itertools import count
+
+import pytest
+
+from chaos.simulation.links import LatencyProfile
+from dynamo.api.renames import RenameCommand
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Pop
+from dynamo.errors import DynamoError
+from dynamo.node.extensions.paxos.rename_locks import HOLD_S_MAX
+from tests.simulation.redis.test_expiry_and_ordering import KEY, THREE, say, story
+from tests.simulation.support.redis_clients import Error, RedisConnection, send
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+JOBS = [f"job{number}" for number in range(200)]
+
+
+def apart(one_way_s):
+    return replace(THREE, weather=LatencyProfile(base_s=(one_way_s, one_way_s), spike_share=0))
+
+
+@asynccontextmanager
+async def repeating(world, *commands):
+    """Each node repeats each command, with a new number for {}. Yields the replies by number."""
+    numbers, replies, is_over = count(), {}, False
+
+    async def repeat(node, command):
+        while not is_over:
+            number = str(next(numbers))
+            [replies[number]] = await send(world, node, command.format(number))
+
+    tasks = asyncio.gather(*[repeat(node, one) for node in world.names for one in commands])
+    yield replies
+    is_over = True
+    await tasks
+    assert not [one for one in replies.values() if isinstance(one, Error)]
+
+
+def test_a_pipeline_that_runs_out_of_time_loses_no_job():
+    @story(apart(0.018))
+    async def _(world, _first, second, _third):
+        await say(world, second, ("RPUSH", "k", *JOBS))
+        replies = []
+        for _ in range(3):  # the reads keep the pops from sharing a write
+            replies += (await RedisConnection(world, second).ask(*["LPOP k", "LLEN k"] * 32))[::2]
+        assert {one.split()[0] for one in replies if isinstance(one, Error)} == {"TRYAGAIN"}
+        popped = [one for one in replies if not isinstance(one, Error)]
+        assert popped + await say(world, second, "LRANGE k 0 -1") == JOBS
+
+
+@pytest.mark.parametrize(("through", "round_trips"), [(0, 2), (1, 3)], ids=["direct", "forwarded"])
+@pytest.mark.parametrize("spare_s", [-0.05, 0.05])
+def test_a_pop_is_stored_only_if_its_answer_can_come_in_time(through, round_trips, spare_s):
+    async def pop(api):
+        timeout_s = round_trips * 0.2 + spare_s
+        [done] = await api.operations.run([(KEY, [Pop(Kind.LIST, 1)])], timeout_s, None)
+        return ("refused" if done.definite else "lost") if isinstance(done, DynamoError) else "job"
+
+    @story(apart(0.1))
+    async def _(world, *nodes):
+        await say(world, nodes[0], "RPUSH k a b")
+        said = await world.call(nodes[through], lambda _: pop(world.machines[nodes[through]].api))
+        left = await say(world, nodes[0], "LLEN k")
+        assert (said, left) == (("job", 1) if spare_s > 0 else ("refused", 2))
+
+
+@pytest.mark.parametrize("padding", ["", "." * 3000], ids=["small", "chunked"])
+@pytest.mark.parametrize(("add", "take"), [("RPUSH", "LPOP"), ("SADD", "SPOP")])
+def test_renames_beside_steady_additions_take_each_member_once(add, take, padding):
+    @story()
+    async def _(world, *nodes):
+        found = []
+        async with repeating(world, f"{add} k {{}}{padding}") as added:
+            for node in nodes * 2:
+                await asyncio.sleep(0.15)
+                assert await say(world, node, "RENAME k batch") == "OK"
+                found += await say(world, node, f"{take} batch 1000")
+        found += await say(world, node, f"{take} k 1000") or []
+        assert sorted(one.rstrip(".") for one in found) == sorted(added)
+
+
+def test_steady_sets_do_not_starve_a_rename():
+    @story()
+    async def _(world, *nodes):
+        async with repeating(world, "SET k {}"):
+            for node in nodes:
+                await asyncio.sleep(0.05)
+                assert await send(world, node, "RENAME k new") == ["OK"]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "reply", "old", "new"),
+    [
+        ([], ["RPUSH k c"], "OK", "", "abc"),
+        ([], ["RPUSH k c", "LPOP new"], "ERR outcome unknown", "abc", "b"),
+        (["FLUSHDB", "RPUSH k c"], [], "OK", "c", ""),
+        ([], ["FLUSHDB", "RPUSH k c"], "OK", "c", ""),
+    ],
+)
+def test_a_rename_that_stalls_at_its_copy_deletes_nothing_else(
+    monkeypatch, before, after, reply, old, new
+):
+    @story()
+    async def _(world, first, second, _third):
+        async def stall(*given):
+            monkeypatch.undo()
+            for line in before:
+                await say(world, first, line)
+            await RenameCommand._copy(*given)
+            await asyncio.sleep(HOLD_S_MAX)
+            for line in after:
+                await say(world, first, line)
+
+        monkeypatch.setattr(RenameCommand, "_copy", stall)
+        await say(world, first, "RPUSH k a b")
+        [said] = await send(world, second, "RENAME k new")
+        assert said.startswith(reply)
+        assert await send(world, first, "LRANGE k 0 -1", "LRANGE new 0 -1") == [[*old], [*new]]
+
+
+@pytest.mark.parametrize("padding", ["", "." * 5000], ids=["small", "chunked"])
+def test_a_flush_repeats_no_push_and_fails_no_command(padding):
+    @story()
+    async def _(world, *nodes):
+        async with repeating(world, "RPUSH k {}" + padding, "LPOP k") as replies:
+            for node in nodes * 6:
+                await asyncio.sleep(0.03)
+                await say(world, node, "FLUSHDB")
+        popped = [one.rstrip(".") for one in replies.values() if isinstance(one, str)]
+        assert len(popped) == len({*popped}) > 20
+
+
+def test_watch_notices_a_key_that_was_set_and_flushed():
+    @story()
+    async def _(world, first, second, _third):
+        watcher = RedisConnection(world, second)
+        await watcher.ask("WATCH k")
+        await send(world, first, "SET k 1", "FLUSHDB")
+        assert await watcher.ask("MULTI", "SET k 2", "EXEC") == ["OK", "QUEUED", None]
+        assert (await watcher.ask("WATCH k", "MULTI", "SET k 2", "EXEC"))[-1] == ["OK"]

@@ -1,0 +1,588 @@
+"""After a flush no earlier key shows, no later write is lost, and the space comes back."""
+
+import asyncio
+from dataclasses import replace
+from itertools import combinations
+
+import pytest
+
+from chaos.checkers.recordings.values import make_incompressible_text
+from chaos.simulation.links import Cut, LatencyProfile
+from chaos.simulation.world import WorldOptions, until
+from dynamo.api.databases import DATABASES
+from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.dumps.contents import KeySelection
+from dynamo.core.encoding.session_tokens import SessionState
+from dynamo.core.ids import KEY_BYTES_MAX, Bucket, Key, encode_bucket
+from dynamo.core.queries.query import term_query
+from dynamo.core.queries.rows import key_name_in_row
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest, NotReady
+from dynamo.node.extensions.coverage import key_counter, scans
+from dynamo.node.extensions.flush import flusher
+from dynamo.node.membership.gossip import Gossip
+from dynamo.node.streaming.partition_copier import CopyCursor
+from dynamo.storage.tables import Table
+from tests.planted import flush_bugs
+from tests.planted.replacing import replaced
+from tests.simulation.backup.test_dumps import dumped, restored, states_in
+from tests.simulation.regions.globe import on_globe
+from tests.simulation.support.copies import unswept
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.scenario import in_world
+from tests.simulation.swarm.cluster import trial
+from tests.simulation.swarm.cluster.nemesis import LINKS, Troubles
+from tests.simulation.swarm.cluster.plans import draw_for
+from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
+from tests.simulation.swarm.keys.clients import KeyClients
+from tests.simulation.swarm.keys.plans import KeyPlan
+from tests.simulation.swarm.outages.test_outages import REGIONS
+from tests.simulation.swarm.outages.trial import follow
+
+pytestmark = pytest.mark.simulation
+
+THREE = WorldOptions(nodes=3, partitions=8)
+FRUIT = Bucket(b"default", b"fruit")
+R2 = ReadQuorum(n=3, r=2)
+
+
+def run(scenario, options=THREE, **more):
+    async def started(world):
+        await world.start_all()
+        await scenario(world)
+
+    in_world(1, options, started, **more)
+
+
+def without_gossip():
+    return replaced(Gossip, "run_round", lambda _: lambda *_: asyncio.sleep(0))
+
+
+async def isolate(world, *side):
+    for name in side:
+        for other in sorted({*world.names} - {*side}):
+            world.network.cut(name, other, Cut.REFUSE)
+            world.network.cut(other, name, Cut.REFUSE)
+    await asyncio.sleep(3)
+
+
+async def heal(world):
+    world.network.heal_all()
+    nodes = [*world.running_nodes()]
+    await until(lambda: all(len(one.view.reachable) == len(nodes) for one in nodes), within_s=30)
+
+
+async def put(world, name, bucket=FRUIT, **more):
+    key, value = Key(*bucket, name), Value(body=b"v", indexes=(("colour_bin", "red"),))
+    await world.ask("n1", lambda api: api.objects.put(key, value, None, NO_OPTIONS, 5, **more))
+
+
+async def flush(world, at="n1", bucket=FRUIT):
+    await world.ask(at, lambda api: api.buckets.flush(bucket))
+
+
+async def all_of(pages):
+    return sorted([name async for page in pages for name in page])
+
+
+def rows_on_disks(world):
+    tables = {*Table} - {Table.META}
+    return sum(
+        node.stores.engine.count(table) for node in world.running_nodes() for table in tables
+    )
+
+
+def through_a_node_that_was_away(ask):
+    """n3 has missed a flush and a later write, and `ask` sends it its first request."""
+
+    async def scenario(world):
+        await redis(world, "n1", "SET old 1", "SET n 7", "SELECT 1", "SET other 1")
+        with without_gossip():
+            await isolate(world, "n3")
+            assert await redis(world, "n1", "FLUSHALL", "SET new 2") == ["OK", "OK"]
+            await heal(world)
+            assert not world.node("n3").view.generations.known
+            await ask(world)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    ("line", "reply", "left"),
+    [
+        ("MGET old new", [None, "2"], ["new"]),
+        ("SET old 3", "OK", ["new", "old"]),
+        ("INCR n", 1, ["n", "new"]),
+        ("DEL new", 1, []),
+        ("KEYS *", ["new"], ["new"]),
+        ("KEYS n*", ["new"], ["new"]),
+        ("DBSIZE", 1, ["new"]),
+        ("FLUSHDB", "OK", []),
+    ],
+)
+def test_a_node_that_missed_a_flush_answers_as_if_it_had_not(line, reply, left):
+    async def ask(world):
+        assert await redis(world, "n3", line) == [reply]
+        assert sorted(*await redis(world, "n2", "KEYS *")) == left
+
+    through_a_node_that_was_away(ask)
+
+
+@pytest.mark.parametrize(
+    "selection", [KeySelection(), KeySelection(bucket_type=b"redis", bucket=b"0", prefix=b"n")]
+)
+def test_it_dumps_no_flushed_key(selection):
+    async def ask(world):
+        assert [key.key for key in states_in(await dumped(world, "n3", selection))] == [b"new"]
+
+    through_a_node_that_was_away(ask)
+
+
+def test_it_lists_no_flushed_bucket():
+    async def ask(world):
+        assert await world.ask("n3", lambda api: all_of(api.buckets.list_buckets(b"redis", 5))) == [
+            b"0"
+        ]
+
+    through_a_node_that_was_away(ask)
+
+
+def test_a_node_that_copies_a_partition_learns_its_flushes():
+    async def ask(world):
+        def copy(node):
+            return node.rebalancing.incoming_moves._copier.copy(
+                0, "n1", CopyCursor(), lambda: True, int
+            )
+
+        await world.call("n3", copy)
+        assert world.node("n3").view.generations.known
+
+    through_a_node_that_was_away(ask)
+
+
+def test_neither_hints_nor_a_node_that_was_down_bring_a_key_back_and_all_space_is_freed():
+    async def scenario(world):
+        await redis(world, "n1", *(f"SET k{n} v EX 1000" for n in range(20)), "DEL k0")
+        for name in (b"\0", b"\xff", b"x" * KEY_BYTES_MAX):
+            await put(world, name)
+        world.crash("n3")
+        await redis(world, "n1", *(f"SET hinted{n} v" for n in range(5)))
+        assert await redis(world, "n2", "FLUSHDB", "DBSIZE") == ["OK", 0]
+        await flush(world)
+        world.crash("n1")
+        world.crash("n2")
+        await world.start_all()
+        assert await redis(world, "n3", "GET k1", "GET hinted1", "DBSIZE") == [None, None, 0]
+        await until(lambda: not rows_on_disks(world), within_s=20, every_s=0.5)
+
+    run(scenario)
+
+
+@pytest.mark.slow
+def test_a_large_collection_goes_with_its_chunks():
+    async def scenario(world):
+        fields = [word for number in range(300) for word in (f"f{number}", "x" * 300)]
+        for _ in range(2):
+            assert await redis(world, "n1", ("HSET", "h", *fields)) == [300]
+            assert world.node("n1").stores.engine.count(Table.CHUNKS)
+            assert await redis(world, "n2", "DBSIZE", "FLUSHDB", "HLEN h") == [1, "OK", 0]
+        await until(lambda: not rows_on_disks(world), within_s=300, every_s=1)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("name", [b"short", b"x" * KEY_BYTES_MAX], ids=len)
+def test_a_damaged_record_goes_with_its_generation(name):
+    async def scenario(world):
+        await put(world, name)
+        await asyncio.sleep(1)
+        stores = world.node("n1").stores
+        [place] = stores.engine.keys(Table.OBJECTS, b"", None, 2)
+        key = stores.objects.key_at_storage_key(place)
+        await flush(world)
+        world.corrupt("n1", Table.OBJECTS, place, world.rng("test"))
+        assert stores.objects.get(key) is None
+        await until(lambda: not rows_on_disks(world), within_s=10, every_s=0.5)
+        await until(lambda: stores.trees.key_count() == 0, within_s=10, every_s=0.5)
+        assert not stores.objects.has_lost_records
+
+    run(scenario, excused=BAD_DISK_ERRORS)
+
+
+def test_full_disks_take_a_flush_and_then_writes_again():
+    async def scenario(world):
+        for machine in world.machines.values():
+            machine.disk.bytes_max = 2**20
+        for number in range(100):
+            [reply] = await redis(
+                world, "n1", ("SET", f"k{number}", make_incompressible_text(50_000))
+            )
+            if reply != "OK":
+                break
+        assert "no free space" in reply
+        assert await redis(world, "n1", "FLUSHDB") == ["OK"]
+        await until(lambda: not unswept(world), within_s=5, every_s=0.1)
+        assert await redis(world, "n1", ("SET", "k", make_incompressible_text(50_000))) == ["OK"]
+
+    run(scenario, excused=BAD_DISK_ERRORS)
+
+
+def test_a_minority_refuses_without_effect():
+    async def scenario(world):
+        await redis(world, "n1", "SET k v")
+        await isolate(world, "n3")
+        assert (await redis(world, "n3", "FLUSHDB"))[0].startswith("TRYAGAIN")
+        await world.heal_all()
+        assert await redis(world, "n3", "GET k") == ["v"]
+
+    run(scenario)
+
+
+def test_nodes_that_could_make_a_sloppy_quorum_are_not_left_out():
+    async def scenario(world):
+        # Two that share no partition, so that they make a quorum only with a stand-in.
+        ring = world.node("n1").view.ring
+        sets = [{*ring.preference_list(one, 3).primaries} for one in range(ring.partitions)]
+        pairs = combinations(world.names[1:], 2)
+        first, second = next(two for two in pairs if not any({*two} <= one for one in sets))
+        await isolate(world, second)
+        await flush(world)
+        await isolate(world, first, second)
+        with pytest.raises(NotReady, match=f"{first} and {second}"):
+            await flush(world)
+
+    run(scenario, replace(THREE, nodes=7))
+
+
+def test_a_loose_database_in_a_split_deletes_what_its_side_has():
+    async def scenario(world):
+        loose = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
+        await world.ask("n1", lambda api: api.buckets.change_properties(DATABASES[0], loose))
+        await redis(world, "n1", "SET old 1")
+        await isolate(world, "n3")
+        assert await redis(world, "n1", "FLUSHALL", "GET old") == ["OK", None]
+        await redis(world, "n3", "SET later 2")
+        await world.heal_all()
+        await asyncio.sleep(10)
+        assert await redis(world, "n1", "MGET old later") == [[None, "2"]]
+
+    run(scenario)
+
+
+def test_a_frozen_node_delays_a_flush_little():
+    async def scenario(world):
+        world.pause("n3")
+        began_s = world.loop.time()
+        assert await redis(world, "n1", "FLUSHALL") == ["OK"]
+        assert world.loop.time() - began_s < 1
+
+    run(scenario)
+
+
+def test_indexes_and_sessions_follow_and_other_buckets_stay():
+    async def scenario(world):
+        async def red(bucket):
+            query = term_query(bucket, b"colour_bin", b"red", b"red")
+            rows = await world.call(
+                "n2",
+                lambda it: all_of(
+                    it.key_lister.find_rows(query, R2, Conflicts.LATEST, timeout_s=5)
+                ),
+            )
+            return [key_name_in_row(query.field, row) for row in rows]
+
+        session, other, long = SessionState(), Bucket(b"default", b"fruits"), b"x" * KEY_BYTES_MAX
+        await put(world, b"apple", session=session)
+        await put(world, b"apple", other)
+        await flush(world)
+        await put(world, b"cherry")
+        await put(world, long)
+        assert (await red(FRUIT), await red(other)) == ([b"cherry", long], [b"apple"])
+        assert await world.ask(
+            "n2", lambda api: all_of(api.buckets.list_keys(FRUIT, 5))
+        ) == await red(FRUIT)
+        key = Key(*FRUIT, b"apple")
+        state = await world.call(
+            "n2", lambda it: it.coordinator.get(key, R2, timeout_s=5, session=session)
+        )
+        assert state.is_empty
+
+    run(scenario)
+
+
+def test_a_dump_is_restored_into_any_generation():
+    async def scenario(world):
+        await redis(world, "n1", "SET k v")
+        for _ in range(2):
+            dump = await dumped(world)
+            assert await redis(world, "n1", "FLUSHDB", "GET k") == ["OK", None]
+            assert await restored(world, dump) == {"restored": 1}
+            assert await redis(world, "n2", "GET k") == ["v"]
+
+    run(scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("flushes_before", [0, 1])
+@pytest.mark.parametrize(
+    "selection", [KeySelection(), KeySelection(bucket_type=b"redis", bucket=b"0")]
+)
+def test_a_dump_has_no_key_from_both_sides_of_a_flush(monkeypatch, selection, flushes_before):
+    async def scenario(world):
+        def add(member):
+            return [f"SADD k{number} {member}" for number in range(12)]
+
+        async def between():
+            if lines:
+                for node in world.running_nodes():
+                    node.stores.objects.dot_generator.renew_actor()
+                await redis(world, "n2", *lines)
+                lines.clear()
+
+        await redis(world, "n1", *[*add("oldest"), "FLUSHDB"] * flushes_before, *add("old"))
+        assert len(states_in(await dumped(world, "n1", selection))) == 12
+        lines = ["FLUSHDB", *add("new")]
+        dump = await dumped(world, "n1", selection, between=between)
+        await redis(world, "n1", "FLUSHDB")
+        await restored(world, dump)
+        for members in await redis(world, "n1", *(f"SMEMBERS k{number}" for number in range(12))):
+            assert members in ([], ["old"], ["new"])
+        assert states_in(dump)
+
+    monkeypatch.setattr(scans, "PAGE_KEYS", 2)
+    run(scenario, replace(THREE, partitions=2))
+
+
+@pytest.mark.slow
+def test_hundreds_of_flushes_leave_nothing_behind_whatever_the_clocks_say():
+    async def scenario(world):
+        actors = [node.stores.objects.dot_generator.actor for node in world.running_nodes()]
+        for number in range(200):
+            world.set_clock(at := world.names[number % 3], -3 * number)
+            assert await redis(world, at, "INCR n", "SET lock 1 NX") == [1, "OK"]
+            both = [redis(world, name, "FLUSHDB") for name in ("n1", "n2")]
+            assert await asyncio.gather(*both) == [["OK"], ["OK"]]
+        await until(lambda: not rows_on_disks(world), within_s=5, every_s=0.5)
+        assert actors == [node.stores.objects.dot_generator.actor for node in world.running_nodes()]
+
+    run(scenario)
+
+
+def test_only_so_many_buckets_are_flushed_but_every_database(monkeypatch):
+    async def scenario(world):
+        await flush(world)
+        with pytest.raises(BadRequest, match="the most"):
+            await flush(world, bucket=Bucket(b"default", b"another"))
+        await flush(world)
+        await flush(world, bucket=DATABASES[3])
+
+    monkeypatch.setattr(flusher, "FLUSHED_BUCKETS_MAX", 1)
+    run(scenario)
+
+
+def test_dbsize_is_exact_where_replicas_agree_and_where_they_differ(monkeypatch):
+    async def scenario(world):
+        await redis(world, "n1", *(f"SET k{n} v" for n in range(60)), "DEL k0", "PEXPIRE k1 500")
+        await asyncio.sleep(1)
+        with replaced(world.node("n1").key_lister, "list_keys", lambda _: None):
+            assert await redis(world, "n1", "DBSIZE") == [58]
+        await isolate(world, "n3")
+        await redis(world, "n1", *(f"DEL k{n}" for n in range(20)))
+        await redis(world, "n1", *(f"SET new{n} v" for n in range(15)))
+        world.crash("n1")
+        await heal(world)
+        assert await redis(world, "n3", "DBSIZE") == [55]
+
+    monkeypatch.setattr(key_counter, "PAGE_KEYS", 3)
+    settings = replace(THREE.settings, anti_entropy=False, hinted_handoff=False)
+    run(scenario, replace(THREE, settings=settings))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("deleted", "page_keys"), [(4, 1), (150, 500)])
+def test_dbsize_may_outlast_the_timeout_in_one_partition(monkeypatch, deleted, page_keys):
+    async def scenario(world):
+        await redis(world, "n1", *(f"SET k{n} v" for n in range(160)))
+        await isolate(world, "n3")
+        await redis(world, "n1", *(f"DEL k{n}" for n in range(deleted)))
+        world.crash("n1")
+        await heal(world)
+        count = await world.ask("n3", lambda api: api.buckets.count_keys(DATABASES[0], 0.03))
+        assert count == 160 - deleted
+
+    monkeypatch.setattr(scans, "PAGE_KEYS", page_keys)
+    settings = replace(THREE.settings, anti_entropy=False, hinted_handoff=False)
+    steady = LatencyProfile(spike_share=0)  # a spike would outlast the timeout of a single page
+    run(scenario, replace(THREE, partitions=2, settings=settings, weather=steady))
+
+
+# -- regions -------------------------------------------------------------------------------------
+
+
+async def shared(globe):
+    await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="each")
+
+
+@pytest.mark.slow
+def test_a_flush_holds_in_all_regions_when_it_is_answered():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await shared(globe)
+        eu, us = globe.worlds["eu"], globe.worlds["us"]
+        await redis(us, "us1", "SET old 1")
+        assert await redis(eu, "eu1", "FLUSHALL") == ["OK"]
+        assert await redis(us, "us2", "GET old", "SET new 2") == [None, "OK"]
+        await globe.wait("us", "eu")
+        assert await redis(eu, "eu2", "KEYS *") == [["new"]]
+        assert len(us.node("us1").view.generations.known) == 1
+
+        globe.cut("eu", "us")
+        with pytest.raises(NotReady, match="region us"):
+            await flush(eu, "eu1", DATABASES[0])
+        assert await redis(eu, "eu1", "GET new", "FLUSHDB", "GET new") == ["2", "OK", None]
+        await redis(us, "us1", "SET later 3")
+        globe.heal("eu", "us")
+        await globe.wait("eu", "us")
+        assert await redis(us, "us1", "KEYS *") == [["later"]]
+
+    on_globe(story)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("of_first", "of_joiner"), [(0, 3), (1, 3), (2, 0)])
+def test_a_region_that_joins_takes_the_generation_of_the_share(of_first, of_joiner):
+    async def story(globe):
+        await globe.link("eu", "us")
+        eu, us = globe.worlds["eu"], globe.worlds["us"]
+        await redis(eu, "eu1", *["FLUSHDB"] * of_first, "SET k v")
+        await redis(us, "us1", *["SET own 1", "FLUSHDB"] * of_joiner)
+        await until(lambda: not unswept(us), within_s=5)
+        await shared(globe)
+        assert await redis(us, "us2", "KEYS *") == [["k"]]
+        for name in us.names:
+            us.crash(name)
+        await us.start_all()
+        await globe.wait("us", "eu")
+        assert await redis(us, "us2", "GET k") == await redis(eu, "eu2", "GET k") == ["v"]
+        assert await redis(us, "us1", "FLUSHDB") == ["OK"]
+        assert await redis(eu, "eu1", "GET k") == [None]
+
+    on_globe(story)
+
+
+@pytest.mark.slow
+def test_a_flush_that_is_over_needs_no_node_when_a_region_catches_up():
+    async def story(globe):
+        await globe.link("eu", "us")
+        eu, us = globe.worlds["eu"], globe.worlds["us"]
+        loose = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
+        await us.call("us1", lambda node: node.bucket_properties.change(DATABASES[0], loose))
+        await shared(globe)
+        await flush(eu, "eu1", DATABASES[0])
+        globe.cut("eu", "us")
+        us.crash(us.names[-1])
+        await redis(eu, "eu1", "SET k v")
+        for name in eu.names:  # their queues are lost
+            eu.crash(name)
+        await eu.start_all()
+        globe.heal("eu", "us")
+        await globe.wait("eu", "us")
+        assert await redis(us, "us1", "GET k") == ["v"]
+
+    on_globe(story)
+
+
+@pytest.mark.slow
+def test_a_region_that_joins_again_is_told_the_generation_again():
+    async def story(globe):
+        await globe.link("eu", "us")
+        eu, us = globe.worlds["eu"], globe.worlds["us"]
+        await redis(eu, "eu1", "FLUSHDB", "SET k v")
+        await shared(globe)
+        await globe.share(at=["us"], bucket_type="redis", bucket="0")
+        assert await redis(us, "us1", "FLUSHDB") == ["OK"]
+        await until(lambda: not unswept(us), within_s=5)
+        await shared(globe)
+        assert await redis(us, "us2", "SET later 1") == ["OK"]
+        await globe.wait("us", "eu")
+        assert await redis(eu, "eu2", "GET later") == ["1"]
+        assert await redis(us, "us2", "GET k") == ["v"]
+
+    on_globe(story)
+
+
+@pytest.mark.slow
+def test_a_failed_flush_of_a_share_has_no_effect_after_one_that_followed_its_end():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await shared(globe)
+        eu = globe.worlds["eu"]
+        generations = eu.node("eu3").view.generations
+        failed = generations.next_generation(
+            generations.current_generation(encode_bucket(DATABASES[0]))
+        )
+        await globe.share(at=["eu"], bucket_type="redis", bucket="0")
+        assert await redis(eu, "eu1", "FLUSHDB", "SET later 1") == ["OK", "OK"]
+        await eu.call("eu3", lambda node: node.flusher._quorum.store([failed]))
+        assert await redis(eu, "eu1", "GET later") == ["1"]
+
+    on_globe(story)
+
+
+# -- planted bugs --------------------------------------------------------------------------------
+
+_missed = test_a_node_that_missed_a_flush_answers_as_if_it_had_not
+_joins = test_a_region_that_joins_takes_the_generation_of_the_share
+
+STORIES = {
+    flush_bugs.any_nodes_will_do: test_a_minority_refuses_without_effect,
+    flush_bugs.gossip_will_tell: lambda: _missed("SET old 3", "OK", ["new", "old"]),
+    flush_bugs.no_second_attempt: lambda: _missed("SET old 3", "OK", ["new", "old"]),
+    flush_bugs.counts_from_its_own: lambda: _missed("FLUSHDB", "OK", []),
+    flush_bugs.regions_hear_later: test_a_flush_holds_in_all_regions_when_it_is_answered,
+    flush_bugs.new_regions_are_not_told: lambda: _joins(2, 0),
+    flush_bugs.joins_with_its_flushes: lambda: _joins(1, 3),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", STORIES, ids=lambda bug: bug.__name__)
+def test_a_planted_bug_fails_its_story(bug):
+    with bug(), pytest.raises(AssertionError):
+        STORIES[bug]()
+
+
+def amid_faults(seed):
+    plan = draw_for(seed, KeyClients)
+    keys = KeyPlan(mixes=["sadd smembers"] * 3, events=["flush", "listing"], event_pause_s=1.0)
+    troubles = Troubles(kinds=[*LINKS, "kill", "power", "freeze"], loser=plan.troubles.loser)
+    return trial.follow(seed, replace(plan, keys=keys, troubles=troubles))
+
+
+def across_regions(seed):
+    return follow(seed, replace(REGIONS, applications=["flushes"]))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("world", [amid_faults, across_regions])
+@pytest.mark.parametrize("seed", range(4))
+def test_the_rules_hold_in_the_swarm(world, seed):
+    result = world(seed)
+    assert not result.violations, f"{result.trace}\n{result}"
+    assert result.seen["ordering flush" if world is amid_faults else "flushes answered"]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("bug", "world", "rules"),
+    [
+        (flush_bugs.any_nodes_will_do, amid_faults, {"fresh", "linearizable"}),
+        (flush_bugs.no_second_attempt, amid_faults, {"fresh", "linearizable"}),
+        (flush_bugs.regions_hear_later, across_regions, {"flushed", "kept"}),
+        (flush_bugs.never_sweeps, across_regions, {"swept"}),
+    ],
+)
+def test_the_swarm_finds_a_planted_bug(bug, world, rules):
+    with bug():
+        assert any(one.rule in rules for seed in range(40) for one in world(seed).violations)

@@ -1,0 +1,159 @@
+"""Messages between nodes: whom they reach, what they cost, and what a fault does to them."""
+
+import asyncio
+
+import pytest
+
+from chaos.simulation.links import Cut, LatencyProfile
+from chaos.simulation.world import WorldOptions, until
+from dynamo.core.support.metrics import values_by_name
+from dynamo.errors import DeadlineExceeded
+from dynamo.node.calls import call
+from dynamo.node.extensions.pubsub import feed
+from dynamo.rpc.messages.pubsub import DeliverMessages
+from tests.planted import pubsub_bugs
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sockets import RedisSocket
+from tests.simulation.swarm import runner
+
+CALM = WorldOptions(partitions=8, weather=LatencyProfile(spike_share=0))
+
+
+def in_cluster(story):
+    async def started(world):
+        for machine in world.machines.values():
+            machine.settings = {"redis_port": 6379}
+        await world.start_all()
+        await until(
+            lambda: all(node.view.level >= 4 for node in world.running_nodes()), within_s=30
+        )
+        await asyncio.sleep(0.1)
+        await story(world)
+
+    in_world(0, CALM, started)
+
+
+async def subscribed(world, node, channel="c"):
+    socket = RedisSocket(world, node)
+    assert (await socket.ask("SUBSCRIBE", channel))[0] == "subscribe"
+    return socket
+
+
+async def publish(world, node, text, channel="c"):
+    return await RedisSocket(world, node).ask("PUBLISH", channel, text)
+
+
+def texts(socket):
+    return [text for _, text in socket.messages]
+
+
+def counted(world, node, name):
+    return values_by_name(one for one in world.node(node).metrics if one.name == name)[
+        f"{name}_total"
+    ]
+
+
+def test_a_message_goes_once_to_each_node_with_a_subscriber_and_to_no_other():
+    async def story(world):
+        sockets = [await subscribed(world, "n2") for _ in range(3)]
+        assert [await publish(world, "n1", "m", channel) for channel in "cd"] == [3, 0]
+        assert [*map(texts, sockets)] == [["m"]] * 3
+        for socket in sockets:
+            await socket.ask("UNSUBSCRIBE")
+        assert await publish(world, "n1", "m") == 0
+        assert counted(world, "n1", "messages_forwarded") == 1
+
+    in_cluster(story)
+
+
+@pytest.mark.parametrize("mode", Cut)
+def test_in_a_split_each_side_goes_on_and_nothing_is_sent_late(mode):
+    async def story(world):
+        near, far = await subscribed(world, "n2"), await subscribed(world, "n3")
+        for other in ("n1", "n2"):
+            world.network.cut(other, "n3", mode)
+            world.network.cut("n3", other, mode)
+        await asyncio.sleep(0.01)  # a reset takes its time too
+        await publish(world, "n1", "unnoticed")
+        new = await subscribed(world, "n3", "d")
+        await asyncio.sleep(4)
+        assert [await publish(world, node, node) for node in ("n1", "n3")] == [1, 1]
+        await world.heal_all()
+        for channel in "cd":
+            await publish(world, "n1", "healed", channel)
+        assert texts(near) == ["unnoticed", "n1", "healed"]
+        assert (texts(far), texts(new)) == (["n3", "healed"], ["healed"])
+        assert [counted(world, node, "messages_dropped") for node in ("n1", "n3")] == [2, 1]
+
+    in_cluster(story)
+
+
+def test_a_node_that_still_loads_the_subscriptions_loses_no_message(monkeypatch):
+    monkeypatch.setattr(feed, "CHANGES_MAX", 1)
+
+    async def story(world):
+        await world.stop("n1")
+        socket = RedisSocket(world, "n2")
+        await socket.pipeline(*(("SUBSCRIBE", number) for number in range(300)))
+        await world.start("n1")
+        await world.call("n1", lambda node: node.wait_until_joined())
+        await publish(world, "n1", "m", 299)
+        assert world.node("n1").broker.polls.unsynced_peers()
+        assert texts(socket) == ["m"]
+
+    in_cluster(story)
+
+
+def test_a_frozen_node_delays_one_subscription_and_catches_up():
+    async def story(world):
+        world.pause("n3")
+        began_s = world.loop.time()
+        sockets = [await subscribed(world, "n1") for _ in range(5)]
+        assert world.loop.time() - began_s < feed.CONFIRM_S_MAX + 0.1
+        await world.heal_all()
+        assert await publish(world, "n3", "m") == len(sockets)
+
+    in_cluster(story)
+
+
+def test_a_gateway_has_subscribers_and_publishers():
+    async def story(world):
+        await world.start(gateway := world.add_machine(weight=0, redis_port=6379))
+        await world.wait_until_healthy()
+        sockets = [await subscribed(world, node) for node in (gateway, "n1")]
+        assert [await publish(world, node, node) for node in (gateway, "n2")] == [2, 2]
+        assert [*map(texts, sockets)] == [[gateway, "n2"]] * 2
+
+    in_cluster(story)
+
+
+def test_a_batch_that_was_overtaken_is_dropped():
+    async def story(world):
+        def send(sequence):
+            batch = DeliverMessages(b"source", sequence, [(b"c", b"%d" % sequence)])
+            return world.call("n1", lambda node: call(node.dispatch.send, "n2", batch, 1))
+
+        socket = await subscribed(world, "n2")
+        await send(2)
+        with pytest.raises(DeadlineExceeded):
+            await send(1)
+        assert texts(socket) == ["2"]
+
+    in_cluster(story)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("bug", "rule"),
+    [
+        (pubsub_bugs.subscriptions_are_confirmed_at_once, "arrives"),
+        (pubsub_bugs.messages_pass_their_confirmation, "subscribed"),
+        (pubsub_bugs.batches_are_grouped_by_channel, "once"),
+        (pubsub_bugs.scripts_publish_while_they_run, "refused"),
+        (pubsub_bugs.subscriptions_outlive_their_node, "count"),
+    ],
+)
+def test_the_swarm_finds(bug, rule):
+    with bug():
+        found = (one for seed in range(20) for one in runner.run(seed, only="pubsub").violations)
+        assert any(violation.rule == rule for violation in found)

@@ -1,0 +1,75 @@
+"""Scripts that lose: stories through the Redis front end, on whole nodes."""
+
+import asyncio
+
+import pytest
+
+from dynamo.api.databases import DATABASES
+from dynamo.core.cluster.levels import LEVEL_MAX
+from tests.simulation.redis.test_expiry_and_ordering import (
+    MERGING,
+    cut_off,
+    paused_in_its_read,
+    say,
+    story,
+)
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.swarm.cluster.script_clients import COUNT, EXTEND, RELEASE, SWAP, evaluate
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+
+async def race(world, nodes, before, loser, *winners):
+    """Let `loser` read, then the `winners` run at another node, then `loser` write."""
+    first, second, _ = nodes
+    for attempt in range(10):  # it depends on the heartbeats whether the loser stores
+        await asyncio.sleep(1 + 0.08 * attempt)
+        await redis(world, first, "DEL k", before)
+        paused = await paused_in_its_read(world, first, loser)
+        for winner in winners:
+            assert await say(world, second, winner) in (1, "OK")
+        world.resume(first)
+        reply = await paused
+        await world.wait_until_healthy()
+        if reply != 0 and not str(reply).startswith("TRYAGAIN"):
+            return reply
+    pytest.fail("the paused script never wrote")
+
+
+@pytest.mark.parametrize(
+    "loser",
+    [
+        evaluate(SWAP, "k", "old", "lost", "PX", 900_000),
+        evaluate(EXTEND, "k", "old", 900_000),
+        evaluate(RELEASE, "k", "old"),
+    ],
+    ids=["swap", "extension", "release"],
+)
+@pytest.mark.parametrize("level", [MERGING, LEVEL_MAX])
+def test_a_script_that_lost_changes_neither_the_winners_value_nor_its_expiry(loser, level):
+    @story(level=level)
+    async def _(world, *nodes):
+        winner = evaluate(SWAP, "k", "old", "won", "PX", 100_000)
+        reply = await race(world, nodes, "SET k old PX 50000", loser, winner)
+        assert str(reply).startswith("ERR outcome unknown")
+        for node in nodes:
+            shown, ttl_s = await redis(world, node, "GET k", "TTL k")
+            assert (shown, 50 < ttl_s <= 100) == ("won", True)
+
+
+def test_scripts_that_only_count_are_both_acknowledged_where_commands_merge():
+    @story(level=MERGING)
+    async def _(world, *nodes):
+        count = evaluate(COUNT, "k", 1, 100_000)
+        assert await race(world, nodes, "SET k 0", count, count) == 1
+        assert await say(world, nodes[2], "GET k") == "2"
+
+
+def test_in_a_loosened_database_a_script_still_needs_a_majority():
+    @story()
+    async def _(world, first, *_):
+        loose = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
+        await world.call(first, lambda node: node.bucket_properties.change(DATABASES[0], loose))
+        cut_off(world, [first])
+        assert await say(world, first, "INCR k") == 1
+        assert (await say(world, first, evaluate(SWAP, "k", 1, "x"))).startswith("TRYAGAIN")

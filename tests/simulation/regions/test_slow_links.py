@@ -1,0 +1,164 @@
+"""A link that carries bytes makes progress, and small writes do not wait behind large ones."""
+
+import asyncio
+
+import pytest
+from msgspec.structs import replace
+
+from chaos.checkers.recordings.values import make_incompressible_text
+from chaos.simulation.links import Cut
+from chaos.simulation.world import until
+from dynamo.core.ids import encode_key
+from dynamo.errors import NotReady
+from dynamo.node.extensions.regions.sending import pieces
+from tests.simulation.regions.globe import cart, on_globe, options_of
+from tests.simulation.regions.test_regions import link_of
+from tests.simulation.swarm.regions.clients import RESIDENT
+
+pytestmark = pytest.mark.simulation
+
+LARGE = cart("large")
+
+BRIEF = options_of(2.0)
+"""A message has 2 s, in which the thin link carries 200 kB."""
+
+THIN = 100_000
+
+
+async def narrowed(globe, bytes_per_s=THIN):
+    await globe.link("eu", "us")
+    await globe.share("eu", "us")
+    await globe.wait("eu", "us")
+    globe.narrow("eu", "us", bytes_per_s)
+
+
+async def written_in_a_cut(globe, count, size_bytes):
+    globe.cut("eu", "us", Cut.REFUSE)
+    keys = [cart(f"k{number}") for number in range(count)]
+    for number, key in enumerate(keys):
+        await globe.put(f"eu{number % 3 + 1}", key, make_incompressible_text(size_bytes))
+    globe.heal("eu", "us")
+    return keys
+
+
+async def crossed(globe, key, within_s):
+    await until(lambda: globe.holders(key, ["us"]), within_s=within_s, every_s=0.05)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("count", "size_bytes", "bytes_per_s"), [(9, 300_000, THIN), (150, 1000, 10_000)]
+)
+def test_nodes_that_share_a_thin_link_catch_up_at_about_its_rate(count, size_bytes, bytes_per_s):
+    async def story(globe):
+        await narrowed(globe, bytes_per_s)
+        keys = await written_in_a_cut(globe, count, size_bytes)
+        await globe.wait("eu", "us", timeout_s=15 + 2 * count * size_bytes / bytes_per_s)
+        assert all(len(globe.holders(key, ["us"])) >= 2 for key in keys)
+
+    on_globe(story, BRIEF)
+
+
+@pytest.mark.slow
+def test_small_writes_pass_a_large_key_which_is_sent_once_despite_cuts():
+    async def story(globe):
+        await narrowed(globe)
+        await globe.put("eu1", LARGE, "x" * 3_000_000)
+        for number in range(2):
+            await asyncio.sleep(8)
+            await globe.put("eu1", cart(f"small{number}"), "small")
+            await crossed(globe, cart(f"small{number}"), within_s=1.5)
+            slow = (await globe.status("eu")).regions[0].slow_key
+            globe.cut("eu", "us", Cut.REFUSE)
+            await asyncio.sleep(1)
+            globe.heal("eu", "us")
+        assert (slow.bucket, slow.key, slow.problem) == ("carts/b", "large", "")
+        assert 0 < slow.arrived_bytes < slow.size_bytes
+        assert (await globe.status("eu")).regions[0].lag_ms > 16_000
+        await globe.wait("eu", "us")
+        assert len(globe.holders(LARGE, ["us"])) >= 2
+        assert sum(map(len, globe.streams)) < 4_000_000
+
+    on_globe(story, BRIEF)
+
+
+@pytest.mark.slow
+def test_a_large_key_that_changes_faster_than_it_crosses_still_arrives():
+    async def story(globe):
+        await narrowed(globe)
+
+        async def write():
+            for number in range(1000):
+                context = (await globe.read("eu1", LARGE))[1]
+                await globe.put("eu1", LARGE, f"{number:<500000}", context)
+                await asyncio.sleep(2)
+
+        writing = asyncio.create_task(write())
+        await asyncio.sleep(0.5)
+        await globe.wait("eu", "us", timeout_s=90)
+        writing.cancel()
+        assert await globe.shown("us1", LARGE)
+
+    on_globe(story, BRIEF)
+
+
+@pytest.mark.slow
+def test_a_large_key_that_changes_between_short_cuts_still_arrives():
+    async def story(globe):
+        await narrowed(globe)
+        for number in range(10):
+            context = (await globe.read("eu1", LARGE))[1]
+            await globe.put("eu1", LARGE, f"{number:<1500000}", context)
+            await asyncio.sleep(7)
+            if globe.holders(LARGE, ["us"]):
+                return
+            globe.cut("eu", "us", Cut.REFUSE)
+            await asyncio.sleep(1)
+            globe.heal("eu", "us")
+        pytest.fail("the link has carried four times its size")
+
+    on_globe(story, BRIEF)
+
+
+@pytest.mark.slow
+def test_at_level_3_nodes_take_turns_and_the_status_names_a_key_that_is_stuck(monkeypatch):
+    monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", 3)
+
+    async def story(globe):
+        await narrowed(globe)
+        assert globe.worlds["eu"].node("eu1").view.level < pieces.LEVEL
+        await globe.put("eu1", LARGE, "x" * 400_000)
+        for key in await written_in_a_cut(globe, 6, 120_000):
+            await crossed(globe, key, within_s=90)
+        await asyncio.sleep(10)
+        slow = (await globe.status("eu")).regions[0].slow_key
+        assert slow.key == "large"
+        assert "stragglers_s_max" in slow.problem
+        health = await globe.worlds["eu"].call("eu1", lambda node: node.reports.health())
+        assert "'large'" not in repr(health)
+
+    on_globe(story, BRIEF)
+
+
+def test_pieces_that_do_not_fit_together_are_refused_and_store_nothing():
+    async def story(globe):
+        await narrowed(globe)
+        us1, key = globe.worlds["us"].node("us1"), encode_key(LARGE)
+        [origin] = us1.view.regions.region_config.shares
+        first = pieces.make_opening_piece(origin, key, b"state", sender=1)
+        link, eu = link_of(globe, "us1"), globe.cards["eu"].identity
+        for why, changed in (
+            ("earlier pieces", {"offset": 2, "data": b"ate"}),
+            ("earlier pieces", {"offset": -1}),
+            ("earlier pieces", {"data": b"state and more"}),
+            ("checksum", {"data": b"other"}),
+            ("too few primaries", {"data": b"state"}),
+            ("1 to", {"size_bytes": 2**40}),
+            ("does not share", {"key": encode_key(RESIDENT[0])}),
+        ):
+            piece = replace(first, **changed)
+            with pytest.raises(NotReady, match=why):
+                await globe.worlds["us"].call("us1", lambda _, it=piece: link.call(eu, it))
+        assert not globe.holders(LARGE)
+
+    on_globe(story, BRIEF)

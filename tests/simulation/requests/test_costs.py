@@ -1,0 +1,169 @@
+"""What a request costs three nodes, in counts that are the same on every machine.
+
+A round trip between nodes takes 1 ms here and a flush 2 ms, so `ms` tells how many lie in series.
+`calls` counts the store's Python functions, without comprehensions, which Python 3.12 inlines.
+After an intended change, run `python -m tests.simulation.requests.test_costs --write`.
+"""
+
+import asyncio
+import json
+import sys
+from collections import Counter
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+import dynamo
+from chaos.simulation.links import LatencyProfile
+from chaos.simulation.world import WorldOptions
+from dynamo.http.server.server import HttpServer
+from tests.simulation.support.redis_clients import Error
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sockets import RedisSocket
+
+pytestmark = [pytest.mark.simulation]
+
+RECORD = Path(__file__).with_name("costs.json")
+TOLERANCE = 0.03
+# Just under 1 ms, because a reply must not tie with the timer that hedges its read.
+STILL = LatencyProfile(base_s=(0.000499, 0.000499), jitter_s=0, spike_share=0, split_share=0)
+OPTIONS = WorldOptions(commit_s=(0.002, 0.002), weather=STILL)
+TEXT = "x" * 100
+LIMITER = "local n = redis.call('incr', KEYS[1]) redis.call('expire', KEYS[1], 60) return n"
+BACKLOG = [("RPUSH", "k", *[TEXT] * 250)] * 4
+SCORES = [word for n in range(3000) for word in (str(n * 7919 % 10**6), f"p{n}")]
+BOARD = [("ZADD", "k", *SCORES[at : at + 2000]) for at in range(0, len(SCORES), 2000)]
+
+SPREAD = {
+    "http_get": lambda n: [("/GET", f"k{n}", "")],
+    "http_put": lambda n: [("/PUT", f"k{n}", TEXT)],
+    "get": lambda n: [("GET", f"k{n}")],
+    "set": lambda n: [("SET", f"k{n}", TEXT)],
+    "incr": lambda n: [("INCR", f"k{n}")],
+    "hset": lambda n: [("HSET", f"k{n}", "f", TEXT)],
+}
+# The number of clients, the pipeline of turn n, and the commands that come first.
+WORKLOADS = {
+    "idle": (0, None),
+    **{f"one_{name}": (1, turn) for name, turn in SPREAD.items()},
+    **{f"spread_{name}": (32, turn) for name, turn in SPREAD.items()},
+    "cold_set": (32, SPREAD["set"]),  # the store is larger than the page cache
+    "hot_counter": (32, lambda _: [("INCR", "k")]),
+    "hot_limit": (32, lambda _: [("EVAL", LIMITER, "1", "k")]),
+    "hot_backlog": (32, lambda n: [("LPOP", "k") if n % 2 else ("RPUSH", "k", TEXT)], *BACKLOG),
+    "hot_leaderboard": (32, lambda n: [("ZINCRBY", "k", "5", f"p{n * 31 % 3000}")], *BOARD),
+    "pipeline_limit": (1, lambda n: [("INCR", f"k{n}"), ("EXPIRE", f"k{n}", "60")]),
+    "pipeline_counter": (1, lambda _: [("INCR", "k")] * 32),
+    "pipeline_backlog": (1, lambda _: [("RPUSH", "k", TEXT), ("LPOP", "k")] * 16, *BACKLOG),
+}
+
+
+class HttpSocket(RedisSocket):
+    """The same for HTTP, with answers that come in one piece."""
+
+    async def _exchange(self, commands):
+        ((method, key, body),) = commands
+        if self._connection is None:
+            self._connection = HttpServer(self._api)._new_connection()
+            self._connection.connection_made(self)
+        self._awaited.append(reply := asyncio.get_running_loop().create_future())
+        head = f"Host: localhost\r\nContent-Type: text/plain\r\nContent-Length: {len(body)}"
+        request = f"{method[1:]} /buckets/b/keys/{key} HTTP/1.1\r\n{head}\r\n\r\n{body}"
+        self._connection.data_received(request.encode())
+        return [await reply]
+
+    def write(self, data):
+        self._awaited.popleft().set_result("OK" if data[9:11] == b"20" else Error(data))
+
+
+def _totals(world):
+    counts = Counter()
+    for machine in world.machines.values():
+        server, (flushes, _, stored_bytes) = machine.node.links.server, machine.engine.commit_counts
+        slow = sum(one.read() for one in machine.node.metrics if "keys_declined" in one.name)
+        counts.update(requests=server.requests_in, wire_bytes=server.bytes_in + server.bytes_out)
+        counts.update(flushes=flushes, log_bytes=stored_bytes, slow_path=slow)
+    return counts
+
+
+async def _measure(world, name, calls):
+    clients, turn, *first = WORKLOADS[name]
+    turns = 128 if clients > 1 else 6 if turn and len(turn(0)) > 2 else 48
+    await world.start_all()
+    await asyncio.sleep(1)
+    kind, waits_s = HttpSocket if "http" in name else RedisSocket, []
+    sockets = [kind(world, world.names[at % 3]) for at in range(max(clients, 3))]
+
+    async def client(at, turn):
+        for n in range(at, turns, clients):
+            began_s = world.loop.time()
+            replies = await sockets[n % len(sockets)].pipeline(*turn(n))
+            assert not any(isinstance(one, Error) for one in replies), replies
+            waits_s.append(world.loop.time() - began_s)
+
+    async def run(turn):
+        waits_s.clear()
+        await asyncio.gather(*(client(at, turn) for at in range(clients)))
+        await asyncio.sleep(0.025 if clients else 10)
+
+    def count(frame, event, _argument):
+        if event == "call":
+            calls[frame.f_code] += 1
+
+    for command in first:
+        await sockets[0].ask(*command)
+    if name.endswith("get"):
+        await run(SPREAD["http_put" if "http" in name else "set"])
+    await run(turn)  # begins the terms, and fills the caches
+    for machine in world.machines.values():
+        machine.engine.cache.evict_all()
+    before = _totals(world)
+    sys.setprofile(count)
+    try:
+        await run(turn)
+    finally:
+        sys.setprofile(None)
+    (counts := _totals(world)).subtract(before)
+    for code in [*calls]:
+        if not code.co_filename.startswith(dynamo.__path__[0]) or code.co_name.endswith("comp>"):
+            del calls[code]
+    commands = turns * len(turn(0)) if clients else 10  # `idle` is counted for a second
+    each = {what: n / commands for what, n in {"calls": calls.total(), **counts}.items()}
+    return {what: round(n, 2) for what, n in (each | {"ms": 1000 * sum(waits_s) / turns}).items()}
+
+
+def costs_of(name, calls):
+    """The counts for one command. `calls` gets those of each function."""
+    options = replace(OPTIONS, read_s=(0.0001, 0.0001)) if "cold" in name else OPTIONS
+    return in_world(0, options, lambda world: _measure(world, name, calls))
+
+
+@pytest.mark.parametrize("name", WORKLOADS)
+def test_a_request_costs_what_is_recorded(name):
+    """A gain fails too until it is recorded, so that it cannot be lost unseen."""
+    recorded = json.loads(RECORD.read_text())[name]
+    assert costs_of(name, Counter()) == pytest.approx(recorded, rel=TOLERANCE, abs=0.05)
+
+
+def test_an_increment_after_a_quiet_time_needs_no_more_flushes():
+    async def flushes(world):
+        await world.start_all()
+        socket = RedisSocket(world, "n1")
+        await socket.ask("INCR", "k")
+        await asyncio.sleep(25)
+        before = _totals(world)
+        await socket.ask("INCR", "k")
+        await asyncio.sleep(0.025)
+        return (_totals(world) - before)["flushes"]
+
+    assert in_world(0, OPTIONS, flushes) == 3
+
+
+if __name__ == "__main__":
+    wanted = tuple(word for word in sys.argv[1:] if word != "--write") or ""
+    names = [name for name in WORKLOADS if name.startswith(wanted)]
+    lines = ",\n".join(f'"{name}": {json.dumps(costs_of(name, Counter()))}' for name in names)
+    sys.stdout.write(f"{lines}\n")
+    if sys.argv[1:] == ["--write"]:
+        RECORD.write_text(f"{{\n{lines}\n}}\n")

@@ -1,0 +1,45 @@
+"""Clients that restore another cluster's value into keys which were just filled and emptied.
+
+skipped    the key is restored or named as a conflict: no delete here has seen that value
+"""
+
+from dynamo.core.datatypes.content import Kind
+from dynamo.core.datatypes.operations import Add, PushElements, SetText, Update
+from dynamo.core.datatypes.update_context import UpdateContext
+from dynamo.core.datatypes.updates import state_after_update
+from dynamo.core.dumps.contents import DumpOrigin, RestorePageRequest
+from dynamo.core.encoding.codec import encode_siblings
+from dynamo.core.ids import Key, encode_key
+from dynamo.core.versioning.siblings import EMPTY
+from tests.simulation.swarm.features.clients import FeatureClients
+
+DATABASE = 11
+ELSEWHERE = DumpOrigin("elsewhere", 1)
+STORIES = [
+    (PushElements((b"old",)), "RPUSH {} new", "LPOP {}"),
+    (Add(Kind.SET, (b"old",)), "SADD {} new", "SREM {} new"),
+    (SetText(b"old"), "SET {} new", "DEL {}"),
+]
+
+
+class RestoreClients(FeatureClients):
+    """One client, which takes a new key for each story."""
+
+    share = 0.1
+
+    async def run(self, until_s):
+        await self.repeat(self._restore_one, until_s, 1.0)
+
+    async def _restore_one(self):
+        name = f"r{len(self.keys)}"
+        self.keys.append(key := Key(b"redis", b"%d" % DATABASE, name.encode()))
+        operation, *commands = self.rng.choice(STORIES)
+        for command in commands:
+            await self.send(None, f"SELECT {DATABASE}", command.format(name))
+        moment = UpdateContext(1, 1, 0, 3, is_ordered=True)
+        dumped = state_after_update(EMPTY, b"far away", 0, Update((operation,)), moment, 2**20)
+        page = RestorePageRequest(ELSEWHERE, [encode_key(key)], [encode_siblings(dumped.state)])
+        for outcome in await self.try_at(lambda api: api.dumps.restore_page(page)) or ():
+            self.counts[f"emptied keys {outcome}"] += 1
+            if outcome not in ("restored", "conflict"):
+                self.broken("skipped", name, f"a value that was never here counts as {outcome}")

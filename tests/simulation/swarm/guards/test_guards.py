@@ -1,0 +1,42 @@
+"""The worlds of guards in the test run: seeds that have found a fault, and what seeds draw."""
+
+import pytest
+
+from tests.simulation.swarm.guards.plans import TRIGGERS, VARIANTS, draw
+from tests.simulation.swarm.runner import has_guards, run
+
+pytestmark = pytest.mark.simulation
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("seed", "promise"),
+    [
+        pytest.param(1062, "checks of load balancers", id="all disks stall in turn"),
+        pytest.param(1462, "checks of load balancers", id="a gateway is on the small side"),
+        pytest.param(1742, "checks of load balancers", id="all nodes in reach are being refilled"),
+        pytest.param(1110, "checks of load balancers", id="all certificates expire"),
+        pytest.param(3806, "checks of load balancers", id="the only peer reaches nobody"),
+        pytest.param(2790, "checks of load balancers", id="peers lose their quorums on slow links"),
+        pytest.param(1406, "extended sessions", id="a node that is cut off is short of space"),
+        pytest.param(1086, "promised sloppy writes", id="two disks hang and two nodes are down"),
+        pytest.param(1838, "promised sloppy writes", id="the disk of the only primary hangs"),
+        pytest.param(1582, "writes without a primary", id="two of five are cut off"),
+        pytest.param(1006, "promised sloppy writes", id="all links are too slow to redial"),
+        pytest.param(1182, "promised sloppy writes", id="all former coordinators are silent"),
+        pytest.param(3574, "promised sloppy writes", id="two of four cannot store a placement"),
+    ],
+)
+def test_no_guard_causes_an_outage_or_a_loss(seed, promise):
+    assert has_guards(seed)
+    result = run(seed)
+    assert not result.violations, str(result)
+    assert result.seen[promise]
+
+
+def test_seeds_draw_every_trigger_in_turn_and_on_all_nodes():
+    plans = [*map(draw, range(1000))]
+    on_all = [plan for plan in plans if len(plan.victims) == plan.nodes]
+    triggers = {*TRIGGERS, *VARIANTS.values()}
+    assert {plan.trigger for plan in on_all if plan.is_in_turn} == triggers
+    assert {plan.trigger for plan in on_all if not plan.is_in_turn} == triggers - {"stall", "wipe"}

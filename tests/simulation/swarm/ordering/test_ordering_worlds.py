@@ -1,0 +1,82 @@
+"""Commands are linearizable in small hostile worlds, which notice a store that merges."""
+
+from dataclasses import replace
+
+import pytest
+
+from tests.planted.ordering_bugs import group_is_repeated, pipeline_runs_backwards, updates_merge
+from tests.search import SEARCH
+from tests.simulation.swarm.ordering.keys import PLAIN_READS
+from tests.simulation.swarm.ordering.messages import MessageFaults
+from tests.simulation.swarm.ordering.plans import EVENTS, PASTS, OrderingPlan, draw
+from tests.simulation.swarm.ordering.trial import follow
+from tests.simulation.swarm.runner import ORDER, Campaign
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+BUSY = OrderingPlan(pause_s=0.005)
+HOSTILE = replace(BUSY, faults=MessageFaults(stranded=0.2, lost=0.1, slow=0.1, unforwarded=0.5))
+GROUPED = replace(HOSTILE, grouped=0.3)
+
+WORLDS = {
+    **{f"event {event}": replace(HOSTILE, events=[event] * 3) for event in EVENTS},
+    **{f"past {past}": replace(HOSTILE, past=past) for past in PASTS},
+    "tombstones_collected": replace(HOSTILE, mixes=["set nx getdel del"], collects=1.0),
+    "updates_grouped": GROUPED,
+    "updates_pipelined": replace(GROUPED, events=["restart", "cut"]),
+}
+"""By what must have happened in them."""
+
+BROKEN_BY_MERGING = {
+    "linearizable": replace(BUSY, mixes=["incr"], faults=MessageFaults(unforwarded=1.0)),
+    "certain": replace(BUSY, mixes=["set getdel"]),
+    "one link": replace(BUSY, mixes=["add"], has_cut_link=True),
+}
+
+SEEDS_MAX = 20
+
+
+@pytest.mark.parametrize("name", WORLDS)
+def test_commands_are_linearizable_beside(name):
+    result = follow(0, WORLDS[name])
+    assert not result.violations, "\n".join([result.trace, *map(str, result.violations)])
+    assert result.seen[name]
+    assert not result.seen["ordering histories without a verdict"]
+
+
+@pytest.mark.parametrize("rule", BROKEN_BY_MERGING)
+def test_a_rule_that_ordering_keeps_is_broken_if_updates_merge(rule):
+    plan = replace(BROKEN_BY_MERGING[rule], databases=[PLAIN_READS])
+    for seed in range(SEEDS_MAX):
+        assert not follow(seed, plan).violations
+        with updates_merge():
+            if any(one.rule == rule for one in follow(seed, plan).violations):
+                return
+    pytest.fail(f"no world of {SEEDS_MAX} breaks the rule {rule!r}")
+
+
+@pytest.mark.parametrize("bug", [group_is_repeated, pipeline_runs_backwards])
+def test_a_wrong_rule_for_groups_is_caught(bug):
+    plan = replace(GROUPED, mixes=["incr"])
+    for seed in range(SEEDS_MAX):
+        with bug():
+            if any(one.rule == "linearizable" for one in follow(seed, plan).violations):
+                break
+    else:
+        pytest.fail(f"no world of {SEEDS_MAX} shows it")
+    assert not follow(seed, plan).violations
+
+
+def test_a_set_that_a_jump_of_most_clocks_overtakes_is_told_the_cause():
+    seed = 1798451619009
+    result = follow(seed, draw(seed), keep_all=True)
+    assert "outcome unknown: the write was held up for seconds, or clocks have" in result.trace
+    assert not result.violations
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(1200)
+def test_the_rules_hold_for_fresh_seeds():
+    campaign = Campaign(first_seed=SEARCH.seed, only=ORDER)
+    campaign.run(120.0, trace=True)
+    assert not campaign.failures, "\n\n".join(campaign.failures)

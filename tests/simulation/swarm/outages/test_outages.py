@@ -1,0 +1,99 @@
+"""Worlds of long outages keep the promises, and their rules notice a store that does not."""
+
+import asyncio
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from dynamo.node.extensions.regions.quorums import KeyWriteQuorum
+from dynamo.node.extensions.space.reclaimer import SpaceReclaimer
+from tests.planted import datatype_bugs
+from tests.planted.replacing import replaced
+from tests.simulation.swarm import runner
+from tests.simulation.swarm.outages.plans import Plan, draw
+from tests.simulation.swarm.outages.trial import APPLICATIONS, follow
+
+pytestmark = pytest.mark.simulation
+
+SOMETIMES = {
+    *(f"outage {kind}" for kind in ("cut", "split", "down", "rolling")),
+    "evicted keys read",
+    "logouts where deletes win",
+    "requests of large values ok",
+    "requests of the cache ok",
+    "resets",
+    "waits",
+    "windows",
+}
+
+OF_CLUSTER, OF_REGIONS = (35, 47, 103), (13, 21, 45, 121)
+"""Seeds of the swarm that come upon all of that together."""
+
+SEEDS_MAX = 20
+
+CLUSTER = Plan(
+    nodes={"eu": 3},
+    skews_ms={"eu": 0},
+    outages=["down"],
+    applications=[],
+    ttl_s=1.5,
+    stragglers_s_max=1.0,
+)
+REGIONS = replace(CLUSTER, nodes={"eu": 3, "us": 3}, skews_ms={"eu": 0, "us": 0}, outages=["cut"])
+
+
+def never_frees_space():
+    return replaced(
+        SpaceReclaimer, "free_space_and_sleep", lambda _: lambda _self: asyncio.sleep(1)
+    )
+
+
+def one_disk_is_a_quorum():
+    return replaced(KeyWriteQuorum, "is_met_by", lambda _: lambda _self, holders: bool(holders))
+
+
+FOUND_BY = {
+    never_frees_space: ("service", replace(CLUSTER, disk_bytes=2**21)),
+    datatype_bugs.overlap_is_one_life: ("windows", replace(REGIONS, applications=["limiter"])),
+    datatype_bugs.resets_are_not_recorded: ("counted", replace(REGIONS, applications=["counters"])),
+    datatype_bugs.a_save_is_a_new_session: (
+        "logout",
+        replace(REGIONS, applications=["sessions"], deletes="win"),
+    ),
+    one_disk_is_a_quorum: (
+        "wait",
+        replace(REGIONS, applications=["deliveries"], outages=["rolling"]),
+    ),
+}
+
+
+def test_seeds_draw_every_kind_of_world():
+    plans = [draw(seed, regions=True) for seed in range(200)]
+    assert {name for plan in plans for name in plan.applications} == set(APPLICATIONS)
+    assert len({plan.eviction for plan in plans if plan.disk_bytes}) == 3
+    assert any(plan.link_bytes_per_s for plan in plans)
+    assert any(len(set(plan.skews_ms.values())) > 1 and not plan.outages for plan in plans)
+
+
+@pytest.mark.slow
+def test_the_promises_hold_in_every_kind_of_outage():
+    seen = Counter()
+    for seed, regions in [(seed, False) for seed in OF_CLUSTER] + [(n, True) for n in OF_REGIONS]:
+        result = runner.run(seed, regions=regions)
+        assert not result.violations, f"{result.trace}\n{result}"
+        seen += result.seen
+    assert not SOMETIMES - seen.keys()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("bug", FOUND_BY, ids=lambda bug: bug.__name__)
+def test_a_planted_bug_breaks_the_rule_that_is_there_for_it(bug):
+    rule, plan = FOUND_BY[bug]
+    for seed in range(SEEDS_MAX):
+        with bug():
+            violations = follow(seed, plan).violations
+        if any(violation.rule == rule for violation in violations):
+            assert not follow(seed, plan).violations
+            return
+    pytest.fail(f"no world of {SEEDS_MAX} breaks the rule {rule!r}")
