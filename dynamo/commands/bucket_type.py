@@ -133,6 +133,9 @@ def update(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
 
     PROPERTIES is a JSON object with the properties to change, or @FILE to read it from a file. The
     change applies to all buckets of the type that do not set the property themselves.
+
+    Use the type `default` for buckets without a type. Types that the settings define can be updated
+    too: the update takes precedence over the settings, and needs no restart.
     """
     if not allow_unknown:
         check_property_names(properties)

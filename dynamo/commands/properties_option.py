@@ -99,7 +99,8 @@ def refusal_reason_of(refused: Refused) -> str:
         return explain_refusal("; ".join(f"{name}: {reason}" for name, reason in document.items()))
     words = {
         "not_active": "it is not active; create and activate it first",
-        "no_default_update": "the default type is in the settings, as bucket_defaults",
+        "no_default_update": "this node's release only reads the default type from the setting"
+        " bucket_defaults; upgrade the node to 0.7.0 or later",
     }
     return words.get(document, text) if isinstance(document, str) else text
 

@@ -244,8 +244,6 @@ def _print_notes(prepared: RestoreNotes) -> None:
                     f"Change that with `{suggested_command_line('bucket-type', 'update')}` or"
                     f" `{suggested_command_line('bucket', 'update')}`, or accept it with"
                     " --keep-properties.",
-                    "The type `default` changes only with the setting `bucket_defaults`. Without a"
-                    " restart, update one of its buckets, and restore that with --bucket.",
                 ]
             )
         )

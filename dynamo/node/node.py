@@ -22,6 +22,7 @@ from dynamo.errors import (
 from dynamo.node.assembly.assembly import NodeAssembly
 from dynamo.node.context import new_context
 from dynamo.node.membership.clone_check import check_not_running_elsewhere, forget_original_starts
+from dynamo.node.membership.property_checks import check_settings
 from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.tasks import wait_for_event
 from dynamo.process.ticks import time_to_next_tick_s
@@ -148,8 +149,8 @@ class Node(NodeAssembly):
 
         Raises:
             OSError: the address for peers cannot be used.
-            StartupError: this node was removed, its data directory is refused, or it already runs
-                at another address.
+            StartupError: this node was removed, its data directory is refused, it already runs
+                at another address, or its settings contradict stored bucket properties or shares.
             StorageError: the disk cannot be read.
         """
         if self._own.why_node_refused:
@@ -164,6 +165,7 @@ class Node(NodeAssembly):
                 log.error("a stored fact is not valid", extra={"reason": str(error)})
         self.reports.journal.changes.clear()  # facts loaded from disk are not new
         self.stores.trees.restore_from_snapshots()
+        check_settings(self.view)
         self.view.on_change.append(self._on_fact)
         self.view.on_return.append(self._versions.forget_all_detached_writes)
         await check_not_running_elsewhere(

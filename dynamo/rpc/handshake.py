@@ -334,7 +334,9 @@ def _settings_refusal(me: ClusterHandshakeParty, fingerprint: str, dialler: str)
     if _without_bucket_types(fingerprint) == _without_bucket_types(me.cluster_fingerprint):
         return (
             f"{me.node_id} and {dialler} have different settings for bucket types: [cluster]"
-            " bucket_types, bucket_defaults and type_defaults must be equal on all nodes"
+            " bucket_types, bucket_defaults and type_defaults must be equal on all nodes. To change"
+            " bucket properties without downtime, restore the previous settings and run"
+            " `dynamo bucket-type update TYPE PROPERTIES` (TYPE is `default` for bucket_defaults)"
         )
     return (
         f"{me.node_id} has the cluster settings {_quote(me.cluster_fingerprint)},"

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final, cast
 
+from dynamo.core.buckets.bucket_types import check_type_name
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import DEFAULTS, coerce_properties
 from dynamo.errors import BadRequest
@@ -28,6 +29,7 @@ def warnings_about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterato
         yield "[node] http_names has a *, which matches no host; list each name in full"
     yield from _warnings_about_addresses(node)
     yield from _warnings_about_quorums(cluster)
+    yield from _warnings_about_types(cluster)
 
 
 def warnings_about_open_ports(node: NodeConfig) -> Iterator[str]:
@@ -56,6 +58,20 @@ def _warnings_about_quorums(cluster: ClusterConfig) -> Iterator[str]:
                     f"[cluster.{title}] {name} is {count}, but n_val is {n_val}, so requests that"
                     f" use this default are refused; lower {name}, or raise n_val"
                 )
+
+
+def _warnings_about_types(cluster: ClusterConfig) -> Iterator[str]:
+    """Warn about definitions that the API would reject, but that endanger no data."""
+    for name, given in cluster.types.items():
+        where = f"[cluster] bucket_types {name!r}"
+        try:
+            check_type_name(name.encode())
+        except BadRequest as error:
+            yield f"{where}: {error}; choose a different name"
+        if "claimant" in given:
+            yield f"{where}: claimant is set automatically; remove it"
+        if not isinstance(given.get("active", True), bool):
+            yield f"{where}: active is not a boolean, so the type is inactive; use true or false"
 
 
 def _warnings_about_addresses(node: NodeConfig) -> Iterator[str]:

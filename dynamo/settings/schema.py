@@ -182,6 +182,7 @@ class ClusterConfig:
         bucket_types: by type name, the default properties of its buckets where they differ from
             Riak's. Their paths are `/types/NAME/buckets/...`.
         bucket_defaults: properties of buckets without a type, where they differ from Riak's.
+            In a running cluster, use `dynamo bucket-type update default`, which takes precedence.
         type_defaults: default properties of all bucket types. A type created while the cluster runs
             keeps the defaults that it was created with.
         stragglers_s_max: seconds after which no request or message has any effect any more.

@@ -118,8 +118,11 @@ class Properties:
     def conflicts(self) -> Conflicts:
         """The policy for concurrent values of a key.
 
-        A `write_once` bucket should have no such values, and uses last write wins.
+        A `write_once` bucket should have no such values, and uses last write wins. A consistent
+        bucket ignores any policy that was stored before the settings made its type consistent.
         """
+        if self.consistent:
+            return Conflicts.LATEST
         if self.last_write_wins or self.write_once:
             return Conflicts.LAST_WRITE_WINS
         return Conflicts.SIBLINGS if self.allow_mult else Conflicts.LATEST

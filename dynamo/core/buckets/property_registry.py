@@ -6,6 +6,7 @@ Each layer overrides single properties of the layers before it. So a change to a
 its buckets that do not set that property themselves. Types and changes are facts spread by gossip.
 """
 
+import copy
 from collections.abc import Mapping
 from typing import NamedTuple, cast
 
@@ -144,6 +145,20 @@ class PropertyRegistry:
         }
         return types | {Bucket(*name): properties for name, properties in self._buckets.items()}
 
+    def configured_type(self, name: bytes) -> InitialProperties | None:
+        """A type as the settings define it; None if they do not."""
+        return self._settings.get(name)
+
+    def created_type(self, name: bytes) -> BucketType | None:
+        """A type as it was created at run time, even if the settings now replace it."""
+        created = self._created_types.get(name)
+        return None if created is None else created.bucket_type
+
+    def stored_changes(self, bucket: Bucket) -> Mapping[str, object]:
+        """The properties that requests have set on exactly this bucket or type."""
+        change = self._changes.get(bucket)
+        return {} if change is None else change.properties
+
     # -- types -----------------------------------------------------------------------------------
 
     def add_built_in_redis_type(self) -> None:
@@ -263,7 +278,10 @@ class PropertyRegistry:
         misplaced = ineffective_property_errors(
             bucket, intended_property_changes(changes, current.everything)
         )
-        return change_errors(current.everything, changes, typed=is_typed) | misplaced
+        errors = change_errors(
+            current.everything, changes, typed=is_typed, is_type=not bucket.bucket
+        )
+        return errors | misplaced
 
     def change_fact(self, bucket: Bucket, changes: Mapping[str, object], by: NodeId) -> Fact:
         """The fact to gossip that adds `changes` to a bucket's properties. Does not apply it.
@@ -357,6 +375,13 @@ class PropertyRegistry:
         else:
             self._apply_change(news)
 
+    def with_fact(self, fact: Fact) -> "PropertyRegistry":
+        """A copy with `fact` applied, for validating its effects before it is published."""
+        preview = copy.copy(self)
+        vars(preview).update({name: copy.copy(value) for name, value in vars(self).items()})
+        preview.apply(self.decode(fact))
+        return preview
+
     def _apply_type(self, news: "_CreatedType") -> None:
         name = news.bucket_type.name
         known = self._created_types.get(name)
@@ -390,8 +415,7 @@ class PropertyRegistry:
     def _compute_type(self, bucket_type: bytes) -> None:
         start = self._initial_properties_of(bucket_type)
         assert start is not None, "callers pass only known types"
-        change = self._changes.get(Bucket(bucket_type, b""))
-        changes = change.properties if change else {}
+        changes = self.stored_changes(Bucket(bucket_type, b""))
         properties = Properties.from_checked(
             {**start.everything, **changes}, rw_is_set="rw" in start.given or "rw" in changes
         )

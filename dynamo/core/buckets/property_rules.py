@@ -194,9 +194,16 @@ def intended_property_changes(
 
 
 def change_errors(
-    current: Mapping[str, object], changes: Mapping[str, object], *, typed: bool
+    current: Mapping[str, object],
+    changes: Mapping[str, object],
+    *,
+    typed: bool,
+    is_type: bool = False,
 ) -> dict[str, str]:
-    """Validate changes to a bucket's or type's `current` properties. Returns errors by property."""
+    """Validate changes to a bucket's or type's `current` properties. Returns errors by property.
+
+    `typed` is false for the default type and its buckets; `is_type` is true for any whole type.
+    """
     good, reasons = coerce_properties(changes)
     new = intended_property_changes(good, current)
     # Existing contradictions, caused by changes on other nodes or to the type, do not make this
@@ -206,7 +213,7 @@ def change_errors(
         {**current, **new, "consistent": current.get("consistent")}, typed=typed
     )
     made = {name: why for name, why in made.items() if name in new or name not in was}
-    forbidden = _forbidden_for_types if typed else _forbidden_for_all
+    forbidden = _forbidden_for_types if typed or is_type else _forbidden_for_all
     return made | forbidden(current, good) | non_riak_property_errors(new) | reasons
 
 

@@ -18,6 +18,7 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.core.cluster.facts import REGIONS, Fact
+from dynamo.core.ids import Bucket
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import CodecError
 
@@ -146,10 +147,15 @@ class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     era: Annotated[int, msgspec.Meta(ge=0, lt=2**31)] = 0
 
     @property
-    def type_and_bucket(self) -> tuple[str, str]:
-        """The shared (bucket type, bucket); the bucket is "" if the whole type is shared."""
+    def bucket(self) -> Bucket:
+        """The shared bucket; its name is empty if the whole type is shared."""
         type_end = 1 + self.prefix[0]
-        bucket_type, bucket = self.prefix[1:type_end], self.prefix[type_end + 2 :]
+        return Bucket(self.prefix[1:type_end], self.prefix[type_end + 2 :])
+
+    @property
+    def type_and_bucket(self) -> tuple[str, str]:
+        """The names of `bucket` as text."""
+        bucket_type, bucket = self.bucket
         return bucket_type.decode(errors="replace"), bucket.decode(errors="replace")
 
     def __str__(self) -> str:

@@ -11,7 +11,7 @@ from typing import cast
 
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
+from dynamo.core.ids import Bucket
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, Overloaded, QuorumError
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import negotiate_media_type
@@ -115,8 +115,6 @@ class BucketHandlers:
         bucket = Bucket(target.bucket_type, target.bucket)
         if not _is_json(request):
             return UNSUPPORTED_MEDIA_TYPE
-        if not target.bucket and target.bucket_type == DEFAULT_BUCKET_TYPE:
-            return json_reply("no_default_update", 400)
         if not self._buckets.is_type_active(bucket):
             return json_reply("no_type" if target.bucket else "not_active", 400)
         reasons = await self._buckets.change_properties(bucket, changes)

@@ -2,15 +2,12 @@
 
 from collections.abc import Mapping
 
-from dynamo.core.buckets.properties import Properties
-from dynamo.core.buckets.property_rules import coerce_properties
 from dynamo.core.cluster.features import Feature
 from dynamo.core.expiry.ttl import lifetime_of
 from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket
-from dynamo.core.regions.changes import conflict_policy_and_datatype, key_prefix_of
-from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.errors import BadRequest
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.property_checks import check_shares
 from dynamo.node.membership.publisher import FactPublisher
 
 
@@ -40,13 +37,7 @@ class BucketPropertyEditor:
             current.default_lifetime.ttl_s,
         ):
             self._view.require_feature(Feature.EXPIRY)
-        if current is not None:
-            self._check_shared(
-                bucket,
-                Properties.from_checked(
-                    {**current.everything, **coerce_properties(changes)[0]}, rw_is_set=False
-                ),
-            )
+        check_shares(self._view, bucket, fact)
         await self._publisher.publish(fact)
 
     async def reset(self, bucket: Bucket) -> None:
@@ -57,24 +48,5 @@ class BucketPropertyEditor:
         """
         fact = self._view.properties.reset_fact(bucket, self._view.me)
         if fact is not None:
-            if (
-                of_type := self._view.properties.properties_of((bucket.bucket_type, b""))
-            ) is not None:
-                self._check_shared(bucket, of_type)
+            check_shares(self._view, bucket, fact)
             await self._publisher.publish(fact)
-
-    def _check_shared(self, bucket: Bucket, after: Properties) -> None:
-        """Refuse to change the conflict policy or data type of a bucket that regions share."""
-        prefix = key_prefix_of(bucket)
-        for shared in self._view.regions.region_config.shares.values():
-            overlaps = prefixes_overlap(prefix, shared.prefix)
-            before = self._view.properties.properties_of(bucket)
-            if (
-                overlaps
-                and before is not None
-                and conflict_policy_and_datatype(after) != conflict_policy_and_datatype(before)
-            ):
-                raise BadRequest(
-                    f"{shared} is shared with other regions, so its conflict policy and data type"
-                    " cannot change"
-                )

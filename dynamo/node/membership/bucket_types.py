@@ -32,6 +32,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
+from dynamo.node.membership.property_checks import check_activation
 from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.part import Handlers, Part
 from dynamo.rpc.messages.membership import BucketTypeReply, StoreBucketType
@@ -117,7 +118,8 @@ class BucketTypeManager(Part):
         """Activate a type on all nodes. Returns False if it was active before.
 
         Raises:
-            BadRequest: there is no such type, or a node has not confirmed it.
+            BadRequest: there is no such type, a node has not confirmed it, or it contradicts
+                stored properties or shares.
             StorageError: it could not be stored on this node's disk.
         """
         registry = self._view.properties
@@ -137,6 +139,7 @@ class BucketTypeManager(Part):
         # Store the activation before the type is used. Otherwise a crash could forget it, and a
         # type that already has keys could be created again with other properties.
         activation = registry.type_activation_fact(name, self._view.me)
+        check_activation(self._view, name, activation)
         self._types_being_activated.add(fact.name)
         try:
             await self._fact_store.write(activation)

@@ -92,6 +92,7 @@ def test_a_refusal_for_bucket_types_names_the_settings_and_shows_no_hashes() -> 
         judge_hello(plain, encode_hello(typed, N1)[4:]).refusal,
     ):
         assert "bucket_types, bucket_defaults and type_defaults" in refusal
+        assert "dynamo bucket-type update" in refusal
         assert "12345678" not in refusal
     other = identity(N1, fingerprint="partitions=8 hash=h bucket_types=87654321")
     assert "partitions=8" in judge_hello(typed, encode_hello(other, N2)[4:]).refusal

@@ -135,12 +135,17 @@ async def test_properties_must_be_json(talk):
     [
         ("/types/nosuch/buckets/b/props", "no_type"),
         ("/types/nosuch/props", "not_active"),
-        ("/types/default/props", "no_default_update"),
     ],
 )
 async def test_changes_of_what_is_not_there_are_refused(talk, path, said):
     told = await change(talk, path, {"props": {"n_val": 2}})
     assert (told.status, json.loads(told.body)) == (400, said)
+
+
+async def test_default_type_update_applies_to_buckets_without_a_type(talk):
+    response = await change(talk, "/types/default/props", {"props": {"r": "all"}})
+    assert response.status == 204
+    assert json.loads((await talk.get(B)).body)["props"]["r"] == "all"
 
 
 @pytest.mark.parametrize(

@@ -5,9 +5,8 @@ from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace
 
-from dynamo.core.ids import Bucket
-from dynamo.core.regions.changes import conflict_policy_and_datatype
 from dynamo.core.regions.region_config import RegionId, Share
+from dynamo.core.regions.share_audit import audit_share
 from dynamo.core.reports.regions import (
     Regions,
     RegionStatus,
@@ -111,20 +110,14 @@ class RegionReporter(Part):
         return f"{name} has other regions, pauses or claims for it: run the same commands there"
 
     def _own_problem(self, share: Share) -> str:
-        """The problem to report if a shared bucket's conflict policy or data type has changed.
-
-        Returns "" if neither has. Only the settings can change them; requests cannot.
-        """
-        properties = self._view.properties.properties_of(
-            Bucket(*map(str.encode, share.type_and_bucket))
-        )
-        if properties and conflict_policy_and_datatype(properties) == (
-            share.conflicts,
-            share.datatype,
-        ):
-            return ""
-        name = self._local.config.name
-        return f"its conflict policy or data type has changed in {name}: set [cluster] as before"
+        """Why this region's bucket properties no longer fit the share; "" if they do."""
+        registry, region = self._view.properties, self._local.config.name
+        if registry.properties_of(share.bucket) is None:
+            return (
+                f"its bucket type is not active in {region}: restore it in [cluster] bucket_types"
+            )
+        found = next(audit_share(registry, share), None)
+        return "" if found is None else f"in {region}, {found}"
 
     def _share_status(self, share: Share) -> ShareStatus:
         region_config, others = self._local.config, self._local.config.other_regions_of(share)
