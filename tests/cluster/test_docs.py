@@ -153,12 +153,15 @@ def _indexed() -> list[Path]:
 
 
 def _readings() -> dict[str, list[Trial]]:
-    """The blocks that run on one cluster, by the folder of their pages."""
+    """The blocks that run on one cluster, by the folder of their pages.
+
+    The tutorial continues on the demo cluster that the README started.
+    """
     readings = {README.name: _trials(README)}
     for page in _indexed():
         if trials := _trials(page):
             name = page.parent.name + ("-demo" if _types_verbs(trials) else "")
-            readings.setdefault(name, []).extend(trials)
+            readings.setdefault(README.name if name == "learn-demo" else name, []).extend(trials)
     return readings
 
 
@@ -206,6 +209,11 @@ def test_every_block_of_shell_is_tried_or_says_why_not(page: Path) -> None:
     marks = re.findall(r"^(.*)\n```(?:sh|console)$", page.read_text(), re.M)
     known = ("<!-- try", "<!-- not run: ", "<!-- test command")
     assert [mark for mark in marks if not mark.startswith(known)] == []
+
+
+def test_tour_runs_directly_after_readme_on_the_same_cluster() -> None:
+    expected = _trials(README) + _trials(ROOT / "docs/learn/tour.md")
+    assert _readings()[README.name][: len(expected)] == expected
 
 
 def test_the_index_has_every_page() -> None:

@@ -26,6 +26,16 @@ def test_the_messages_under_troubleshooting_are_in_the_code():
     assert [part for part in parts if part not in source] == []
 
 
+def test_help_does_not_truncate_command_summaries_at_80_columns():
+    truncated = []
+    for context in command_contexts():
+        parent = context.parent
+        formatter = click.HelpFormatter(width=78)  # click leaves a margin of two columns
+        parent.command.format_commands(parent, formatter)
+        truncated += re.findall(rf"^  {context.info_name} .*\.\.\.$", formatter.getvalue(), re.M)
+    assert truncated == []
+
+
 def test_the_reference_names_every_option_of_every_command():
     page = commands_page()
     for context in command_contexts():
