@@ -101,6 +101,7 @@ class ClusterControl:
         self._stack = AsyncExitStack()
         self._lock = asyncio.Lock()
         self._added = 0
+        self._delivered_hints_by_node: dict[str, int] = {}
 
     async def __aenter__(self) -> Self:
         self._proxied = await self._stack.enter_async_context(self._cluster_context)
@@ -172,6 +173,7 @@ class ClusterControl:
             ]
             if fault.kind == "pause" and down:
                 raise SettingError(f"{down[0]} does not run, so it cannot pause; start it first")
+            await self._poll_delivered_hints()  # the fault may stop a node
             await self._cluster.inject(fault, key)
             ON_CHANGE_APPLIED.get()()
             await self._cluster.wait_until_faults_noticed()
@@ -335,14 +337,13 @@ class ClusterControl:
         restarted even if they have exited by themselves.
         """
         try:
-            before = await self.observer.read_stats(self.current_state().serving_nodes)
+            await self._poll_delivered_hints()
         finally:
             await self._cluster.apply_faults(also)
         ON_CHANGE_APPLIED.get()()
         await self._cluster.wait_for_handoff()
         state = self.current_state()
-        after = await self.observer.read_stats(state.serving_nodes)
-        delivered = _count_increase(before, after, ["hints_delivered_total"])
+        delivered = await self._poll_delivered_hints()
         lines = [
             await self.describe() if state.describe_faults() else "All nodes reach each other."
         ]
@@ -355,6 +356,19 @@ class ClusterControl:
         if reports_conflicts and len(state.split_sides) == 1:
             lines.append(await describe_conflicts(self.observer.client(state.serving_nodes[0])))
         return " ".join(lines)
+
+    async def _poll_delivered_hints(self) -> int:
+        """Return how many hints the serving nodes have delivered since each was last polled.
+
+        The counter is stored on disk, so it survives a restart and decreases after a wipe.
+        """
+        delivered = 0
+        stats_by_node = await self.observer.read_stats(self.current_state().serving_nodes)
+        for node, stats in stats_by_node.items():
+            total = int(stats["hints_delivered_total"])
+            delivered += max(total - self._delivered_hints_by_node.get(node, total), 0)
+            self._delivered_hints_by_node[node] = total
+        return delivered
 
 
 def _count_increase(before: _Figures, after: _Figures, names: Sequence[str]) -> int:

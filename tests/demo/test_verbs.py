@@ -62,6 +62,10 @@ async def test_each_verb_has_its_effect_when_it_returns(demo):
         await client.bucket("carts").put("ann", b"milk", w=3)  # its primaries are n2, n4 and n5
     assert "2 hints still wait" in await cluster.heal()
     assert "2 hints were delivered. No key is in conflict." in await cluster.start()
+    # n1 and n3 delivered those hints, which must not be counted again when they come back.
+    await cluster.inject(Fault.parse("kill n1"))
+    await cluster.inject(Fault.parse("pause n3"))
+    assert "0 hints were delivered." in await cluster.start()
     async with cluster.client() as client:
         for bucket in 2 * ["demo-load", "demo-shop"]:
             await client.bucket(bucket).put("k", b"blind")
