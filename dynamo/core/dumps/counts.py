@@ -14,6 +14,7 @@ from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.dumps.contents import ENCODED_BYTES_MAX
 from dynamo.core.encoding.codec import (
     count_actors_and_values,
+    decode_value,
     siblings_bytes,
     split_header_and_body,
 )
@@ -66,8 +67,11 @@ def check_msgpack_item_count(state: Siblings) -> None:
     left = KEY_ITEMS_MAX
     for _, value in state.dots():
         described, body = split_header_and_body(value)
-        left -= count_msgpack_items(described[_LENGTH_BYTES:], left)
-        if len(described) > _LENGTH_BYTES + int.from_bytes(described[:_LENGTH_BYTES]):
+        header_end = _LENGTH_BYTES + int.from_bytes(described[:_LENGTH_BYTES])
+        left -= count_msgpack_items(described[_LENGTH_BYTES:header_end], left)
+        # Only the codec can tell a data type's state from a consistent object's stamp and version.
+        if datatype_state := decode_value(described).datatype_state:
+            left -= count_msgpack_items(datatype_state, left)
             left -= count_msgpack_items(bytes(body), left)  # a data type's body is MessagePack too
         if left < 0:
             raise CodecError(f"its metadata and members have more than {KEY_ITEMS_MAX} items")
