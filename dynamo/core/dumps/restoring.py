@@ -13,6 +13,10 @@ has one counter for all keys, so a key that is created again after a FLUSHDB or 
 old dots too. So for data types the creation times are also compared (`comparing.py`). A PUT or SET
 needs no such check, as it replaces the whole value.
 
+A restore also puts old content under a new clock, which may cover a newer dump. Such content is
+recognized by what a restore preserves: the clock inside a data type, and the write time of a plain
+object. Write times only decide whether a conflict is reported; they never cause an overwrite.
+
 Dumped values cannot keep their dots in two cases:
 
 * The cluster's clock of the key covers them, as after a delete.
@@ -52,12 +56,14 @@ from dynamo.core.dumps.comparing import (
     is_contained_in_live,
 )
 from dynamo.core.encoding.codec import (
+    consistent_version_of,
     decode_siblings,
     encode_siblings,
     split_single_value,
     with_value_of_new_actor,
     with_write_and_expiry_times,
     without_stamp,
+    write_and_expiry_times,
 )
 from dynamo.core.expiry import expiry_times
 from dynamo.core.ids import ACTOR_BYTES, Actor
@@ -106,14 +112,15 @@ def restore_key(
             "deleted" if undelete or _covers(held.version_vector(), old.seen) else "conflict"
         )
     elif _covers(held.version_vector() if is_own else live.seen, old.seen):
-        if _is_later_state(old, live) or _is_contained(old, live):
+        may_be_older = _may_be_older_copy(old, live)
+        if (not may_be_older and _is_later_state(old, live)) or _is_contained(old, live):
             return "kept", held
         # The key was deleted (perhaps by FLUSHDB) and then created again. If it surely had the
         # dumped values before, they count as deleted, and not as a conflict.
         had_them = not is_own or _covers(
             held.version_vector(), _replace_with_dumped(dumped, EMPTY).version_vector()
         )
-        outcome = "deleted" if had_them and not undelete else "conflict"
+        outcome = "deleted" if had_them and not (undelete or may_be_older) else "conflict"
     elif _can_merge(old, live, conflicts, is_own=is_own):
         return "restored", _merged(dumped, held, is_own=is_own)
     elif _is_contained(old, live):
@@ -165,6 +172,7 @@ class _DecodedState(Struct, frozen=True):
     """The dumped or the live state of a key, decoded for comparison.
 
     Attributes:
+        stored: the state before decoding.
         values: its siblings.
         shown: the siblings that a read returns or joins; none if the key is missing.
         content: their join, if all are of a data type.
@@ -172,6 +180,7 @@ class _DecodedState(Struct, frozen=True):
             under a new dot or ordering stamp.
     """
 
+    stored: Siblings
     values: list[Value]
     shown: list[Value]
     content: Content | None
@@ -184,22 +193,48 @@ class _DecodedState(Struct, frozen=True):
         values = decoded_siblings_of(state)
         if not holds_datatype(state):
             shown = [one for _, one in visible_values(state, conflicts) if one.is_alive(now_ms)]
-            return _DecodedState(values, shown, None, state.version_vector())
+            return _DecodedState(state, values, shown, None, state.version_vector())
         content, seen = content_of(values, now_ms, workspace), state.version_vector()
         shown = [one for one in values if content and one.is_alive(now_ms)]
         if all(one.datatype_state and not one.deleted for one in values):
             seen = reduce(join_contexts, [one.seen for one in datatype_versions_of(values)])
         return _DecodedState(
-            values, shown, content if all(v.datatype_state for v in shown) else None, seen
+            state, values, shown, content if all(v.datatype_state for v in shown) else None, seen
         )
 
     @property
     def written_ms(self) -> int:
         return max(value.modified_at_ms for value in self.values)
 
+    @property
+    def content_clock(self) -> Context:
+        """The clock recorded inside its data type values; without any, its version vector."""
+        clocks = [version.seen for version in datatype_versions_of(self.values)]
+        return reduce(join_contexts, clocks) if clocks else self.seen
+
+    @property
+    def expiry_ms(self) -> float:
+        return max(map(expiry_times.dead_from_ms, self.shown))
+
 
 def _covers(one: Context, other: Context) -> bool:
     return all(one.get(actor, 0) >= counter for actor, counter in other.items())
+
+
+def _may_be_older_copy(old: _DecodedState, live: _DecodedState) -> bool:
+    """Whether the live content may come from an older dump, although its clock covers this one."""
+    if live.content is not None:
+        return not _covers(live.content_clock, old.content_clock)
+    dumped_clock, copies_ms = old.stored.version_vector(), []
+    for dot, value in live.stored.dots():
+        version = consistent_version_of(value)
+        actor, counter = version or dot
+        writes, values = live.stored.entries[dot.actor]
+        # Reissued values are the only writes of their actor. In a consistent bucket, a restore
+        # writes under the coordinator's actor, so any version may be a copy.
+        if (version or writes == len(values)) and counter > dumped_clock.get(actor, 0):
+            copies_ms.append(write_and_expiry_times(value)[0])
+    return bool(copies_ms) and max(copies_ms) <= old.written_ms
 
 
 def _is_later_state(old: _DecodedState, live: _DecodedState) -> bool:
@@ -222,7 +257,7 @@ def _is_contained(old: _DecodedState, live: _DecodedState) -> bool:
         }
         for side in (old, live)
     )
-    return ours <= theirs
+    return ours <= theirs and old.expiry_ms <= live.expiry_ms
 
 
 def _can_merge(
