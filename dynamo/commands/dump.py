@@ -2,6 +2,7 @@
 
 Pages of keys are appended to FILE.partial, which is renamed to FILE when it is complete and on
 disk. Each page holds the cursor of the next, so the partial file is all that is needed to resume.
+Each page is verified while the nodes prepare the next one, so pipes are verified too.
 """
 
 import asyncio
@@ -33,6 +34,7 @@ from dynamo.core.dumps.contents import (
     KeySelection,
 )
 from dynamo.core.dumps.frames import FIRST_LINES, FrameReader, FrameWriter
+from dynamo.core.dumps.verifying import DumpVerifier
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
 from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, with_node_options
@@ -42,6 +44,7 @@ from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, with_node_optio
 class _DumpProgress:
     """The progress of a dump."""
 
+    verifier: DumpVerifier | None
     header: DumpHeader | None = None
     frames: FrameWriter = field(default_factory=FrameWriter)
     cursor: DumpCursor = field(default_factory=DumpCursor)
@@ -53,6 +56,17 @@ class _DumpProgress:
         self.cursor = page.cursor
         self.keys += len(page.keys)
         self.may_lack |= page.may_lack
+
+    def verify(self, page: DumpPage | None) -> None:
+        if self.verifier is None or page is None:
+            return
+        try:
+            self.verifier.verify_page(page)
+        except CodecError as error:
+            raise click.ClickException(
+                f"dump verification failed: {error}. Keep your earlier dumps. Overwrite or delete"
+                " the key and start a new dump, or select other keys with --type or --bucket."
+            ) from error
 
 
 @click.command(
@@ -71,6 +85,11 @@ class _DumpProgress:
     help="If too many nodes are down to be sure of every acknowledged write, dump what the others"
     " have instead of failing.",
 )
+@click.option(
+    "--verify/--no-verify",
+    default=True,
+    help="Check that `dynamo restore` accepts every key, and fail otherwise. Enabled by default.",
+)
 @click.argument("file", type=OutputPath())
 def dump(
     urls: list[str],
@@ -80,6 +99,7 @@ def dump(
     retry_s: float,
     resume: bool,
     best_effort: bool,
+    verify: bool,
     file: Path,
 ) -> None:
     """Back up a running cluster to one file.
@@ -88,12 +108,13 @@ def dump(
     users. `-` is standard output. `dynamo restore` reads it into any cluster.
     """
     selection = key_selection_of(bucket_type, bucket, prefix)
+    written = _DumpProgress(DumpVerifier() if verify else None)
 
-    def write(out: BinaryIO, written: _DumpProgress) -> None:
+    def write(out: BinaryIO) -> None:
         asyncio.run(_dump(urls, selection, out, written, retry_s, best_effort))
 
     if not is_stream(file):
-        written, size_bytes = _to_file(file, write, resume=resume)
+        size_bytes = _to_file(file, write, written, resume=resume)
         to = f" to {file}, {size_bytes / 1e6:.1f} MB"
     elif resume:
         raise click.UsageError("a dump into a pipe cannot be resumed: name a file")
@@ -101,7 +122,7 @@ def dump(
         with open_stream(file) as out:
             if out.isatty():
                 raise click.UsageError("a dump is not for a terminal: use a pipe, or name a file")
-            write(out, written := _DumpProgress())
+            write(out)
         to = ""
     if written.may_lack:
         ProgressLine.print_message(
@@ -117,41 +138,42 @@ def dump(
 
 
 def _to_file(
-    path: Path, write: Callable[[BinaryIO, _DumpProgress], None], *, resume: bool
-) -> tuple[_DumpProgress, int]:
-    """Write FILE.partial and rename it to FILE. Returns the dump's totals and its size."""
+    path: Path, write: Callable[[BinaryIO], None], written: _DumpProgress, *, resume: bool
+) -> int:
+    """Write FILE.partial and rename it to FILE. Returns its size in bytes."""
     partial = partial_path_of(path)
     if os.path.lexists(path):
         raise click.ClickException(f"{path} exists already: remove it, or choose another name")
     if resume and not partial.exists():
         raise click.ClickException(f"there is no {partial} to resume: leave out --resume")
     with open_atomic_file(path) as out:
-        written = _resume_partial_file(out) if resume else _DumpProgress()
+        if resume:
+            _resume_partial_file(out, written)
         written.has_stale_end = True
         try:
-            write(out, written)
+            write(out)
         except DynamoError as error:
             if written.header is None and not os.fstat(out.fileno()).st_size:
                 partial.unlink()
             elif written.header is not None and not isinstance(error, BadRequest):
                 error.add_note(f"To continue {partial}, run the command again with --resume.")
             raise
-        return written, out.tell()
+        return out.tell()
 
 
-def _resume_partial_file(out: BinaryIO) -> _DumpProgress:
-    """Seek to the end of a partial file's last valid frame, and return the progress so far."""
-    written, end = _DumpProgress(), 0
+def _resume_partial_file(out: BinaryIO, written: _DumpProgress) -> None:
+    """Seek to the end of a partial file's last valid frame, verifying and counting its pages."""
+    end = 0
     with suppress(CodecError):
         reader = FrameReader(out.read)
         written.header = reader.header
         try:
             for page in reader.read_pages():
+                written.verify(page)
                 written.count(page)
         finally:
             written.frames, end = FrameWriter(reader.checksum), reader.offset
     out.seek(end)
-    return written
 
 
 async def _dump(
@@ -192,9 +214,15 @@ async def _dump(
             written.header, written.frames = header, FrameWriter(FIRST_LINES[header.format])
             out.write(FIRST_LINES[header.format] + written.frames.encode_frame(header))
         progress = ProgressLine("dumping", header.partitions)
+        page: DumpPage | None = None
         while written.cursor.partition < header.partitions:
-            page = await retry_request(next_page, retry_s)
+            verification = asyncio.create_task(asyncio.to_thread(written.verify, page))
+            try:
+                page = await retry_request(next_page, retry_s)
+            finally:
+                await verification
             out.write(written.frames.encode_frame(page))
             out.flush()
             written.count(page)
             progress.update(page.cursor.partition, written.keys)
+        written.verify(page)

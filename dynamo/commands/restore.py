@@ -23,7 +23,6 @@ from dynamo.commands.dump_requests import (
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.printing import as_one_line, escape_unprintable
 from dynamo.commands.transfer.lines import COMPRESSED
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.dumps.contents import (
     KeySelection,
     RestoreNotes,
@@ -32,11 +31,10 @@ from dynamo.core.dumps.contents import (
 )
 from dynamo.core.dumps.frames import FrameReader
 from dynamo.core.dumps.restoring import Outcome
-from dynamo.core.dumps.states import validate_states
-from dynamo.core.dumps.tries import ChunkOrderChecker
+from dynamo.core.dumps.verifying import DumpVerifier
 from dynamo.core.ids import decode_key
 from dynamo.core.reports.wording import pluralize
-from dynamo.errors import BadRequest, CodecError, DynamoError
+from dynamo.errors import CodecError, DynamoError
 from dynamo.terminal.options import RepeatableCommand, suggested_command_line, with_node_options
 
 _OTHER_OUTCOMES: Final[dict[Outcome, tuple[str, str]]] = {
@@ -161,13 +159,9 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> str:
         CodecError: it is truncated or altered, or has a key whose state a node would refuse.
     """
     header, keys, prefix, may_lack = reader.header, 0, selection.encoded_key_prefix(), False
-    progress, tries = ProgressLine("checking", header.partitions), ChunkOrderChecker()
+    progress, verifier = ProgressLine("checking", header.partitions), DumpVerifier()
     for page in reader.read_pages():
-        tries.add(page)
-        try:
-            validate_states(page.keys, page.states, LEVEL_MAX)
-        except BadRequest as error:
-            raise CodecError(str(error)) from error
+        verifier.verify_page(page)
         keys += sum(key.startswith(prefix) for key in page.keys)
         may_lack |= page.may_lack
         progress.update(page.cursor.partition, keys)
