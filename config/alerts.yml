@@ -53,6 +53,16 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} will be full within two days. Add space or nodes."
 
+      # Also fires if no dump was ever recorded, but only if the job "dynamo-dump" is configured.
+      - alert: DynamoDumpOverdue
+        expr: >-
+          count(up{job="dynamo-dump"}) unless on ()
+          time() - max_over_time(dynamo_dump_last_success_timestamp_seconds[2d]) < 2 * 86400
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: No successful dump was recorded in two days. Run /etc/cron.daily/dynamo, and check the node exporter.
+
       - alert: DynamoClockInDoubt
         expr: dynamo_clock_in_doubt == 1
         for: 1m

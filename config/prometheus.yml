@@ -18,3 +18,11 @@ scrape_configs:
       password_file: dynamo-password
     static_configs:
       - targets: ["10.0.0.1:8098", "10.0.0.2:8098", "10.0.0.3:8098"]
+
+  # The node exporter on the machine that runs the nightly dump. The DynamoDumpOverdue alert
+  # expects this job name.
+  - job_name: dynamo-dump
+    params:
+      "collect[]": [textfile]
+    static_configs:
+      - targets: ["localhost:9100"]

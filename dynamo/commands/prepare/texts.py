@@ -114,8 +114,9 @@ def _prometheus_config(site: PreparedCluster) -> str:
 
     So adding a node does not change prometheus.yml, and users can edit it.
     """
-    start = _with_cluster_title(read_sample("prometheus.yml"), site).partition("static_configs:")[0]
-    return f"{start}file_sd_configs:\n      - files: [dynamo-nodes.yml]\n"
+    text = _with_cluster_title(read_sample("prometheus.yml"), site)
+    from_file = "file_sd_configs:\n      - files: [dynamo-nodes.yml]"
+    return re.sub(r"static_configs:\n.*", from_file, text, count=1)
 
 
 def _with_cluster_title(text: str, site: PreparedCluster) -> str:
