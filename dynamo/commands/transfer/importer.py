@@ -26,12 +26,13 @@ from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.redis_values import as_http_body
 from dynamo.commands.transfer.requests import TransferClient
 from dynamo.commands.transfer.retries import retry_failed_items, with_item_results
+from dynamo.core.bulk.bulk import check_metadata
 from dynamo.core.bulk.transfers import ListElements, RedisWrite
 from dynamo.core.encoding.codec import encode_context
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.expiry.ttl import TTL_S_MIN
 from dynamo.core.values import Value, value_bytes
-from dynamo.errors import DynamoError
+from dynamo.errors import BadRequest, DynamoError
 
 PAGE_KEYS: Final = 500
 PAGE_BYTES: Final = 2**20
@@ -72,11 +73,9 @@ class Importer:
     ) -> None:
         # `pr=1`, because stand-in (fallback) nodes alone cannot tell whether a key exists.
         self._get = partial(bucket.get_each, pr=1)
-        self._put = with_item_results(partial(bucket.put_many, **options))
+        self._put = partial(_put_each, bucket, options)
         # The bucket's TTL jitter must not shift an absolute expiry time.
-        self._put_without_jitter = with_item_results(
-            partial(bucket.put_many, **options | PutOptions(ttl_jitter=0))
-        )
+        self._put_without_jitter = partial(_put_each, bucket, options | PutOptions(ttl_jitter=0))
         self._requests, self._options = requests, options
         self._delete = with_item_results(
             partial(bucket.delete_many, w=options.get("w"), dw=options.get("dw"))
@@ -210,6 +209,28 @@ class Importer:
         if self._replaces:
             return ImportOutcome.REPLACED if len(found.siblings) == 1 else ImportOutcome.RESOLVED
         return ImportOutcome.EQUAL if _has_same_values(siblings, found) else ImportOutcome.KEPT
+
+
+def _put_each(
+    bucket: SyncBucketClient, options: PutOptions, puts: Sequence[Put]
+) -> Iterator[tuple[Put, object]]:
+    """Store values in bulk, or singly if they have too much metadata. Yields results and errors."""
+    in_bulk, singly = [], []
+    for put in puts:
+        try:
+            check_metadata(put.value)
+            in_bulk.append(put)
+        except BadRequest:
+            singly.append(put)
+    yield from with_item_results(partial(bucket.put_many, **options))(in_bulk)
+    for put in singly:
+        own = options if put.ttl_s is None else options | PutOptions(ttl_s=put.ttl_s)
+        try:
+            bucket.put(put.key, put.value, context=put.context, **own)
+        except DynamoError as error:
+            yield put, error
+        else:
+            yield put, None
 
 
 def group_into_pages(entries: Iterable[ImportEntry]) -> Iterator[dict[bytes, ImportEntry]]:

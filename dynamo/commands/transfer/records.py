@@ -1,6 +1,7 @@
 """The records of JSON Lines and CSV files, and their conversion to and from stored values."""
 
 import math
+import string
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Annotated, Final, NamedTuple
@@ -11,7 +12,7 @@ from msgspec.structs import replace
 from dynamo.client.values import Found
 from dynamo.commands.transfer.collection_spool import SpooledCollection
 from dynamo.commands.transfer.instants import format_timestamp, parse_timestamp_s
-from dynamo.commands.transfer.lines import BadLine
+from dynamo.commands.transfer.lines import LINE_CHARS_MAX, BadLine
 from dynamo.commands.transfer.redis_values import as_redis_value, is_redis_value
 from dynamo.core.bulk.bulk import (
     ValueItem,
@@ -24,7 +25,7 @@ from dynamo.core.bulk.transfers import RedisValue
 from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
 from dynamo.core.expiry.ttl import lifetime_errors
 from dynamo.core.ids import check_key
-from dynamo.core.values import Value, value_bytes
+from dynamo.core.values import VALUE_ENTRIES_MAX, Value, value_bytes
 from dynamo.errors import BadRequest
 
 JSON_TYPE: Final = "application/json"
@@ -35,6 +36,15 @@ ENTRY_BYTES_MAX: Final = 512 * 2**20
 OTHER_LAYOUT: Final = "To store each record as JSON under one of its fields, give --key FIELD"
 
 _TOMBSTONE: Final = Value(body=b"", deleted=True)
+
+# A single PUT can store more metadata than a bulk request: 256 KiB in 1,000 header lines, one of
+# which may list all links.
+_HEADERS_CHARS_MAX: Final = 256 * 2**10
+_HEADERS_ENTRIES_MAX: Final = 1000 + VALUE_ENTRIES_MAX
+
+_TEXT_CHARS_MAX: Final = LINE_CHARS_MAX - 2 * 2**20  # leaves room for the key and the metadata
+_ESCAPE_CHARS: Final = len(r"\u0001")
+_NEVER_ESCAPED: Final = f"{string.ascii_letters}{string.digits} .".encode()
 
 
 class Record(ValueItem):
@@ -153,7 +163,7 @@ def _sibling_of(record: Record) -> ImportedValue:
             raise BadRequest("only one of several siblings can be deleted; remove this record")
         return ImportedValue(_TOMBSTONE)
     value = value_from_bulk_item(record)
-    check_metadata(value)
+    check_metadata(value, _HEADERS_CHARS_MAX, _HEADERS_ENTRIES_MAX)
     if record.ttl_s is not None:
         if record.expires_at is not None:
             raise BadRequest("give either ttl_s or expires_at")
@@ -184,13 +194,23 @@ def records_of_siblings(
         if value.deleted:
             yield Record(text, binary, siblings=count, deleted=True)
             continue
-        record = Record(text, binary, *json_fields_of(value))
+        record = _record_of(text, binary, value)
         record.siblings, record.object = count, is_redis and not is_redis_value(value)
         if ttl_s is not None:
             record.expires_at = format_timestamp(now_s + ttl_s)
         elif says_never and (record.object or not is_redis):
             record.ttl_s = 0
         yield record
+
+
+def _record_of(key: str | None, key_base64: bytes | None, value: Value) -> Record:
+    """A value's record. Text uses base64 if escaping could make its line too long to import."""
+    record, body = Record(key, key_base64, *json_fields_of(value)), value.body
+    if len(body) * _ESCAPE_CHARS > _TEXT_CHARS_MAX:
+        escapes = len(body.translate(None, _NEVER_ESCAPED))
+        if len(body) + escapes * (_ESCAPE_CHARS - 1) > _TEXT_CHARS_MAX:
+            record.value, record.value_base64 = None, body
+    return record
 
 
 def split_into_part_records(
@@ -205,5 +225,5 @@ def split_into_part_records(
             yield record
             continue
         for count, value in parts:
-            part = Record(record.key, record.key_base64, *json_fields_of(value))
+            part = _record_of(record.key, record.key_base64, value)
             yield replace(part, expires_at=record.expires_at, siblings=record.siblings, parts=count)

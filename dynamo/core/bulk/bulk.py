@@ -189,7 +189,9 @@ def value_from_bulk_item(given: BulkSibling | ValueItem, modified_at_ms: int = 0
     )
 
 
-def check_metadata(value: Value) -> None:
+def check_metadata(
+    value: Value, chars_max: int = METADATA_CHARS_MAX, entries_max: int = METADATA_ENTRIES_MAX
+) -> None:
     """Check that the value's metadata would be valid as the headers of a single PUT.
 
     Raises:
@@ -203,14 +205,14 @@ def check_metadata(value: Value) -> None:
         raise BadRequest(f"content_type must be like text/plain, got {value.content_type!r:.80}")
     texts = value.content_type + value.content_encoding
     if value.meta or value.indexes or value.links:
-        texts += _entries_text(value)
-    if len(texts) > METADATA_CHARS_MAX:
-        raise BadRequest(f"metadata has at most {METADATA_CHARS_MAX} characters, got {len(texts)}")
+        texts += _entries_text(value, entries_max)
+    if len(texts) > chars_max:
+        raise BadRequest(f"metadata has at most {chars_max} characters, got {len(texts)}")
     if not _HEADER_TEXT.fullmatch(texts):
         raise BadRequest("metadata and content_type cannot hold line breaks or control characters")
 
 
-def _entries_text(value: Value) -> str:
+def _entries_text(value: Value, entries_max: int) -> str:
     """Validate `meta`, `indexes` and `links`, and return their texts concatenated."""
     if len(value.indexes) > VALUE_ENTRIES_MAX:
         raise BadRequest(f"indexes has at most {VALUE_ENTRIES_MAX} entries")
@@ -218,10 +220,8 @@ def _entries_text(value: Value) -> str:
     for name, term in value.indexes:
         fields.setdefault(name, []).append(term)
     entries = (*value.meta, *[(name, "".join(terms)) for name, terms in fields.items()])
-    if len(entries) + len(value.links) > METADATA_ENTRIES_MAX:
-        raise BadRequest(
-            f"meta, links and the fields of indexes are at most {METADATA_ENTRIES_MAX} entries"
-        )
+    if len(entries) + len(value.links) > entries_max:
+        raise BadRequest(f"meta, links and the fields of indexes are at most {entries_max} entries")
     for name, _ in entries:
         if not _TOKEN.fullmatch(name):
             raise BadRequest(f"{name!r:.80} cannot name metadata: use letters, digits, - and _")
