@@ -73,7 +73,10 @@ async def main():
                 numbers = range(first, min(first + AT_ONCE, options.keys))
                 values = {f"k{number}": rng.randbytes(options.value_bytes) for number in numbers}
                 await client.bucket("b").put_many(values)
-            await measure(source, "dump", file)
+            for option in ("--no-verify", "--verify") * 2:
+                file.unlink(missing_ok=True)
+                tell(option)
+                await measure(source, "dump", option, file)
         async with LocalCluster(
             directory / "target", nodes=3, base_port=free_base_port(3)
         ) as target:

@@ -74,3 +74,22 @@ tests:
           - {labels: '{alertname="DynamoClockInDoubt",instance="d"}', value: 1}
           - {labels: '{alertname="DynamoRegionClocksDiffer",instance="e"}', value: 1}
           - {labels: '{alertname="DynamoHiddenWrites"}', value: 1}
+
+  - name: a dump is overdue after two days, until the next one succeeds
+    interval: 5m
+    input_series:
+      - {series: 'up{job="dynamo-dump"}', values: 1x620}
+      - {series: dynamo_dump_last_success_timestamp_seconds, values: 0x599 180000x20}
+    promql_expr_test:
+      - expr: &overdue count(ALERTS{alertname="DynamoDumpOverdue",alertstate="firing"})
+        eval_time: 47h
+        exp_samples: []
+      - {expr: *overdue, eval_time: 49h, exp_samples: [{labels: '{}', value: 1}]}
+      - {expr: *overdue, eval_time: 51h, exp_samples: []}
+
+  - name: a dump is overdue if none was ever recorded
+    interval: 1m
+    input_series:
+      - {series: 'up{job="dynamo-dump"}', values: 0x20}
+    promql_expr_test:
+      - {expr: *overdue, eval_time: 20m, exp_samples: [{labels: '{}', value: 1}]}

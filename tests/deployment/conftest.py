@@ -6,7 +6,9 @@ import pytest
 
 from tests.deployment.hosts import ROOT, run
 
-_PACKAGES = "systemd-sysv,dbus,python3-venv,openssh-server,haproxy,prometheus,cron"
+_PACKAGES = (
+    "systemd-sysv,dbus,python3-venv,openssh-server,haproxy,prometheus,prometheus-node-exporter,cron"
+)
 
 
 @pytest.fixture(scope="session")

@@ -1,4 +1,4 @@
-"""The dashboard, the alert rules and the manual name only metrics that a real node has."""
+"""The dashboard, the alert rules and the manual name only metrics that a node or dump.sh reports."""
 
 import re
 
@@ -15,6 +15,7 @@ async def test_every_metric_that_is_named_exists_and_the_reference_has_all(tmp_p
     reference = (DOCS / "reference/metrics.md").read_text()
     assert reference == metrics_page(scraped), "run: python -m tests.manual.references"
     samples = set(re.findall(r"^\w+", scraped, re.M))
+    samples |= set(re.findall(r"^dynamo_\w+", (ROOT / "config/dump.sh").read_text(), re.M))
     families = set(re.findall(r"^# TYPE (\w+)", scraped, re.M))
     for file, known in [
         ("config/dashboard.json", samples),

@@ -8,7 +8,9 @@ import pytest
 from chaos.simulation.world import WorldOptions
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.dumps.contents import RestorePageRequest
+from dynamo.core.ids import Bucket, Key
 from dynamo.settings.schema import ClusterConfig
+from tests.simulation.support.one_object import bodies, context_in, read, remove, write
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.restoring import dumped
 from tests.simulation.support.scenario import in_world
@@ -158,3 +160,25 @@ def test_a_push_that_races_with_a_restore_comes_before_or_after_it():
 
     run(scenario)
     assert found == {("conflict", "x"), ("restored", "abx")}
+
+
+@pytest.mark.parametrize("mistake", ["flush", "delete"])
+@pytest.mark.parametrize("properties", [{"consistent": True}, {"allow_mult": False}, {}], ids=str)
+def test_newer_dump_is_restored_after_an_older_one(properties, mistake):
+    key = Key(b"t", b"b", b"k")
+
+    async def scenario(world):
+        dumps, context = [], None
+        for day in (b"monday", b"tuesday"):
+            await write(world, "n1", key, day, context=context)
+            context = context_in(await read(world, "n1", key))
+            dumps.append(await dumped(world))
+        if mistake == "flush":
+            await world.ask("n1", lambda api: api.buckets.flush(Bucket(b"t", b"b")))
+        else:
+            await remove(world, "n1", key, context=context)
+        outcomes = [await restore(world, one, undelete=True, replace=True) for one in dumps * 2]
+        assert outcomes == ["restored", "restored", "kept", "kept"]
+        assert b"tuesday" in bodies(await read(world, "n3", key))
+
+    run(scenario, replace(HERE, cluster=ClusterConfig(bucket_types={"t": properties})))

@@ -17,6 +17,8 @@ from msgspec.structs import replace
 from dynamo.cli import main
 from dynamo.client.client import Client
 from dynamo.commands import dump_requests
+from dynamo.core.dumps.contents import DumpCursor
+from dynamo.core.ids import Key, encode_key
 from dynamo.errors import NotReady
 from dynamo.node.extensions.coverage import dump_restorer, scans
 from tests.support.http_client import serving
@@ -212,3 +214,24 @@ async def test_a_conflict_is_named_with_the_command_that_resolves_it():
         assert (await target.bucket.get("k7")).siblings[0].body == b"mine"
         assert (await target.run(*shlex.split(done.stderr.splitlines()[-1])[1:])).exit_code == 0
         assert (await target.bucket.get("k7")).siblings[0].body == b"v"
+
+
+@pytest.mark.parametrize("damaged", ["first", "last"])
+async def test_dump_fails_if_a_restore_would_reject_a_page(damaged):
+    async with served(NAMES) as source:
+        read_page = source.node.dump_reader.read_page
+
+        async def with_malformed_state(wanted):
+            page = await read_page(wanted)
+            is_last = page.cursor.partition == source.node.view.ring.partitions
+            if is_last if damaged == "last" else wanted.cursor == DumpCursor():
+                return replace(page, keys=[encode_key(Key(b"default", b"b", b"x"))], states=[b"?"])
+            return page
+
+        source.node.dump_reader.read_page = with_malformed_state
+        for words in (["-"], [str(DUMP)], ["--resume", str(DUMP)]):
+            result = await source.run("dump", *words)
+            assert (result.exit_code, DUMP.exists()) == (1, False)
+            assert "verification failed" in result.stderr
+        assert (await source.run("dump", "--no-verify", str(DUMP))).exit_code == 0
+        assert (await source.run("restore", "--check", str(DUMP))).exit_code == 1

@@ -174,3 +174,28 @@ def test_a_later_dump_of_the_own_cluster_replaces_only_what_an_earlier_one_has_r
 def test_a_value_is_not_merged_with_a_newer_one_whose_expiry_would_end_it():
     held = put(EMPTY, B, 20, b"new", expires_at_ms=99, policy=Conflicts.LATEST)
     assert restore(put(EMPTY, A, 10, b"old"), held) == ("conflict", None)
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+@pytest.mark.parametrize("conflicts", Conflicts)
+@pytest.mark.parametrize("body", [b"tuesday", b"monday"], ids=["new_body", "longer_ttl"])
+def test_newer_dump_conflicts_with_an_undeleted_older_value(body, conflicts, is_own):
+    monday = put(EMPTY, A, 10, b"monday", expires_at_ms=60)
+    tuesday = put(monday, A, 20, body, expires_at_ms=70)
+    _, held = restore(monday, put(tuesday, A, 30, b"", deleted=True), conflicts, is_own=is_own)
+    assert restore(tuesday, held, conflicts, is_own=is_own, undelete=False)[0] == "conflict"
+    _, after = restore(tuesday, held, conflicts, is_own=is_own, replace=True)
+    assert decoded_siblings_of(after) == decoded_siblings_of(tuesday)
+    for dumped in (monday, tuesday):
+        assert restore(dumped, after, conflicts, is_own=is_own, replace=True) == ("kept", after)
+
+
+def test_newer_dump_of_a_recreated_string_conflicts_with_the_undeleted_older_value():
+    monday, tuesday = written(A, 10, SetText(b"monday")), written(B, 20, SetText(b"tuesday"))
+    _, held = restore(monday, written(B, 30, Delete(), state=tuesday), is_own=True)
+    assert restore(tuesday, held, is_own=True) == ("conflict", None)
+
+
+def test_overwrite_with_a_slow_clock_is_kept():
+    dumped = put(EMPTY, A, 20, b"old")
+    assert restore(dumped, put(dumped, B, 10, b"new"), is_own=True, replace=True)[0] == "kept"

@@ -1,0 +1,26 @@
+"""config/dump.sh, with its paths moved to a temporary directory."""
+
+import os
+import subprocess
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from tests.deployment.hosts import ROOT
+
+
+@pytest.mark.parametrize(("command", "succeeds"), [("true", True), ("false", False)])
+def test_script_prunes_and_records_success_only_after_a_good_dump(command, succeeds, tmp_path):
+    script = (ROOT / "config/dump.sh").read_text().replace("/opt/dynamo/bin/dynamo", command)
+    script = script.replace("=/var/", "=./")
+    (dumps := tmp_path / "backups/dynamo").mkdir(parents=True)
+    (recent := dumps / "recent.dump").touch()
+    (old := dumps / "old.dump").touch()
+    os.utime(old, (0, 0))
+
+    result = subprocess.run(["sh", "-c", script], cwd=tmp_path, timeout=60, check=False)
+
+    assert (result.returncode == 0, old.exists(), recent.exists()) == (succeeds, not succeeds, True)
+    published = "".join(path.read_text() for path in tmp_path.rglob("*.prom"))
+    names = [family.name for family in text_string_to_metric_families(published)]
+    assert names == (["dynamo_dump_last_success_timestamp_seconds"] if succeeds else [])

@@ -1,0 +1,237 @@
+"""Every kind of value and bucket survives dump and restore, and export and import.
+
+Sizes lie on both sides of each threshold at which a value takes a different code path.
+"""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from hashlib import sha256
+from itertools import chain
+from random import Random
+
+import aiohttp
+import pytest
+from click.testing import CliRunner
+
+from dynamo.cli import main
+from dynamo.client.client import Client
+from dynamo.core.bulk import bulk, transfers
+from dynamo.core.chunks.workspace import LEAF_BYTES
+from dynamo.core.datatypes.updates import MEMBERS_MAX
+from dynamo.core.dumps.counts import KEY_ITEMS_MAX
+from dynamo.core.encoding import codec, compression
+from dynamo.core.values import Value
+from dynamo.node.extensions.chunks import dumps as chunk_dumps
+from dynamo.node.peers.put_batches import BATCH_BYTES_MAX
+from tests.unit.http.talk import serving
+from tests.unit.resp.talk import front_end
+
+OVERHEAD_BYTES = 200
+"""More than the headers add to a value. Some thresholds count them, and others do not."""
+
+LARGEST_BYTES = 50 * 2**20 - OVERHEAD_BYTES
+THRESHOLDS = {
+    compression.BODY_BYTES_MIN,
+    2 * LEAF_BYTES,
+    transfers.PAGE_BYTES_MAX,
+    compression.BODY_BYTES_MAX,
+    BATCH_BYTES_MAX,
+    codec.VIEWED_BYTES_MIN,
+    chunk_dumps.PAGE_BYTES,
+    bulk.BYTES_MAX,
+    KEY_ITEMS_MAX,
+}
+SIZES = [0, *(size + step for size in sorted(THRESHOLDS) for step in (-OVERHEAD_BYTES, 1))]
+SMALL, LARGE = SIZES[:5], SIZES[5:]
+
+
+def text(size):
+    return (b"Lorem ipsum. " * (size // 13 + 1))[:size]
+
+
+def binary(size):
+    return Random(size).randbytes(size)
+
+
+def control_characters(size):
+    return b"\x01" * size
+
+
+@dataclass
+class Store:
+    url: str
+    client: Client
+    redis: object
+
+    async def run(self, *words):
+        invoke = CliRunner(env={"DYNAMO_NODES": self.url}).invoke
+        result = await asyncio.to_thread(invoke, main, words, catch_exceptions=False)
+        assert result.exit_code == 0, result.output
+        return result.stdout
+
+
+@dataclass
+class Objects:
+    properties: dict
+    siblings: int = 1
+    bucket_type = "t"
+    formats = ("dump", "jsonl", "csv")
+
+    async def write(self, store, key, bodies):
+        for body in bodies * self.siblings:
+            value = body
+            if isinstance(body, bytes):
+                body = body[: LARGEST_BYTES // self.siblings]
+                value = Value(body=body, meta=(("a", "b"),), indexes=(("age_int", "7"),))
+            await store.client.bucket("0", bucket_type="t").put(key, value)
+
+    async def read(self, store, key):
+        found = await store.client.bucket("0", bucket_type="t").get(key)
+        assert len(found.siblings) == self.siblings
+        values = [replace(one, modified_at_ms=0, expires_at_ms=None) for one in found.siblings]
+        return values, [ttl_s is None for ttl_s in found.ttls_s]
+
+
+@dataclass
+class RedisKeys:
+    command: str
+    arguments_of: object
+    query: str
+    formats: tuple = Objects.formats
+    bucket_type, properties = "redis", None
+
+    async def write(self, store, key, members):
+        arguments = [self.arguments_of(*numbered) for numbered in enumerate(members)]
+        for at in range(0, len(arguments), 1000):
+            await store.redis.ask(self.command, key, *chain(*arguments[at : at + 1000]))
+        assert await store.redis.ask("EXISTS", key) == 1
+
+    async def read(self, store, key):
+        return await store.redis.ask(*self.query.format(key).split())
+
+
+@dataclass
+class Datatypes:
+    properties: dict
+    update_of: object
+    bucket_type = "t"
+    formats = ("dump",)  # an import rejects buckets of data types
+
+    async def write(self, store, key, members):
+        await self._request(store, "POST", key, self.update_of([*map(bytes.decode, members)]))
+
+    async def read(self, store, key):
+        return await self._request(store, "GET", key)
+
+    async def _request(self, store, method, key, update=None):
+        url = f"{store.url}/types/t/buckets/0/datatypes/{key}?include_context=false"
+        async with aiohttp.request(method, url, json=update) as response:
+            assert response.ok, await response.text()
+            return await response.read()
+
+
+def registers(texts):
+    return {"update": {f"r{at}_register": one for at, one in enumerate(texts)}}
+
+
+ONE_VALUE = {"allow_mult": False}
+VALUES = {
+    "latest": Objects(ONE_VALUE),
+    "siblings": Objects({}, siblings=2),
+    "lww": Objects({**ONE_VALUE, "last_write_wins": True, "dvv_enabled": False}),
+    "write_once": Objects({"write_once": True}),
+    "strict": Objects({"pr": "quorum", "pw": "quorum", "sloppy_quorum": False}),
+    "uncompressed": Objects({"compression": False}),
+    "expiring": Objects({"ttl_s": 86400}),
+    "consistent": Objects({"consistent": True}),
+    "string": RedisKeys("SET", lambda _, one: [one], "GET {}"),
+}
+COLLECTIONS = {
+    "hash": RedisKeys("HSET", lambda at, one: [at, one], "HGETALL {}"),
+    "set": RedisKeys("SADD", lambda _, one: [one], "SMEMBERS {}"),
+    "zset": RedisKeys("ZADD", lambda at, one: [at, one], "ZRANGE {} 0 -1 WITHSCORES"),
+    "list": RedisKeys("RPUSH", lambda _, one: [one], "LRANGE {} 0 -1"),
+}
+DATATYPES = {
+    "http_counter": Datatypes({"datatype": "counter"}, lambda texts: {"increment": len(texts)}),
+    "http_map": Datatypes({"datatype": "map"}, registers),
+    **{
+        f"http_{name}": Datatypes({"datatype": name}, lambda texts: {"add_all": texts})
+        for name in ("set", "gset", "hll")
+    },
+}
+KINDS = VALUES | COLLECTIONS | DATATYPES
+
+
+def sized(sizes, *fillers):
+    return lambda: [[fill(size)] for size in sizes for fill in fillers]
+
+
+def counted(*counts):
+    return lambda: [[b"m%d" % at for at in range(count)] for count in counts]
+
+
+def with_much_metadata():
+    long = (("a", "x" * (bulk.METADATA_CHARS_MAX + 1)),)
+    many = tuple((f"m{at:03}", "x") for at in range(bulk.METADATA_ENTRIES_MAX + 1))
+    return [[Value(body=b"v", meta=meta)] for meta in (long, many)]
+
+
+SLOW, THOROUGH = [pytest.mark.slow], [pytest.mark.thorough, pytest.mark.timeout(600)]
+TABLE = [
+    ("small", VALUES | COLLECTIONS, sized(SMALL, text, binary), SLOW),
+    ("few_members", COLLECTIONS | DATATYPES, counted(1, 400), SLOW),
+    ("metadata", ["latest", "consistent"], with_much_metadata, []),
+    ("over_4_mib", ["consistent"], sized([KEY_ITEMS_MAX + 1], text), SLOW),
+    ("large", VALUES | COLLECTIONS, sized(LARGE, text, binary), THOROUGH),
+    ("large", DATATYPES, sized(LARGE, text), THOROUGH),
+    ("many_members", COLLECTIONS, counted(MEMBERS_MAX, MEMBERS_MAX + 1), THOROUGH),
+    ("many_members", DATATYPES, counted(MEMBERS_MAX), THOROUGH),
+    ("maximum", [*VALUES, "hash", "list"], sized([LARGEST_BYTES], text), THOROUGH),
+    ("escaped", ["latest", "string"], sized([LARGEST_BYTES], control_characters), THOROUGH),
+]
+
+
+@asynccontextmanager
+async def empty_store(kind):
+    async with front_end() as redis, serving(redis.node) as http:
+        if kind.properties is not None:
+            await redis.node.bucket_types.create(b"t", kind.properties)
+            await redis.node.bucket_types.activate(b"t")
+        url = f"http://127.0.0.1:{http.port}"
+        async with Client([url], timeout_s=120) as client:
+            yield Store(url, client, redis.talk)
+
+
+async def digests(kind, store, keys):
+    """Digests keep a failure's report short."""
+    return {key: sha256(repr(await kind.read(store, key)).encode()).digest() for key in keys}
+
+
+@pytest.mark.parametrize(
+    ("kind", "contents"),
+    [
+        pytest.param(KINDS[name], contents, marks=marks, id=f"{label}-{name}")
+        for label, names, contents, marks in TABLE
+        for name in names
+    ],
+)
+async def test_round_trip_preserves_values(kind, contents, tmp_path):
+    keys = {f"k{at}": content for at, content in enumerate(contents())}
+    bucket = ("--type", kind.bucket_type, "0")
+    async with empty_store(kind) as source:
+        for key, content in keys.items():
+            await kind.write(source, key, content)
+        expected = await digests(kind, source, keys)
+        for suffix in kind.formats:
+            file = tmp_path / f"saved.{suffix}"
+            save, load = ("export", *bucket), ("import", *bucket)
+            if suffix == "dump":
+                save, load = ("dump",), ("restore",)
+            await source.run(*save, str(file))
+            async with empty_store(kind) as target:
+                await target.run(*load, str(file))
+                assert " 0 keys" in await target.run(*load, str(file)), "a repeat changes nothing"
+                assert await digests(kind, target, keys) == expected, suffix
+            file.unlink()
