@@ -1,4 +1,4 @@
-"""The dashboard, the alert rules and the manual name only metrics that a node or dump.sh reports."""
+"""The dashboard, the alerts and the manual name only metrics that a node or dump.sh reports."""
 
 import re
 
