@@ -24,8 +24,8 @@ from dynamo.core.encoding import codec, compression
 from dynamo.core.values import Value
 from dynamo.node.extensions.chunks import dumps as chunk_dumps
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX
-from tests.unit.http.talk import serving
-from tests.unit.resp.talk import front_end
+from tests.support.http_client import serving
+from tests.support.redis_client import front_end
 
 OVERHEAD_BYTES = 200
 """More than the headers add to a value. Some thresholds count them, and others do not."""
