@@ -5,8 +5,7 @@ import os
 import random
 import signal
 import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -29,11 +28,10 @@ from chaos.errors import MeshError
 from chaos.faults.links import AddToxic, LinkEffect, RemoveToxic, Stream, latency
 from dynamo.core.ids import Address
 from tests.chaos.conftest import NOWHERE
+from tests.chaos.tcp_server import HOST, listening
 from tests.support.processes import eventually, is_alive
 
 pytestmark = pytest.mark.chaos
-
-HOST = "127.0.0.1"
 
 
 # What it does to connections
@@ -150,27 +148,6 @@ async def test_the_http_proxy_of_the_environment_is_not_asked_for_the_way_to_thi
     monkeypatch.delenv("no_proxy", raising=False)
     monkeypatch.delenv("NO_PROXY", raising=False)
     assert await proxy_api.version()
-
-
-@asynccontextmanager
-async def listening(port: int, serve: object) -> AsyncIterator[Address]:
-    writers: list[asyncio.StreamWriter] = []
-
-    async def note(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writers.append(writer)
-        assert callable(serve)
-        with suppress(ConnectionError):
-            await serve(reader, writer)
-
-    listener = await asyncio.start_server(note, HOST, port)
-    try:
-        yield Address(HOST, port)
-    finally:
-        listener.close()
-        for writer in writers:
-            if not writer.is_closing():
-                writer.transport.abort()
-        await listener.wait_closed()
 
 
 async def test_a_server_that_never_answers_is_given_up_in_time() -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 from chaos.clusters.local.ports import free_ports
 from dynamo.local.cluster import LocalCluster
 from dynamo.local.regions import PORTS_APART, admin_client_of, run_local_regions
-from tests.support.processes import free_base_port
+from tests.support.processes import dynamo, free_base_port
 
 AMONG = ("eu", "us")
 
@@ -48,3 +48,8 @@ async def sync_barrier(regions):
     for name, other in (AMONG, AMONG[::-1]):
         async with admin_client_of(regions[name]) as client:
             await client.regions.wait(other, 120)
+
+
+async def run(*arguments):
+    async with dynamo(*arguments) as command:
+        return await command.ends(), command.said + await command.errors()

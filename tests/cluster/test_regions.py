@@ -7,14 +7,10 @@ import signal
 import pytest
 
 from dynamo.local.regions import PORTS_APART
+from tests.cluster.regions import run
 from tests.support.processes import dynamo, free_base_port
 
 pytestmark = pytest.mark.cluster
-
-
-async def run(*arguments):
-    async with dynamo(*arguments) as command:
-        return await command.ends(), command.said + await command.errors()
 
 
 async def test_the_first_steps_of_two_secure_regions_work(tmp_path):

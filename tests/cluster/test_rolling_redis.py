@@ -9,8 +9,8 @@ import pytest
 from redis import RedisError
 from redis.asyncio import Redis
 
-from tests.cluster.test_rolling_upgrade import BAD_LOG, NEW, Node, Release, built, upgrade, whole
 from tests.support.processes import eventually, free_base_port
+from tests.support.releases import BAD_LOG, NEW, RELEASES, Node, built, upgrade, whole
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
 
@@ -130,11 +130,11 @@ class Rivals:
 @pytest.mark.parametrize(
     "release",
     [
-        Release("12f5cc1", "0.2.0"),
-        Release("e2f7086", "0.3.0"),
-        Release("92cb812", "0.4.0"),
-        Release("acf2c71", "0.5.0"),
-        Release("d603bca", "0.6.0"),
+        RELEASES["0.2.0"],
+        RELEASES["0.3.0"],
+        RELEASES["0.4.0"],
+        RELEASES["0.5.0"],
+        RELEASES["0.6.0"],
     ],
     ids=lambda it: it.version,
 )

@@ -8,10 +8,10 @@ from contextlib import asynccontextmanager
 import pytest
 
 from dynamo import JSON, Client
-from tests.cluster.test_regions import run
-from tests.cluster.test_rolling_upgrade import BAD_LOG, NEW, Node, Release, built, upgrade, whole
+from tests.cluster.regions import run
 from tests.support.processes import eventually, free_base_port
 from tests.support.redis_client import connected
+from tests.support.releases import BAD_LOG, NEW, RELEASES, Node, built, upgrade, whole
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(1200)]
 
@@ -126,7 +126,7 @@ async def is_refused_at_level_2(region, *arguments):
 
 async def test_clusters_of_the_last_release_become_regions_and_restart_in_turn(regions, tmp_path):
     eu, us = regions
-    old = built(Release("12f5cc1", "0.2.0"), tmp_path)
+    old = built(RELEASES["0.2.0"], tmp_path)
     for region in regions:
         await found(region, old)
 

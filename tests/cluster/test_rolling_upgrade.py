@@ -1,14 +1,7 @@
 """A cluster of an earlier release is upgraded node by node, and clients do not notice."""
 
 import asyncio
-import json
-import re
-import signal
-import subprocess
-import sys
 from contextlib import suppress
-from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
@@ -17,22 +10,13 @@ from dynamo.client.errors import Refused
 from dynamo.errors import DynamoError
 from dynamo.version import VERSION
 from tests.cluster.witnesses import Witnesses
-from tests.support.processes import dynamo, eventually, free_base_port
+from tests.support.processes import eventually, free_base_port
+from tests.support.releases import BAD_LOG, NEW, RELEASES, Node, built, upgrade, whole
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
 
-NEW = (sys.executable, "-m", "dynamo")
-BAD_LOG = re.compile(r"protocol broken|a fact was refused|does not decode|Traceback")
 
-
-class Release(NamedTuple):
-    commit: str
-    version: str
-
-
-@pytest.fixture(
-    params=[Release("19f4cde", "0.1.0"), Release("12f5cc1", "0.2.0")], ids=lambda one: one.version
-)
+@pytest.fixture(params=[RELEASES["0.1.0"], RELEASES["0.2.0"]], ids=lambda one: one.version)
 def release(request):
     return request.param
 
@@ -42,75 +26,12 @@ def old(release, tmp_path_factory):
     return built(release, tmp_path_factory.mktemp("release"))
 
 
-def built(release, home):
-    """The command of the release, built from the history. `-I` keeps it from this checkout."""
-    root, archive = Path(__file__).parents[2], home / "dynamo-kv.tar.gz"
-    pack = ["git", "archive", "--prefix=s/", "-o", archive, release.commit]
-    subprocess.run(pack, cwd=root, check=True)
-    subprocess.run([sys.executable, "-m", "venv", home], check=True)
-    python = (home / "bin/python", "-I", "-m")
-    subprocess.run([*python, "pip", "install", "-q", archive], check=True)
-    return (*python, "dynamo")
-
-
-class Node:
-    """One of three nodes, with settings that both versions know."""
-
-    def __init__(self, home, base_port, number):
-        self.name, self.url = f"n{number + 1}", f"http://127.0.0.1:{base_port + number}"
-        self.settings, self.log = home / f"{self.name}.toml", home / f"{self.name}.log"
-        self.process = None
-        seeds = [f"n{other + 1}@127.0.0.1:{base_port + 3 + other}" for other in range(3)]
-        self.settings.write_text(
-            f'[node]\nnode_id = "{self.name}"\ndata_dir = "{self.name}"\n'
-            f"seeds = {json.dumps(seeds)}\n"
-            f"http_port = {base_port + number}\nrpc_port = {base_port + 3 + number}\n"
-        )
-
-    async def start(self, program):
-        with self.log.open("ab") as log:
-            self.process = await asyncio.create_subprocess_exec(
-                *(*program, "serve", "--config", self.settings, "--stop-on-eof"),
-                stdin=subprocess.PIPE,
-                stdout=log,
-                stderr=log,
-            )
-
-    async def stop(self):
-        if self.process is not None and self.process.returncode is None:
-            self.process.send_signal(signal.SIGTERM)
-            assert await self.ends() == 0
-
-    async def ends(self):
-        status = await asyncio.wait_for(self.process.wait(), 60)
-        self.process.stdin.close()
-        return status
-
-    async def reaches_all(self):
-        try:
-            async with Client([self.url]) as client:
-                await client.bucket("probe").put("k", b"x", pw=3)
-        except DynamoError:
-            return False
-        return True
-
-
 @pytest.fixture
 async def nodes(tmp_path):
     base_port = free_base_port(6)
     made = [Node(tmp_path, base_port, number) for number in range(3)]
     yield made
     await asyncio.gather(*(node.stop() for node in made))
-
-
-async def whole(nodes):
-    for node in nodes:
-        await eventually(node.reaches_all, within_s=60, what=f"{node.name} writes to all replicas")
-
-
-async def upgrade(node):
-    async with dynamo("cluster", "upgrade", "--yes", "--node", node.url) as command:
-        return await command.ends(), await command.errors()
 
 
 async def test_nodes_go_forward_and_back_and_the_level_is_raised_under_load(release, old, nodes):

@@ -13,8 +13,8 @@ from dynamo.commands.transfer.large_keys import LargeKeyTransfer
 from dynamo.core.chunks.workspace import ChunkWorkspace
 from dynamo.core.datatypes.members import selector
 from dynamo.core.ids import Dot
+from tests.conformance.redis.import_servers import both
 from tests.conformance.redis.real_server import needs_redis
-from tests.conformance.test_redis_import import both
 from tests.unit.commands.running import run
 
 pytestmark = needs_redis

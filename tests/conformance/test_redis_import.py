@@ -1,36 +1,15 @@
 """`dynamo import --from` with a real `redis-server`."""
 
-from contextlib import asynccontextmanager, closing
-from types import SimpleNamespace
+from contextlib import closing
 
 import pytest
 
 from dynamo.commands.transfer.from_redis.discovery import TopologyDiscovery
 from dynamo.commands.transfer.from_redis.url import parse_url
+from tests.conformance.redis.import_servers import both
 from tests.conformance.redis.real_server import needs_redis, redis_server
-from tests.support.http_client import serving
-from tests.support.redis_client import connected, front_end
-from tests.unit.commands.running import run
 
 pytestmark = needs_redis
-
-
-@asynccontextmanager
-async def both(tmp_path, *options, **settings):
-    with redis_server(tmp_path, *options) as port:
-        async with (
-            front_end(**settings) as new,
-            serving(new.node) as server,
-            connected(port) as old,
-        ):
-            at = SimpleNamespace(url=f"http://127.0.0.1:{server.port}")
-            at.old, at.new, at.node = old, new.talk, new.node
-
-            def imports(*words, login="", path=""):
-                return run(at, "import", "--from", f"redis://{login}127.0.0.1:{port}{path}", *words)
-
-            at.imports = imports
-            yield at
 
 
 async def test_all_databases_types_and_expiries_move_and_a_second_run_changes_nothing(tmp_path):

@@ -4,20 +4,10 @@ import pytest
 from axe_playwright_python.async_playwright import Axe
 from playwright.async_api import expect
 
+from tests.console.accessibility import CHECK, WCAG
 from tests.console.canned import thirty_nodes
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
-
-
-WCAG = {"runOnly": ["wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa"]}
-CHECK = """async options => {
-    const { violations, passes } = await axe.run({ ...options, resultTypes: ["violations"] });
-    return {
-        violations: violations.flatMap(rule => rule.nodes.map(at => at.html + at.failureSummary)),
-        has_contrast: passes.some(rule => rule.id === "color-contrast"),
-        fits: document.documentElement.scrollWidth <= innerWidth,
-    };
-}"""
 
 
 async def test_every_view_meets_wcag_in_light_and_dark_and_fits_390_px(tab, client):

@@ -24,8 +24,8 @@ from chaos.demo.page import load
 from chaos.demo.page.clients import BUCKET, choose_keys
 from chaos.demo.server import start_demo
 from chaos.faults.fault import Fault
+from tests.console.accessibility import CHECK, WCAG
 from tests.console.demo_tab import FULL_HD, SMALL, DemoTab
-from tests.console.test_accessibility import CHECK, WCAG
 from tests.support.processes import free_base_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.chaos, pytest.mark.asyncio(loop_scope="session")]

@@ -6,11 +6,10 @@ from collections.abc import Iterable
 import pytest
 
 from chaos.simulation.world import World, WorldOptions, until
-from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.storage.disk.lineage import detached_lineage
 from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.restoring import detach
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -32,12 +31,6 @@ def copy_all(world: World) -> list[NodeId]:
     for twin in twins:
         world.machines[twin].seeds = dict(zip(map(NodeId, NAMES), twins, strict=True))
     return twins
-
-
-def detach(world: World, name: str) -> None:
-    """What `dynamo detach` does to a machine's disk."""
-    lineage = world.machines[NodeId(name)].lineage
-    lineage.write(detached_lineage(lineage.read(), world.rng(f"detach {name}").randbytes(ID_BYTES)))
 
 
 async def write(world: World, at: str, text: str, key: Key = KEY) -> None:

@@ -13,8 +13,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
 from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
-from dynamo.core.encoding.codec import decode_siblings
-from dynamo.core.ids import Bucket, Key, decode_key, encode_key
+from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.values import Value
@@ -27,7 +26,7 @@ from tests.search import sized
 from tests.simulation.support.asking import content, delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries, unsettled
 from tests.simulation.support.reshaping import changed
-from tests.simulation.support.restoring import dumped, prepared, restored
+from tests.simulation.support.restoring import dumped, prepared, restored, states_in
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -47,12 +46,6 @@ NOTICED_S = 3.0
 def small_pages(monkeypatch):
     monkeypatch.setattr(scans, "PAGE_KEYS", 4)
     monkeypatch.setattr(dump_reader, "HINTS_S_MAX", 5.0)
-
-
-def states_in(dump):
-    pairs = [pair for page in dump[1] for pair in zip(page.keys, page.states, strict=True)]
-    assert len(dict(pairs)) == len(pairs), "a key is dumped twice"
-    return {decode_key(key): decode_siblings(state) for key, state in pairs}
 
 
 def dump_of(fill, options=THREE):

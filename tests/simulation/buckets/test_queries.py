@@ -19,9 +19,9 @@ from dynamo.node.extensions.coverage.query_answers import LocalRangeQueryHandler
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
-from tests.simulation.membership.test_upgrade import install, upgrade
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.upgrades import install, upgrade
 
 pytestmark = pytest.mark.simulation
 

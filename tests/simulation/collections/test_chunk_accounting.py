@@ -17,14 +17,14 @@ from dynamo.core.values import Value
 from dynamo.node import pacing
 from dynamo.node.streaming.state_puller import UNIT_BYTES
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
-from tests.simulation.collections.test_chunks import KEY, THREE, change, chunks_at, replicas
-from tests.simulation.requests.test_slow_nodes import slow_network
+from tests.simulation.collections.chunked_hash import KEY, THREE, change, chunks_at, replicas
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.chunks import lasting_wrong_chunks
 from tests.simulation.support.copies import held, hints, stored_key, unsettled
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sickness import slow_network
 from tests.simulation.swarm.cluster.datatypes import update
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]

@@ -8,40 +8,44 @@ from itertools import count
 import pytest
 from msgspec.structs import replace as replace_fields
 
-from chaos.simulation.links import LatencyProfile
-from chaos.simulation.world import WorldOptions, until
+from chaos.simulation.world import until
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.datatypes import updates
 from dynamo.core.dumps.contents import DumpCursor, DumpPageRequest, KeySelection
 from dynamo.core.dumps.tries import ChunkOrderChecker
-from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.ids import encode_key
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest, CodecError, NotReady
 from dynamo.node.extensions.chunks import dumps
 from dynamo.node.extensions.chunks.answers import PIN_S_MAX
-from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.engine import DeleteRow
 from dynamo.storage.tables import Table
 from tests.planted import chunk_storage_bugs as bugs
-from tests.simulation.redis.test_expiry_and_ordering import cut_off
+from tests.simulation.collections.chunked_hash import (
+    DAMAGE,
+    FIELDS,
+    KEY,
+    THREE,
+    change,
+    chunks_at,
+    fill,
+    replicas,
+    rot,
+    rows_at,
+    settled,
+    story,
+    values,
+)
 from tests.simulation.regions.globe import on_globe
-from tests.simulation.support.chunks import ALL, lasting_wrong_chunks, small_chunks
-from tests.simulation.support.copies import holders, misplaced, primaries, unsettled
+from tests.simulation.support.chunks import lasting_wrong_chunks, small_chunks
+from tests.simulation.support.copies import holders, misplaced, unsettled
 from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.redis_scenarios import cut_off
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.restoring import dumped, restored
 from tests.simulation.support.scenario import in_world
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
-
-THREE = WorldOptions(
-    partitions=8,
-    weather=LatencyProfile(spike_share=0),
-    cluster=ClusterConfig(stragglers_s_max=1.0),
-    settings=replace(WorldOptions().settings, heartbeat_interval_s=1.0, gossip_interval_s=2.0),
-)
-KEY, DATABASE, FIELDS = Key(b"redis", b"0", b"h"), Bucket(b"redis", b"0"), 100
-DAMAGE = "a chunk is damaged", "a damaged copy is given up"
 
 
 @pytest.fixture(autouse=True)
@@ -51,50 +55,8 @@ def few_members_are_many(monkeypatch):
         yield
 
 
-async def fill(world, at="n1", name="h", fields=FIELDS, text="0"):
-    for first in range(0, fields, 20):
-        pairs = " ".join(f"f{number} {text}" for number in range(first, first + 20))
-        assert await redis(world, at, f"HSET {name} {pairs}") == [20]
-
-
-async def values(world, at):
-    [found] = await redis(world, at, "HVALS h")
-    assert len(found) == FIELDS, found
-    return [*map(int, found)]
-
-
-async def settled(world, n=3):
-    await until(lambda: not unsettled(world, [KEY], n), within_s=120, every_s=0.2)
-
-
-def chunks_at(world, name):
-    return world.machines[name].disk.count(Table.CHUNKS)
-
-
 def chunks_copied(world):
     return sum(node.chunks.copied for node in world.running_nodes())
-
-
-def replicas(world):
-    return primaries(next(world.running_nodes()), KEY)
-
-
-def story(options=THREE, excused=()):
-    """Runs a story in a cluster that has the hash, and checks the chunks afterwards."""
-
-    def run(told):
-        async def scenario(world):
-            await world.start_all()
-            await fill(world)
-            await settled(world)
-            assert chunks_at(world, replicas(world)[0]) > FIELDS
-            result = await told(world)
-            assert not await lasting_wrong_chunks(world)
-            return result
-
-        return in_world(1, options, scenario, excused=excused)
-
-    return run
 
 
 @asynccontextmanager
@@ -266,10 +228,6 @@ def test_a_key_moves_to_a_new_replica_and_leaves_the_old_one():
         assert sum(await values(world, old)) == len(replies)
 
 
-async def change(world, **properties):
-    await world.call("n1", lambda node: node.bucket_properties.change(DATABASE, properties))
-
-
 @pytest.mark.parametrize("n", [1, 4])
 def test_another_n_val_loses_nothing(n):
     @story(replace(THREE, nodes=4))
@@ -313,15 +271,6 @@ def test_with_sloppy_quorums_only_primaries_count_for_a_large_key(monkeypatch):
         await world.start_all()
         await settled(world)
         assert sum(await values(world, third)) == 5
-
-
-def rot(world, name, rows):
-    for row in rows:
-        world.corrupt(name, Table.CHUNKS, row, world.rng(f"{row}"))
-
-
-def rows_at(world, name):
-    return [row for row, _ in world.machines[name].disk.scan(Table.CHUNKS, *ALL)]
 
 
 @pytest.mark.parametrize("found_by", ["a read", "scrubbing", "a restart"])

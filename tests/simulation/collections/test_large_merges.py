@@ -11,9 +11,9 @@ from dynamo.core.datatypes.members import rewrite
 from dynamo.core.support.metrics import values_by_name
 from dynamo.node.extensions.chunks import copier
 from dynamo.resp.commands.command import TIMEOUT_S
-from tests.simulation.redis.test_expiry_and_ordering import cut_off, say, story
 from tests.simulation.support.chunks import wrong_chunks
 from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.redis_scenarios import cut_off, say, story
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 

@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.values import Value
-from tests.simulation.collections.test_chunks import (
+from tests.simulation.collections.chunked_hash import (
     DAMAGE,
     KEY,
     replicas,

@@ -14,42 +14,17 @@ from dynamo.core.reports.health_summary import Severity
 from dynamo.errors import LevelTooLow, OutcomeUnknown, PeerUnreachable
 from dynamo.node.calls import call
 from dynamo.rpc.messages.membership import PrepareLevel
-from tests.simulation.support.asking import get, key_of, put, seen_in
+from tests.simulation.support.asking import get, put, seen_in
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.upgrades import KEY, at_level_1, install, levels, upgrade
 
 pytestmark = pytest.mark.simulation
 
 THREE = WorldOptions(nodes=3, partitions=8)
-KEY = key_of("k")
-
-
-def levels(world):
-    return {node.view.level for node in world.running_nodes()}
 
 
 def locks(world):
     return [machine.level_lock.level for machine in world.machines.values()]
-
-
-async def install(world, name, level_max):
-    await world.stop(name)
-    world.machines[name].level_max = level_max
-    await world.start_all()
-
-
-async def at_level_1(world, *, old=()):
-    """A cluster that older programs have founded; all but `old` have been replaced since."""
-    for machine in world.machines.values():
-        machine.level_max = 1
-    await world.start_all()
-    await put(world, "n1", KEY, "before", WriteQuorum(n=3, w=3))
-    for name in world.names:
-        if name not in old:
-            await install(world, name, LEVEL_MAX)
-
-
-def upgrade(world, name="n1"):
-    return world.call(name, lambda node: node.upgrade.raise_cluster_level())
 
 
 def test_a_new_cluster_has_the_highest_level_before_it_serves():

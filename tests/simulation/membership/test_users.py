@@ -7,8 +7,8 @@ from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
 from dynamo.core.users.registry import UserRegistry
 from dynamo.errors import LevelTooLow
-from tests.simulation.membership.test_upgrade import at_level_1
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.upgrades import at_level_1
 
 pytestmark = pytest.mark.simulation
 

@@ -10,11 +10,11 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest, LevelTooLow, Overloaded, QuorumError
 from dynamo.node.placement.plans import PLANNING_MAX
-from tests.simulation.membership.test_upgrade import at_level_1, upgrade
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.upgrades import at_level_1, upgrade
 
 pytestmark = pytest.mark.simulation
 

@@ -1,7 +1,6 @@
 """A partition moves in pages of the disk, and its old copies are dropped by their index."""
 
 import asyncio
-from collections import Counter
 from dataclasses import replace
 
 import pytest
@@ -12,7 +11,6 @@ from dynamo.errors import PeerLost
 from dynamo.node import pacing
 from dynamo.node.calls import await_commit
 from dynamo.node.part import IncomingCall as Sender
-from dynamo.node.peers.inbound import InboundRequestGate
 from dynamo.node.streaming import orphans, range_streamer
 from dynamo.rpc.messages.anti_entropy import ReadDigests, ReadPartitionDigest, ReadRange, ReadStates
 from dynamo.storage.records import partition_prefix
@@ -20,6 +18,15 @@ from dynamo.storage.tables import Table
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders, misplaced, unsettled, wrong_trees
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.streams import (
+    KEYS,
+    V,
+    count_requests,
+    filled,
+    grown,
+    held_by,
+    hold,
+)
 from tests.unit.storage.samples import A, B, state
 
 pytestmark = pytest.mark.simulation
@@ -27,46 +34,11 @@ pytestmark = pytest.mark.simulation
 TWO_PARTITIONS = WorldOptions(
     partitions=2, settings=replace(WorldOptions().settings, anti_entropy=False)
 )
-KEYS = [key_of(f"k{number}") for number in range(700)]
-V = state(A, b"v")
-
-
-class IncomingCall(Counter):
-    """Counts the requests between nodes by type. `change` may replace each one, or raise."""
-
-    def change(self, request):
-        return request
 
 
 @pytest.fixture
 def asked(monkeypatch):
-    counted, handle = IncomingCall(), InboundRequestGate.handle
-
-    def count(inbound, request, *others):
-        counted[type(request)] += 1
-        handle(inbound, counted.change(request), *others)
-
-    monkeypatch.setattr(InboundRequestGate, "handle", count)
-    return counted
-
-
-async def hold(world, names, keys, encoded=V):
-    async def store(node):
-        rows = [(encode_key(key), encoded) for key in keys]
-        await await_commit(lambda on_commit: node.stores.objects.merge_batch(rows, on_commit))
-
-    await asyncio.gather(*(world.call(name, store) for name in names))
-
-
-async def filled(world, keys=KEYS):
-    await world.start_all()
-    await hold(world, world.names, keys)
-
-
-async def grown(world):
-    await world.start(world.add_machine())
-    await world.wait_until_healthy()
-    assert "n4" in world.node("n1").ring.nodes
+    return count_requests(monkeypatch)
 
 
 async def all_in_place(world, keys=KEYS):
@@ -78,10 +50,6 @@ async def all_in_place(world, keys=KEYS):
 
 def copied(world):
     return world.node("n4").statistics.read()["move_keys_copied_total"]
-
-
-def held_by(world, name):
-    return world.machines[name].disk.scan(Table.OBJECTS, b"", None, len(KEYS))
 
 
 @pytest.mark.slow

@@ -14,9 +14,9 @@ from dynamo.rpc.messages.replicas import ForwardUpdate
 from dynamo.rpc.peers import Peers
 from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
-from tests.simulation.redis.test_expiry_and_ordering import KEY, THREE, say, story
 from tests.simulation.support.copies import primaries, stored_key
 from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.redis_scenarios import KEY, THREE, say, story
 from tests.simulation.support.reshaping import changed
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]

@@ -13,8 +13,8 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Pop
 from dynamo.errors import DynamoError
 from dynamo.node.extensions.paxos.rename_locks import HOLD_S_MAX
-from tests.simulation.redis.test_expiry_and_ordering import KEY, THREE, say, story
 from tests.simulation.support.redis_clients import Error, RedisConnection, send
+from tests.simulation.support.redis_scenarios import KEY, THREE, say, story
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.links import Cut, LatencyProfile
-from chaos.simulation.world import WorldOptions, until
+from chaos.simulation.links import Cut
+from chaos.simulation.world import until
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX
@@ -21,62 +21,30 @@ from dynamo.errors import NotReady
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import held, holders, primaries
 from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.redis_scenarios import (
+    KEY,
+    MERGING,
+    THREE,
+    cut_off,
+    paused_in_its_read,
+    say,
+    story,
+)
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
 
 pytestmark = pytest.mark.simulation
 
-THREE = WorldOptions(nodes=3, partitions=8, weather=LatencyProfile(spike_share=0))
 HASTY = replace(
     THREE,
     cluster=ClusterConfig(stragglers_s_max=1.0, bucket_types={"sliding": {"ttl_s": 3}}),
     settings=replace(THREE.settings, replica_timeout_s=1.0),
 )
-KEY = Key(*DATABASES[0], b"k")
 SLIDING = Key(b"sliding", b"b", b"k")
 HOUR_MS = 3_600_000
 
-MERGING = 3
-"""The last level at which a strict database merges concurrent commands."""
 
 at_each_level = pytest.mark.parametrize("level", [2, MERGING, LEVEL_MAX])
-
-
-def story(options=THREE, level=LEVEL_MAX, **more):
-    """Runs a story in a started world. It gets the primaries of `KEY` too."""
-
-    def run(told):
-        async def scenario(world):
-            for machine in world.machines.values():
-                machine.level_max = level
-            await world.start_all()
-            await told(world, *primaries(world.node("n1"), KEY))
-
-        in_world(1, options, scenario, **more)
-
-    return run
-
-
-async def say(world, node, command):
-    [reply] = await redis(world, node, command)
-    return reply
-
-
-def cut_off(world, side):
-    for one in side:
-        for other in sorted(set(world.names) - set(side)):
-            world.network.cut(one, other, Cut.REFUSE)
-            world.network.cut(other, one, Cut.REFUSE)
-
-
-async def paused_in_its_read(world, first, command):
-    """Begin a command at `first`, and pause that node until the others take it for down."""
-    task = asyncio.create_task(say(world, first, command))
-    await asyncio.sleep(0.0001)
-    world.pause(first)
-    others = [world.node(name) for name in world.names if name != first]
-    await until(lambda: all(first not in node.view.reachable for node in others), within_s=10)
-    return task
 
 
 def size_bytes(world, key=KEY):

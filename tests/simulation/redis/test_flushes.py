@@ -26,10 +26,10 @@ from dynamo.node.streaming.partition_copier import CopyCursor
 from dynamo.storage.tables import Table
 from tests.planted import flush_bugs
 from tests.planted.replacing import replaced
-from tests.simulation.backup.test_dumps import dumped, restored, states_in
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.copies import unswept
 from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.restoring import dumped, restored, states_in
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster import trial
 from tests.simulation.swarm.cluster.nemesis import LINKS, Troubles
@@ -37,7 +37,7 @@ from tests.simulation.swarm.cluster.plans import draw_for
 from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
 from tests.simulation.swarm.keys.clients import KeyClients
 from tests.simulation.swarm.keys.plans import KeyPlan
-from tests.simulation.swarm.outages.test_outages import REGIONS
+from tests.simulation.swarm.outages.fixed_plans import REGIONS
 from tests.simulation.swarm.outages.trial import follow
 
 pytestmark = pytest.mark.simulation

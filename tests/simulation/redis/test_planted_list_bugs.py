@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from tests.planted import list_bugs
-from tests.simulation.redis.test_expiry_and_ordering import THREE, cut_off
+from tests.simulation.support.redis_scenarios import THREE, cut_off
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
 from tests.simulation.swarm.cluster.plans import draw_steady

@@ -6,12 +6,12 @@ import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions, until
-from dynamo.core.support.metrics import values_by_name
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.calls import call
 from dynamo.node.extensions.pubsub import feed
 from dynamo.rpc.messages.pubsub import DeliverMessages
 from tests.planted import pubsub_bugs
+from tests.simulation.support.pubsub import counted, publish, subscribed, texts
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
 from tests.simulation.swarm import runner
@@ -31,26 +31,6 @@ def in_cluster(story):
         await story(world)
 
     in_world(0, CALM, started)
-
-
-async def subscribed(world, node, channel="c"):
-    socket = RedisSocket(world, node)
-    assert (await socket.ask("SUBSCRIBE", channel))[0] == "subscribe"
-    return socket
-
-
-async def publish(world, node, text, channel="c"):
-    return await RedisSocket(world, node).ask("PUBLISH", channel, text)
-
-
-def texts(socket):
-    return [text for _, text in socket.messages]
-
-
-def counted(world, node, name):
-    return values_by_name(one for one in world.node(node).metrics if one.name == name)[
-        f"{name}_total"
-    ]
 
 
 def test_a_message_goes_once_to_each_node_with_a_subscriber_and_to_no_other():

@@ -6,14 +6,14 @@ import pytest
 
 from dynamo.api.databases import DATABASES
 from dynamo.core.cluster.levels import LEVEL_MAX
-from tests.simulation.redis.test_expiry_and_ordering import (
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.redis_scenarios import (
     MERGING,
     cut_off,
     paused_in_its_read,
     say,
     story,
 )
-from tests.simulation.support.redis_clients import redis
 from tests.simulation.swarm.cluster.script_clients import COUNT, EXTEND, RELEASE, SWAP, evaluate
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]

@@ -14,6 +14,7 @@ from dynamo.core.datatypes.operations import Update
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.regions.changes import CardRequest, RegionStateChange, ShareRequest, WaitRequest
 from dynamo.core.values import Value
+from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.rpc.regions.wire import PlainRegionWire
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.scenario import in_world
@@ -266,3 +267,7 @@ def on_globe(story, options=None, *, seed=0, excused=()):
     return in_world(
         seed, options or options_of(), lambda world: story(Globe(world, seed)), excused=excused
     )
+
+
+def link_of(globe, machine) -> RegionLink:
+    return globe.world_of(machine).node(machine).regions._link

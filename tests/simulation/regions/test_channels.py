@@ -8,8 +8,8 @@ from chaos.simulation.links import Cut
 from dynamo.commands.region_status import region_problem_messages
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.errors import BadRequest
-from tests.simulation.redis.test_pubsub import counted, publish, subscribed, texts
 from tests.simulation.regions.globe import on_globe
+from tests.simulation.support.pubsub import counted, publish, subscribed, texts
 from tests.simulation.support.sockets import RedisSocket
 
 pytestmark = pytest.mark.slow

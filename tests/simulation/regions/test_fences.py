@@ -9,9 +9,9 @@ from chaos.simulation.world import until
 from dynamo.core.datatypes.operations import SetText
 from dynamo.core.regions.changes import CardRequest, ShareRequest
 from dynamo.errors import BadRequest, NotReady
-from tests.simulation.backup.test_cloned_clusters import detach
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
 from tests.simulation.regions.stories import a_region_returns_on_old_disks
+from tests.simulation.support.restoring import detach
 from tests.simulation.swarm.regions.clients import RESIDENT
 
 pytestmark = pytest.mark.simulation

@@ -10,8 +10,8 @@ import pytest
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Key
-from tests.simulation.membership.test_upgrade import install, upgrade
 from tests.simulation.regions.globe import cart, on_globe, options_of
+from tests.simulation.support.upgrades import install, upgrade
 
 pytestmark = pytest.mark.simulation
 

@@ -15,13 +15,12 @@ from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.regions.changes import ShareRequest
 from dynamo.core.users.changes import UserChange
 from dynamo.errors import BadRequest, DeadlineExceeded, NotReady
-from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.membership.cluster_time import REPAIR_S
 from dynamo.rpc.messages.base import REQUESTS
 from dynamo.rpc.messages.regions import RegionPut, RegionSessionSearch
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.storage.tree_index import state_digest
-from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
+from tests.simulation.regions.globe import CARTS, cart, link_of, on_globe, options_of, redis
 from tests.simulation.swarm import runner
 from tests.simulation.swarm.regions.channels import ChannelClients
 from tests.simulation.swarm.regions.clients import MARKER, RESIDENT
@@ -42,10 +41,6 @@ async def sharing(globe, claims="each"):
 
 async def add_user(node, name):
     await Api(node, secret_bytes=node.rng.randbytes).users.create(name, UserChange())
-
-
-def link_of(globe, machine) -> RegionLink:
-    return globe.world_of(machine).node(machine).regions._link
 
 
 @pytest.mark.slow

@@ -11,8 +11,7 @@ from chaos.simulation.world import until
 from dynamo.core.ids import encode_key
 from dynamo.errors import NotReady
 from dynamo.node.extensions.regions.sending import pieces
-from tests.simulation.regions.globe import cart, on_globe, options_of
-from tests.simulation.regions.test_regions import link_of
+from tests.simulation.regions.globe import cart, link_of, on_globe, options_of
 from tests.simulation.swarm.regions.clients import RESIDENT
 
 pytestmark = pytest.mark.simulation

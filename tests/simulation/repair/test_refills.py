@@ -15,9 +15,9 @@ from dynamo.node.streaming.state_puller import UNIT_BYTES
 from dynamo.rpc.messages.anti_entropy import ReadStates
 from dynamo.rpc.messages.replicas import ReplicaPut, ReplicaPuts
 from dynamo.storage.tables import Table
-from tests.simulation.rebalancing.test_streams import KEYS, V, asked, filled, grown, held_by, hold  # noqa: F401
 from tests.simulation.support.copies import unsettled
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.streams import KEYS, V, count_requests, filled, grown, held_by, hold
 from tests.unit.storage.samples import A, state
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -25,6 +25,11 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 LARGE = state(A, bytes(30_000))
 ALL_BYTES = len(KEYS) * len(LARGE)
 RATE = 2_000_000
+
+
+@pytest.fixture
+def asked(monkeypatch):
+    return count_requests(monkeypatch)
 
 
 def options(**settings):
@@ -164,7 +169,7 @@ def test_a_refill_keeps_its_least_rate_if_a_source_lacks_some_keys():
     in_world(1, replace(options(refill_bytes_per_s_min=10 * RATE), partitions=4), scenario)
 
 
-def test_a_refill_asks_for_no_flushed_key_by_name(monkeypatch, asked):  # noqa: F811
+def test_a_refill_asks_for_no_flushed_key_by_name(monkeypatch, asked):
     monkeypatch.setattr(sweeper, "PAUSE_S", 1000)  # as in the sweep of millions of keys
 
     async def scenario(world):
@@ -191,7 +196,7 @@ def test_a_refill_that_waits_for_a_node_holds_up_no_repair():
     in_world(1, options(), scenario)
 
 
-def test_many_hints_travel_in_batches_and_anti_entropy_does_not_repeat_them(asked):  # noqa: F811
+def test_many_hints_travel_in_batches_and_anti_entropy_does_not_repeat_them(asked):
     async def keep_hints(node):
         def keep(key):
             return await_commit(

@@ -16,10 +16,10 @@ from tests.planted import tree_bugs
 from tests.simulation.support.asking import put
 from tests.simulation.support.copies import unsettled, wrong_trees
 from tests.simulation.support.scenario import in_world
+from tests.simulation.swarm.cluster.plan_overrides import with_quorums, with_troubles
 from tests.simulation.swarm.cluster.plans import draw_steady
 from tests.simulation.swarm.cluster.stored_trees import TreesJudge, small_journal
 from tests.simulation.swarm.cluster.trial import follow
-from tests.simulation.swarm.test_planted_bugs import with_quorums, with_troubles
 
 pytestmark = [pytest.mark.simulation]
 

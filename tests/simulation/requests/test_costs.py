@@ -17,10 +17,9 @@ import pytest
 import dynamo
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
-from dynamo.http.server.server import HttpServer
 from tests.simulation.support.redis_clients import Error
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.sockets import RedisSocket
+from tests.simulation.support.sockets import HttpSocket, RedisSocket
 
 pytestmark = [pytest.mark.simulation]
 
@@ -57,24 +56,6 @@ WORKLOADS = {
     "pipeline_counter": (1, lambda _: [("INCR", "k")] * 32),
     "pipeline_backlog": (1, lambda _: [("RPUSH", "k", TEXT), ("LPOP", "k")] * 16, *BACKLOG),
 }
-
-
-class HttpSocket(RedisSocket):
-    """The same for HTTP, with answers that come in one piece."""
-
-    async def _exchange(self, commands):
-        ((method, key, body),) = commands
-        if self._connection is None:
-            self._connection = HttpServer(self._api)._new_connection()
-            self._connection.connection_made(self)
-        self._awaited.append(reply := asyncio.get_running_loop().create_future())
-        head = f"Host: localhost\r\nContent-Type: text/plain\r\nContent-Length: {len(body)}"
-        request = f"{method[1:]} /buckets/b/keys/{key} HTTP/1.1\r\n{head}\r\n\r\n{body}"
-        self._connection.data_received(request.encode())
-        return [await reply]
-
-    def write(self, data):
-        self._awaited.popleft().set_result("OK" if data[9:11] == b"20" else Error(data))
 
 
 def _totals(world):

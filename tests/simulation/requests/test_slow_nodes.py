@@ -16,14 +16,14 @@ from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import QuorumError
 from dynamo.storage.engine import DeleteRow
 from dynamo.storage.tables import Table
-from tests.simulation.requests.test_costs import HttpSocket
 from tests.simulation.support.asking import get, put, seen_in, shown_in
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.redis_clients import Error, send
 from tests.simulation.support.reshaping import changed
 from tests.simulation.support.restoring import dumped
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.sockets import RedisSocket
+from tests.simulation.support.sickness import slow_network
+from tests.simulation.support.sockets import HttpSocket, RedisSocket
 
 pytestmark = [pytest.mark.simulation]
 
@@ -49,12 +49,6 @@ def hung_read_under_way(world, name):
 
 def slow_disk(world, name, delay_s=0.9):
     hung_disk(world, name, delay_s)
-
-
-def slow_network(world, name, delay_s=0.7):
-    for link in world.network.links_among(world.machines):
-        if name in (link.source, link.target):
-            link.base_s = delay_s
 
 
 def death(world, name):

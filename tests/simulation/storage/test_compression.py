@@ -17,12 +17,12 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.storage.records import PARTITION_BYTES, unseal
 from dynamo.storage.tables import Table
-from tests.simulation.membership.test_upgrade import install, levels, upgrade
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
+from tests.simulation.support.upgrades import install, levels, upgrade
+from tests.simulation.swarm.cluster.plan_overrides import with_quorums, with_troubles
 from tests.simulation.swarm.cluster.plans import draw_steady
 from tests.simulation.swarm.cluster.trial import run_plan
-from tests.simulation.swarm.test_planted_bugs import with_quorums, with_troubles
 
 pytestmark = pytest.mark.simulation
 

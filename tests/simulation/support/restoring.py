@@ -3,7 +3,7 @@
 from collections import Counter
 from typing import NamedTuple
 
-from chaos.simulation.world import EPOCH_MS
+from chaos.simulation.world import EPOCH_MS, World
 from dynamo.core.cluster.backups import BackupInterval
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.dumps.contents import (
@@ -13,6 +13,8 @@ from dynamo.core.dumps.contents import (
     RestorePageRequest,
     RestorePreparation,
 )
+from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import RequestError
 from dynamo.storage.disk.lineage import MemoryLineageStore, detached_lineage
 from dynamo.storage.memory_engine import SimulatedDisk
@@ -88,3 +90,15 @@ async def restored(world, dump, at="n1", *, undelete=False):
         given = RestorePageRequest(dump[0].origin, page.keys, page.states, undelete, page.pieces)
         outcomes.update(await world.ask(at, lambda api, given=given: api.dumps.restore_page(given)))
     return outcomes
+
+
+def states_in(dump):
+    pairs = [pair for page in dump[1] for pair in zip(page.keys, page.states, strict=True)]
+    assert len(dict(pairs)) == len(pairs), "a key is dumped twice"
+    return {decode_key(key): decode_siblings(state) for key, state in pairs}
+
+
+def detach(world: World, name: str) -> None:
+    """What `dynamo detach` does to a machine's disk."""
+    lineage = world.machines[NodeId(name)].lineage
+    lineage.write(detached_lineage(lineage.read(), world.rng(f"detach {name}").randbytes(ID_BYTES)))

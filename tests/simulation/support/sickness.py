@@ -30,3 +30,9 @@ async def fall_sick(world, kind, rng, lasts_s):
     machine.is_sick = False
     world.note_fault(machine.name, f"{machine.name} is well")
     return True
+
+
+def slow_network(world, name, delay_s=0.7):
+    for link in world.network.links_among(world.machines):
+        if name in (link.source, link.target):
+            link.base_s = delay_s

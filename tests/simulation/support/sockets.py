@@ -1,10 +1,11 @@
-"""A lasting connection to the Redis port of a simulated node."""
+"""Persistent connections to the Redis and HTTP ports of a simulated node."""
 
 import asyncio
 from collections import deque
 
 from chaos.simulation.process import ProcessDied
 from dynamo.http.server.clients import ClientConnections
+from dynamo.http.server.server import HttpServer
 from dynamo.resp.commands.command import ConnectionTotals
 from dynamo.resp.connection import RedisConnection
 from tests.simulation.support.redis_clients import Error
@@ -95,3 +96,21 @@ def _parsed(lines):
     if rest == "-1":
         return None
     return lines.popleft() if kind == "$" else [_parsed(lines) for _ in range(int(rest))]
+
+
+class HttpSocket(RedisSocket):
+    """A persistent HTTP connection. Each response must arrive in a single write."""
+
+    async def _exchange(self, commands):
+        ((method, key, body),) = commands
+        if self._connection is None:
+            self._connection = HttpServer(self._api)._new_connection()
+            self._connection.connection_made(self)
+        self._awaited.append(reply := asyncio.get_running_loop().create_future())
+        head = f"Host: localhost\r\nContent-Type: text/plain\r\nContent-Length: {len(body)}"
+        request = f"{method[1:]} /buckets/b/keys/{key} HTTP/1.1\r\n{head}\r\n\r\n{body}"
+        self._connection.data_received(request.encode())
+        return [await reply]
+
+    def write(self, data):
+        self._awaited.popleft().set_result("OK" if data[9:11] == b"20" else Error(data))

@@ -24,9 +24,10 @@ from tests.planted.disk_bugs import (
 )
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import held, primaries
+from tests.simulation.support.long_histories import left_after_a_write_where_much_was_missed
 from tests.simulation.support.redis_clients import Commands
 from tests.simulation.support.scenario import in_world
-from tests.simulation.swarm.cluster.nemesis import Troubles
+from tests.simulation.swarm.cluster.plan_overrides import with_quorums, with_settings, with_troubles
 from tests.simulation.swarm.cluster.plans import (
     POLICIES,
     SIBLINGS_BYTES_MAX,
@@ -36,7 +37,6 @@ from tests.simulation.swarm.cluster.plans import (
     with_small_limits,
 )
 from tests.simulation.swarm.cluster.trial import follow
-from tests.simulation.versioning.test_long_histories import left_after_a_write_where_much_was_missed
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -62,37 +62,6 @@ def check_found(bug: Bug, rule: str, change: Change) -> None:
 def rules(seed: int, plan: Plan) -> set[str]:
     """The rules that a world breaks."""
     return {violation.rule for violation in follow(seed, plan).violations}
-
-
-def with_troubles(plan: Plan, *kinds: str, loser: NodeId | None = None) -> Plan:
-    """The same, with these troubles and no others."""
-    troubles = Troubles(at_once=2, pause_s=0.3, lasts_s=3.0, kinds=kinds, loser=loser)
-    return replace(plan, troubles=troubles, trouble_s=20.0)
-
-
-def with_quorums(plan: Plan, w: int, *, sloppy: bool, n: int = 3) -> Plan:
-    """Five nodes and one quorum for all writes."""
-    mix = replace(
-        plan.mix,
-        clients=4,
-        keys=["k0", "k1", "k2"],
-        weights=(),
-        pause_s=0.1,
-        write_quorums=[WriteQuorum(n=n, w=w, sloppy=sloppy)],
-        read_quorums=[ReadQuorum(n=n, r=n // 2 + 1, sloppy=sloppy)],
-    )
-    cluster = replace(plan.options.cluster, bucket_defaults={"n_val": n, "allow_mult": True})
-    options = replace(plan.options, nodes=5, cluster=cluster)
-    changes = replace(plan.changes, bucket_types=())
-    plan = replace(plan, options=options, n=n, mix=mix, changes=changes)
-    return with_settings(plan, hint_age_s_max=86_400.0, hints_bytes_max=2**20)
-
-
-def with_settings(plan: Plan, **settings: float | bool) -> Plan:
-    """The same, with nodes that are set otherwise."""
-    options = plan.options
-    changed = replace(options.settings, **settings)  # type: ignore[arg-type]
-    return replace(plan, options=replace(options, settings=changed))
 
 
 @pytest.mark.parametrize(

@@ -259,3 +259,13 @@ class Cluster:
             clock_s=self.clock_s,
             say=self.said.append,
         )
+
+
+class Silent:
+    """Progress that nobody waits for."""
+
+    def begin(self, plan: object) -> None:
+        pass
+
+    def print_line(self, text: str) -> None:
+        pass

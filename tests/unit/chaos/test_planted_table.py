@@ -3,8 +3,8 @@
 from chaos.experiments.catalogue.index import find_experiments
 from chaos.experiments.catalogue.soak import Soak
 from chaos.experiments.catalogue.soak_plan import FEATURES
-from tests.chaos.test_verdicts import FOUND_BY, FOUND_BY_SOAK, SOAK_S, SOAK_SEED
 from tests.planted.bugs import BUGS
+from tests.planted.expected_verdicts import FOUND_BY, FOUND_BY_SOAK, SOAK_S, SOAK_SEED
 
 
 def test_the_table_names_bugs_and_experiments_that_exist():

@@ -29,7 +29,7 @@ from chaos.experiments.runner.real_run import (
 )
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.deployments.deployment import ClusterOverrides
-from tests.unit.chaos.stand_ins import NAMES, Cluster, Eyes
+from tests.unit.chaos.stand_ins import NAMES, Cluster, Eyes, Silent
 
 
 @pytest.fixture
@@ -272,13 +272,3 @@ async def test_a_run_that_is_interrupted_says_what_it_was_and_cannot_be_judged(
     assert read_run(tmp_path).command == order.command
     with pytest.raises(RecordingError, match="cannot read"):
         load_recording(tmp_path)
-
-
-class Silent:
-    """Progress that nobody waits for."""
-
-    def begin(self, plan: object) -> None:
-        pass
-
-    def print_line(self, text: str) -> None:
-        pass

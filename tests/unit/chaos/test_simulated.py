@@ -25,7 +25,7 @@ from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.registers import Registers
 from tests.planted.bugs import BUGS
-from tests.unit.chaos.test_runner import Silent
+from tests.unit.chaos.stand_ins import Silent
 
 PRIMARY_QUORUM = ConsistencyMode(r=2, w=2, sloppy=True, pr=2, pw=2)
 STRICT = ConsistencyMode(r=2, w=2, sloppy=False)

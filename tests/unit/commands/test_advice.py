@@ -7,7 +7,7 @@ import pytest
 from tests.unit.commands import running
 from tests.unit.commands.asked import fake_node
 from tests.unit.commands.reporting import run
-from tests.unit.commands.test_ask import CONTEXT, SIBLINGS, TWO, VALUE
+from tests.unit.commands.responses import CONTEXT, SIBLINGS, TWO, VALUE
 
 
 async def test_the_command_that_resolves_siblings_can_be_pasted(node):

@@ -16,19 +16,10 @@ from dynamo.commands.key_requests import delete, get, locate, put
 from dynamo.commands.printing import ExitStatus
 from dynamo.errors import BadRequest, QuorumError
 from tests.unit.commands.asked import NOT_FOUND, FakeNode, printed
+from tests.unit.commands.responses import CONTEXT, SIBLINGS, TWO, VALUE
 from tests.unit.commands.running import run
 
-CONTEXT = "Y29udGV4dA=="
-VALUE = "GET /buckets/b/keys/k"
 SHOWN = {"X-Riak-Vclock": CONTEXT, "Content-Type": "text/plain"}
-SIBLINGS = {
-    "X-Riak-Vclock": CONTEXT,
-    "Content-Type": "multipart/mixed; boundary=x",
-}
-TWO = (
-    b"\r\n--x\r\nContent-Type: text/plain\r\n\r\nred"
-    b"\r\n--x\r\nContent-Type: text/plain\r\nX-Riak-Meta-who: me\r\n\r\ngreen\r\n--x--\r\n"
-)
 
 
 async def test_a_value_is_printed_byte_for_byte(

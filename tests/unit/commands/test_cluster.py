@@ -14,6 +14,7 @@ from dynamo.commands.printing import ExitStatus
 from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.report import move_status_of, preview_of
+from tests.unit.commands.responses import answers
 from tests.unit.core.rebalancing.clusters import SEAT, born, finished, surveyed
 from tests.unit.http.nodes import until
 
@@ -24,12 +25,6 @@ ASKS = {"seat": SEAT._replace(state=PlacementRole.WAITS)}
 
 STATUS = "GET /admin/cluster"
 PLANS, COMMIT, ABORT = (f"POST /admin/cluster/{what}" for what in ("plans", "commit", "abort"))
-
-
-def answers(node, request, report):
-    node.says(
-        request, body=msgspec.json.encode(report), headers={"Content-Type": "application/json"}
-    )
 
 
 async def run(node, line):

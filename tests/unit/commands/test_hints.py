@@ -7,28 +7,13 @@ import pytest
 
 from dynamo.commands import hints
 from tests.unit.commands.reporting import knows, run, words
+from tests.unit.commands.responses import EACH, hold, kept
 from tests.unit.http.nodes import until
-
-EACH = "/admin/each/hints"
 
 
 @pytest.fixture(autouse=True)
 def quick_polls(monkeypatch):
     monkeypatch.setattr(hints, "POLL_S", 0.001)
-
-
-def kept(target, count, **but):
-    row = {"for": target, "hints": count, "bytes": 100 * count, "oldest_age_s": 61.5}
-    return row | {"reachable": True, "removed": False} | but
-
-
-def hold(node, **rows):
-    """n1 has no hints that a wait at its own address would find."""
-    node.says("POST /admin/hints/wait", body=b"{}")
-    node.reports("/admin/hints", {"node": "n1", "hints": []})
-    node.reports(
-        EACH, {n: None if of is None else {"node": n, "hints": of} for n, of in rows.items()}
-    )
 
 
 async def polled(node):

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 from dynamo.cli import main
 from dynamo.core.cluster.levels import UpgradeStatus
 from dynamo.version import VERSION
-from tests.unit.commands.test_cluster import answers
+from tests.unit.commands.responses import answers
 
 PATH = "/admin/cluster/upgrade"
 

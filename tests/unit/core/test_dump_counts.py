@@ -20,7 +20,7 @@ from dynamo.core.encoding.packed_items import count_msgpack_items
 from dynamo.core.values import VALUE_ENTRIES_MAX, Value
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest, CodecError
-from tests.unit.core.test_dumps import KEY, A, header_of
+from tests.unit.core.dump_samples import KEY, A, header_of
 
 PLAIN = Value(body=b"", content_type="a/b")
 

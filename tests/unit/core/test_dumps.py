@@ -19,8 +19,6 @@ from dynamo.core.dumps.buckets import bucket_entries_of, plan_restore
 from dynamo.core.dumps.contents import (
     BucketEntry,
     DumpCursor,
-    DumpHeader,
-    DumpOrigin,
     DumpPage,
     KeySelection,
 )
@@ -29,33 +27,20 @@ from dynamo.core.dumps.restoring import restore_key
 from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.expiry.expiry_times import values_with_expiry
-from dynamo.core.ids import Bucket, Key, encode_key
+from dynamo.core.ids import Bucket
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.objects.touches import make_touch_marker, state_after_touch
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import BadRequest, CodecError
+from tests.unit.core.dump_samples import KEY, A, B, header_of
 
-KEY = encode_key(Key(b"default", b"b", b"k"))
-A, B = b"a" * 8, b"b" * 8
 PAGES = [
     DumpPage([KEY], [b"one"], DumpCursor(0, KEY)),
     DumpPage([], [], DumpCursor(1)),
     DumpPage([], [], DumpCursor(2)),
 ]
-
-
-def header_of(buckets=(), n_val=3):
-    return DumpHeader(
-        origin=DumpOrigin("test", 1),
-        began_at_ms=1,
-        level=2,
-        partitions=2,
-        n_val=n_val,
-        selection=KeySelection(),
-        buckets=list(buckets),
-    )
 
 
 def frames_of(*contents):

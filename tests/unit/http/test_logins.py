@@ -4,7 +4,6 @@ import asyncio
 import base64
 import json
 import logging
-from contextlib import asynccontextmanager
 
 import pytest
 
@@ -15,8 +14,8 @@ from dynamo.core.users.passwords import generate_password, hash_generated_passwo
 from dynamo.core.users.permissions import OF_CLUSTER, OF_TYPES, Permission
 from dynamo.http.routes.table import ROUTES
 from dynamo.http.server import connection
-from tests.support.http_client import PLAIN, connected, serving
-from tests.unit.http.nodes import running
+from tests.support.http_client import PLAIN
+from tests.unit.http.authenticated import ADMIN, basic, front_end
 
 NAMES = {
     "field": "f_bin",
@@ -29,48 +28,6 @@ NAMES = {
     "user": "nobody",
 }
 OBJECT = "/buckets/b/keys/k"
-
-
-def basic(user, password):
-    return {"Authorization": "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()}
-
-
-ADMIN = basic("local-admin", "of this start")
-
-
-class HttpFrontEnd:
-    def __init__(self, server, talk):
-        self.server, self.talk, self._made = server, talk, 0
-
-    async def status(self, method, path, login):
-        async with connected(self.server) as talk:
-            return (await talk.ask(method, path, {**PLAIN, **login}, b"")).status
-
-    async def change(self, method, name, **change):
-        body = json.dumps(change).encode()
-        told = await self.talk.ask(method, f"/admin/users/{name}", ADMIN, body)
-        assert told.status == 200, told.body
-        return json.loads(told.body)
-
-    async def user(self, *grants, name=None, **change):
-        """The login of a new user; a grant is a permission and the names of its scope."""
-        self._made += 1
-        name = name or f"user{self._made}"
-        named = [
-            dict(zip(("permission", "bucket_type", "bucket"), g, strict=False)) for g in grants
-        ]
-        made = await self.change("PUT", name, grant=named, **change)
-        return basic(name, made["password"] or change["password"])
-
-
-@asynccontextmanager
-async def front_end(logins="required"):
-    async with (
-        running(logins=logins) as node,
-        serving(node, local_password="of this start") as server,
-        connected(server) as talk,
-    ):
-        yield HttpFrontEnd(server, talk)
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from dynamo.settings.toml_files import Settings, write
 from dynamo.terminal.options import URL_DEFAULT, connection_advice, parse_node_urls
 from tests.unit.commands.asked import fake_node
 from tests.unit.commands.reporting import knows, run, words
-from tests.unit.commands.test_hints import hold, kept
+from tests.unit.commands.responses import hold, kept
 
 
 def lay_out(name, *ports):

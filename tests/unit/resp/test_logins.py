@@ -10,18 +10,9 @@ from dynamo.errors import Overloaded
 from dynamo.resp import connection
 from dynamo.resp.commands.table import COMMANDS
 from tests.support.redis_client import CLOSED, front_end
+from tests.unit.resp.users import DELETE, GET, PUT, user
 
-GET, PUT, DELETE = Permission.GET, Permission.PUT, Permission.DELETE
 SECRET = b"4711081542"
-
-
-async def user(at, name, permissions=(), bucket="0", **change):
-    """The name and password of a new user."""
-    grants = [
-        Grant(one) if one in OF_CLUSTER else Grant(one, "redis", bucket) for one in permissions
-    ]
-    made = await at.api.users.create(name, UserChange(grant=grants, **change))
-    return name, made.password
 
 
 def example(command):

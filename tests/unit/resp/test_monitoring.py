@@ -9,7 +9,7 @@ from dynamo.node.reports import keyspace
 from dynamo.resp import activity
 from tests.support.redis_client import encoded, front_end
 from tests.unit.http.nodes import until
-from tests.unit.resp.test_logins import user
+from tests.unit.resp.users import user
 
 OWNER = ("AUTH", "local-admin", "of this start")
 

@@ -12,7 +12,7 @@ from dynamo.core.users.permissions import Grant
 from dynamo.node.extensions.blocking_pops import waiters
 from tests.support.redis_client import CLOSED, front_end
 from tests.unit.http.nodes import HeldKeyRequests
-from tests.unit.resp.test_logins import GET, PUT, user
+from tests.unit.resp.users import GET, PUT, user
 
 pytestmark = pytest.mark.slow
 

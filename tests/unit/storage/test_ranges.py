@@ -9,7 +9,7 @@ from dynamo.storage.ranges import DROP_KEYS_MAX, drop_page_of_objects, range_wit
 from dynamo.storage.records import partition_prefix
 from dynamo.storage.tables import Table
 from tests.unit.storage.samples import A, B, Told, key, state
-from tests.unit.storage.test_trees import PARTITION, Opened
+from tests.unit.storage.tree_store import PARTITION, Opened
 
 INSIDE = [key(b"%d" % number, b"b") for number in range(DROP_KEYS_MAX + 9)] + [
     key(b"k" * 600, b"b")

@@ -10,52 +10,13 @@ from hypothesis import strategies as st
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.merkle import digest_of, key_position_in_tree
 from dynamo.errors import Overloaded
-from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
-from dynamo.storage.objects import ObjectStore
+from dynamo.storage.memory_engine import CommitFault
 from dynamo.storage.tables import Table
-from dynamo.storage.trees import MerkleTrees
 from tests.search import sized
 from tests.unit.storage.samples import A, B, Told, blind, key, state, write_one
+from tests.unit.storage.tree_store import PARTITION, Opened
 
-PARTITION = 7
 KEYS = [key(b"k%d" % number) for number in range(12)]
-
-
-class Opened:
-    """Objects and their trees, all keys in one partition."""
-
-    def __init__(self, disk=None, *, queued_bytes_max=2**20):
-        self.disk = disk if disk is not None else SimulatedDisk()
-        self.engine = MemoryEngine(self.disk, queued_bytes_max=queued_bytes_max)
-        self.trees = MerkleTrees(self.engine, 256, lambda key: PARTITION, lambda bucket: 3)
-        self.store = ObjectStore(self.engine, lambda key: PARTITION, random.Random(1), [self.trees])
-
-    async def barrier(self):
-        told = Told()
-        self.trees.call_when_durable(told)
-        assert await told.error() is None
-
-    async def load(self, limit=100):
-        self.trees.begin_load([PARTITION])
-        await self.barrier()
-        while self.trees.load_page(PARTITION, limit):
-            pass
-
-    async def merge(self, name, incoming):
-        told = Told()
-        self.store.merge(name, incoming, told)
-        assert await told.error() is None
-
-    @property
-    def root(self):
-        trees = self.trees.trees_of(PARTITION)
-        return None if trees is None else sum(tree.root for tree in trees.values())
-
-    def by_objects(self):
-        root = 0
-        for name, held in self.store.keys(PARTITION, b"", b"", 1000)[0]:
-            root ^= digest_of(name, clock_of(held))
-        return root
 
 
 async def test_what_is_written_is_in_the_tree_and_in_the_index_at_once():

@@ -11,7 +11,8 @@ from dynamo.node.extensions.space.reclaimer import SpaceReclaimer
 from tests.planted import datatype_bugs
 from tests.planted.replacing import replaced
 from tests.simulation.swarm import runner
-from tests.simulation.swarm.outages.plans import Plan, draw
+from tests.simulation.swarm.outages.fixed_plans import CLUSTER, REGIONS
+from tests.simulation.swarm.outages.plans import draw
 from tests.simulation.swarm.outages.trial import APPLICATIONS, follow
 
 pytestmark = pytest.mark.simulation
@@ -31,16 +32,6 @@ OF_CLUSTER, OF_REGIONS = (35, 47, 103), (13, 21, 45, 121)
 """Seeds of the swarm that come upon all of that together."""
 
 SEEDS_MAX = 20
-
-CLUSTER = Plan(
-    nodes={"eu": 3},
-    skews_ms={"eu": 0},
-    outages=["down"],
-    applications=[],
-    ttl_s=1.5,
-    stragglers_s_max=1.0,
-)
-REGIONS = replace(CLUSTER, nodes={"eu": 3, "us": 3}, skews_ms={"eu": 0, "us": 0}, outages=["cut"])
 
 
 def never_frees_space():

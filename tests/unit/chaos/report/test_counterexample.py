@@ -13,7 +13,7 @@ from chaos.report.page import render_page
 from chaos.report.words import explain_verdict
 from tests.unit.chaos.checkers.histories import Told, fault, marks
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
-from tests.unit.chaos.report.test_terminal import printed
+from tests.unit.chaos.report.terminal_output import printed
 
 RECORDING, _ = recording_of(rate=5)
 

@@ -1,26 +1,13 @@
 """The verdict on the terminal and in a log."""
 
-import io
-from pathlib import Path
-
 import msgspec
 import pytest
-from rich.console import Console
 
-from chaos.checkers.findings import Findings, RunJudgement
+from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import RuleOutcome, Verdict
 from chaos.checkers.recordings.recording import Recording
-from chaos.report.terminal import show_judgement
 from tests.unit.chaos.report.synthetic import judgement_of, recording_of
-
-PAGE = Path("/runs/half-split/7/report.html")
-
-
-def printed(recording: Recording, judgement: RunJudgement, *, terminal: bool = False) -> list[str]:
-    out = io.StringIO()
-    console = Console(file=out, width=80, force_terminal=terminal, color_system=None)
-    show_judgement(console, recording, judgement, PAGE)
-    return out.getvalue().splitlines()
+from tests.unit.chaos.report.terminal_output import printed
 
 
 @pytest.fixture(scope="module")

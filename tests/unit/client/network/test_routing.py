@@ -14,7 +14,7 @@ from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ConfigError, DynamoError
 from tests.support.processes import eventually
-from tests.unit.client.test_client import hangs_up, is_silent, node, says
+from tests.unit.client.scripted import hangs_up, is_silent, node, says
 
 KEYS = [b"k%d" % number for number in range(16)]
 

@@ -38,8 +38,7 @@ from dynamo.core.values import VALUE_ENTRIES_MAX, Conflicts, Value
 from dynamo.core.versioning.siblings import EMPTY, DottedVersionVector, ShortContext, Siblings
 from dynamo.errors import BadRequest, CodecError
 from dynamo.rpc.messages.replicas import MISSING
-
-A, B = Actor(b"actor--a"), Actor(b"actor--b")
+from tests.unit.core.encoding.strategies import A, B, values
 
 DECODERS: list[Callable[[bytes], object]] = [
     decode_siblings,
@@ -53,23 +52,6 @@ actors = st.binary(min_size=ACTOR_BYTES, max_size=ACTOR_BYTES).map(Actor)
 entries = st.tuples(st.integers(4, 2**63), st.lists(st.binary(max_size=40), max_size=4).map(tuple))
 states = st.dictionaries(actors, entries, max_size=4).map(lambda drawn: Siblings(entries=drawn))
 contexts = st.dictionaries(actors, st.integers(1, CONTEXT_COUNTER_MAX), max_size=4)
-# Any header bytes, decoded.
-texts = st.binary(max_size=12).map(lambda raw: raw.decode("utf-8", "surrogateescape"))
-names = st.binary(max_size=8)
-pairs = st.lists(st.tuples(texts, texts), max_size=3).map(tuple)
-values = st.builds(
-    Value,
-    body=st.binary(max_size=40),
-    content_type=texts,
-    content_encoding=texts,
-    meta=pairs,
-    expires_at_ms=st.none() | st.integers(0, 2**53),
-    datatype_state=st.binary(max_size=8),
-    links=st.lists(st.tuples(names, names, names), max_size=3).map(tuple),
-    indexes=pairs,
-    modified_at_ms=st.integers(0, 2**53),
-    deleted=st.booleans(),
-)
 
 
 @st.composite

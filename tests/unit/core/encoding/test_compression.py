@@ -32,7 +32,7 @@ from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, CodecError
-from tests.unit.core.encoding.test_codec import A, values
+from tests.unit.core.encoding.strategies import A, values
 
 TEXT = Value(body=b"milk and eggs, " * 100, modified_at_ms=5)
 SMALL = encode_value(TEXT, compress=True)

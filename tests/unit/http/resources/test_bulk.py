@@ -10,8 +10,8 @@ from dynamo.core.bulk.bulk import BYTES_MAX, KEYS_MAX
 from dynamo.core.users.permissions import Permission
 from tests.support.http_client import connected, serving, talking
 from tests.unit.http import nodes
+from tests.unit.http.authenticated import front_end
 from tests.unit.http.nodes import HeldReads, add_members, running, until
-from tests.unit.http.test_logins import front_end
 
 B = "/buckets/b"
 M = "/types/multi/buckets/b"

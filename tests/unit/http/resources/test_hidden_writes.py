@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.unit.http.test_logins import front_end
+from tests.unit.http.authenticated import front_end
 
 PATH = "/buckets/b/keys/secret%FF"
 

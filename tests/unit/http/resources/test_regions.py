@@ -6,7 +6,7 @@ import pytest
 
 from dynamo.core.reports.regions import Regions, RegionStatus, SlowKey
 from dynamo.node.extensions.regions.admin.region_commands import RegionCommands
-from tests.unit.http.test_logins import front_end
+from tests.unit.http.authenticated import front_end
 
 SLOW = SlowKey(bucket="redis/0", key="session:secret", size_bytes=1, waited_ms=1)
 

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from chaos.simulation.loop import simulate
 from dynamo.core import merkle
 from dynamo.errors import Overloaded
 from dynamo.node.pacing import Pacer
@@ -23,16 +24,7 @@ from dynamo.storage.trees import MerkleTrees
 from tests.planted.tree_bugs import replay_ignores_gaps
 from tests.search import sized
 from tests.simulation.swarm.cluster.stored_trees import restored, small_journal, wrong_partitions
-from tests.unit.node.repair.test_scrubber import (
-    KEYS,
-    LONG,
-    PARTITIONS,
-    RING,
-    Kept,
-    act,
-    keys,
-    simulate,
-)
+from tests.unit.node.repair.scrubbed_store import KEYS, LONG, PARTITIONS, RING, Kept, act, keys
 from tests.unit.storage.samples import A, blind, key, state, write_one
 
 JOURNAL_BYTES = 2**12

@@ -1,0 +1,80 @@
+"""The experiment and the rule that must detect each planted bug in the chaos lab."""
+
+from chaos.checkers.rules import (
+    copies,
+    datatypes,
+    expiry,
+    integrity,
+    lists,
+    primaries,
+    redis_clients,
+    sessions,
+)
+from chaos.experiments.measurements import tombstones
+
+PREDICTED = "measurements match the predictions"
+LOST = "no acknowledged write is lost"
+OVERLAP = "with strict quorums and R + W > N, no read misses an acknowledged write"
+SIBLINGS = "siblings are exactly the writes that nobody replaced"
+EQUAL = "replicas converge once the load has stopped"
+REFUSED = "a refused write is never seen"
+
+FOUND_BY = {
+    "acknowledges_before_commit": ("kill-storm", LOST),
+    "answers_reads_from_one_replica": ("quorum-is-not-atomic", OVERLAP),
+    "batch_hides_failed_writes": ("bad-disks", copies.ON_W_NODES.name),
+    "bulk_writes_hide_failures": ("contention", copies.ON_W_NODES.name),
+    "calls_timeouts_definite": ("half-split", REFUSED),
+    "checkpoint_moves_the_position_first": ("timed-kills", LOST),
+    "checks_conditions_after_writing": ("baseline", REFUSED),
+    "compares_counts_of_keys": ("lost-disk", EQUAL),
+    "counters_merge_to_the_older": ("data-types", datatypes.RULE.name),
+    "counts_its_own_vote_twice": ("quorum-is-not-atomic", OVERLAP),
+    "counts_stand_ins_as_primaries": ("half-split", primaries.RULE.name),
+    "counts_stand_ins_in_strict_mode": ("half-split", PREDICTED),
+    "cuts_long_values": ("baseline", "every value that is read was written to its key"),
+    "dates_writes_by_the_second": ("wrong-clock", PREDICTED),
+    "delivers_hints_to_a_neighbour": ("hinted-handoff", EQUAL),
+    "denies_one_key_in_20": (
+        "half-split",
+        "in the end every node answers with what the replicas hold",
+    ),
+    "drops_by_time": ("expiry", "no deleted or replaced value comes back"),
+    "drops_every_500th_write": ("baseline", LOST),
+    "drops_hints_before_they_are_confirmed": ("hinted-handoff", EQUAL),
+    "drops_old_copies_when_the_move_begins": ("stalled-move", copies.KEPT_IN_MOVE.name),
+    "failed_updates_claim_no_effect": ("contention", REFUSED),
+    "forgets_the_context_of_a_delete": ("deletes", "no deleted or replaced value comes back"),
+    "collects_tombstones_early": ("deletes", tombstones.WAITS.name),
+    "gossip_revives_the_removed": ("removed-node", "a removed node stays removed"),
+    "hedge_answers_with_what_it_has": ("quorum-is-not-atomic", OVERLAP),
+    "hints_lose_metadata": ("lost-zone", integrity.RULE.name),
+    "ignores_contexts": ("cart", SIBLINGS),
+    "joint_quorum_counts_the_union": ("growth-in-split", OVERLAP),
+    "keeps_hints_in_memory": (
+        "hinted-handoff",
+        "hints survive a crash of the node that holds them",
+    ),
+    "knows_nothing_after_a_restart": ("kill-storm", OVERLAP),
+    "lists_ask_one_replica": ("many-keys", lists.RULE.name),
+    "merges_by_wall_clock": ("siblings-or-clocks", LOST),
+    "never_compares_the_last_partition": ("lost-disk", EQUAL),
+    "never_flushes": ("power-cut", LOST),
+    "own_copy_ignored": ("contention", expiry.ONE_HOLDER.name),
+    "batches_ignore_witnesses": ("contention", redis_clients.RULE.name),
+    "prunes_long_clocks": ("kill-storm", "no deleted or replaced value comes back"),
+    "repairs_with_the_older_state": ("read-repair", "one read repairs the replicas of its key"),
+    "replay_drops_the_last_frame": ("timed-kills", LOST),
+    "reuses_dots_after_a_restart": ("lost-memory", LOST),
+    "tokens_are_ignored": ("contention", sessions.RULE.name),
+    "trusts_its_own_clock": ("expiry", expiry.ON_TIME.name),
+}
+"""Bug, the experiment that finds it, and a rule that then does not hold."""
+
+FOUND_BY_SOAK = {
+    "loose_locks_need_no_majority": redis_clients.RULE.name,
+    "queries_find_expired_values": lists.RULE.name,
+    "shortest_ttl_counts": expiry.LONGEST.name,
+}
+SOAK_SEED, SOAK_S = 27490, 20
+"""This soak begins with a long split, and has the loads that these rules need."""

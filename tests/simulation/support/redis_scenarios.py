@@ -1,0 +1,55 @@
+"""Scenarios that send Redis commands for one key to a three-node cluster."""
+
+import asyncio
+
+from chaos.simulation.links import Cut, LatencyProfile
+from chaos.simulation.world import WorldOptions, until
+from dynamo.api.databases import DATABASES
+from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.ids import Key
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.redis_clients import redis
+from tests.simulation.support.scenario import in_world
+
+THREE = WorldOptions(nodes=3, partitions=8, weather=LatencyProfile(spike_share=0))
+KEY = Key(*DATABASES[0], b"k")
+
+MERGING = 3
+"""The last level at which a strict database merges concurrent commands."""
+
+
+def story(options=THREE, level=LEVEL_MAX, **more):
+    """Runs a story in a started world. It gets the primaries of `KEY` too."""
+
+    def run(told):
+        async def scenario(world):
+            for machine in world.machines.values():
+                machine.level_max = level
+            await world.start_all()
+            await told(world, *primaries(world.node("n1"), KEY))
+
+        in_world(1, options, scenario, **more)
+
+    return run
+
+
+async def say(world, node, command):
+    [reply] = await redis(world, node, command)
+    return reply
+
+
+def cut_off(world, side):
+    for one in side:
+        for other in sorted(set(world.names) - set(side)):
+            world.network.cut(one, other, Cut.REFUSE)
+            world.network.cut(other, one, Cut.REFUSE)
+
+
+async def paused_in_its_read(world, first, command):
+    """Begin a command at `first`, and pause that node until the others take it for down."""
+    task = asyncio.create_task(say(world, first, command))
+    await asyncio.sleep(0.0001)
+    world.pause(first)
+    others = [world.node(name) for name in world.names if name != first]
+    await until(lambda: all(first not in node.view.reachable for node in others), within_s=10)
+    return task

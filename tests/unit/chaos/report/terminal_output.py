@@ -1,0 +1,19 @@
+"""Captures the terminal report of a run."""
+
+import io
+from pathlib import Path
+
+from rich.console import Console
+
+from chaos.checkers.findings import RunJudgement
+from chaos.checkers.recordings.recording import Recording
+from chaos.report.terminal import show_judgement
+
+PAGE = Path("/runs/half-split/7/report.html")
+
+
+def printed(recording: Recording, judgement: RunJudgement, *, terminal: bool = False) -> list[str]:
+    out = io.StringIO()
+    console = Console(file=out, width=80, force_terminal=terminal, color_system=None)
+    show_judgement(console, recording, judgement, PAGE)
+    return out.getvalue().splitlines()

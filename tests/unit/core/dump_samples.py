@@ -1,0 +1,19 @@
+"""A sample key, actors and header for tests of dumps."""
+
+from dynamo.core.dumps.contents import DumpHeader, DumpOrigin, KeySelection
+from dynamo.core.ids import Key, encode_key
+
+KEY = encode_key(Key(b"default", b"b", b"k"))
+A, B = b"a" * 8, b"b" * 8
+
+
+def header_of(buckets=(), n_val=3):
+    return DumpHeader(
+        origin=DumpOrigin("test", 1),
+        began_at_ms=1,
+        level=2,
+        partitions=2,
+        n_val=n_val,
+        selection=KeySelection(),
+        buckets=list(buckets),
+    )
