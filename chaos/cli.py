@@ -305,7 +305,8 @@ def _perform(
         bypassed=frozenset(map(_link, options["bypassed"])),
         secure=options["secure"],
     )
-    typed = shlex.join(["--seed", str(seed), *["--simulated"] * simulated, *_words_of(options)])
+    flags = ["--simulated"] if simulated else []
+    typed = shlex.join(["--seed", str(seed), *flags, *_words_of(options)])
     runs = [
         RunRequest(
             experiment=experiment,

@@ -147,8 +147,9 @@ class ClusterState(Struct, frozen=True, kw_only=True):
                 unsteady=(),
                 bad_disks=(),
             )
-            risks = ["Such slow links may act like cut ones."] * bool(self.unsteady)
-            risks += ["A node with such a disk may be of no use."] * bool(self.bad_disks)
+            risks = ["Such slow links may act like cut ones."] if self.unsteady else []
+            if self.bad_disks:
+                risks.append("A node with such a disk may be of no use.")
             return f"{' '.join(risks)} At worst: {worst.describe_reachable_quorums(primaries)}"
         sloppy = [
             node for node in self.serving_nodes if self._percent(node, primaries, sloppy=True)

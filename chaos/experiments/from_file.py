@@ -180,8 +180,10 @@ def build_experiment(
             [*(_caption(file, one) for one in file.faults), *_describe_change(file)]
         ),
         "expect": [expectation for expectation, is_wanted in expectations.items() if is_wanted],
-        "safety": [check_old_disk_refused] * any(fault.kind == "old-disk" for fault in faults),
+        "safety": [],
     }
+    if any(fault.kind == "old-disk" for fault in faults):
+        made["safety"] = [check_old_disk_refused]
     if check_predicted_availability in made["expect"]:
         made["predicted"] = "Which requests are answered follows from where their keys are."
     given = ("title", "hypothesis", "must_hold", "predicted", "meets")
@@ -194,7 +196,7 @@ def build_experiment(
 def check_old_disk_refused(trial: Trial) -> RuleOutcome:
     """Check that a node that was started on an old snapshot of its disk refused to run."""
     refusals = trial.head.figures.get(OLD_DISKS_REFUSED)
-    remark = "no other node was in reach to tell it" * (refusals is None)
+    remark = "no other node was in reach to tell it" if refusals is None else ""
     return OLD_DISK.judge(trial, numbers={"refusals": refusals}, holds=refusals != 0, remark=remark)
 
 

@@ -103,7 +103,10 @@ class Fault:
         words = [self.kind, *map(",".join, self.groups)]
         for name, value in self._written_options.items():
             flag = OPTIONS[name].flag
-            words.append(f"{value:+.10g}" if not flag else flag + f" {value}" * (value is not True))
+            if not flag:
+                words.append(f"{value:+.10g}")
+            else:
+                words.append(flag if value is True else f"{flag} {value}")
         return " ".join(words)
 
     @property
@@ -238,7 +241,7 @@ def _phrases(fault: Fault) -> dict[str, str]:
         "clocks_are": f"the clock{plural} of {list_nodes(first)} {verb}",
         "messages": messages,
         "separation": separation or f"{are} cut off from {second}",
-        "delay": f"{fault.delay_ms}{f'±{fault.jitter_ms}' * bool(fault.jitter_ms)}",
+        "delay": f"{fault.delay_ms}±{fault.jitter_ms}" if fault.jitter_ms else str(fault.delay_ms),
         "offset": offset if fault.offset_s else "right",
     }
 

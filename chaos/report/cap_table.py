@@ -118,7 +118,7 @@ def describe_sample(dots: Sequence[CapMapPoint]) -> str:
 def format_cost(dot: CapMapPoint, column: CostColumn) -> str:
     """Format one percentage. Lost writes also show their sample size, which differs by row."""
     has_count = column is COLUMNS[-1] and dot.lost_interval is not None
-    return format_percent(column.percent_of(dot)) + f" of {dot.additions:,}" * has_count
+    return format_percent(column.percent_of(dot)) + (f" of {dot.additions:,}" if has_count else "")
 
 
 def format_cells(dot: CapMapPoint) -> dict[str, str]:

@@ -171,7 +171,9 @@ class _Case:
             else repr(shorten(text, 80))
             for text in texts[:4]
         ]
-        return join_words(names + [f"{len(texts) - 4} more"] * (len(texts) > 4)) or "no value"
+        if len(texts) > 4:
+            names.append(f"{len(texts) - 4} more")
+        return join_words(names) or "no value"
 
     def _cluster(self, then: Window) -> str:
         """Describe the faults active at the start of `then`, and the fault events around it."""

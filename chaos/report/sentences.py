@@ -38,7 +38,7 @@ def describe_outcome(outcome: RuleOutcome) -> str:
 
 def _join_few(clauses: Sequence[str]) -> str:
     more = len(clauses) - CASES_MAX
-    return "; ".join(clauses[:CASES_MAX]) + f"; and {more:,} more" * (more > 0)
+    return "; ".join(clauses[:CASES_MAX]) + (f"; and {more:,} more" if more > 0 else "")
 
 
 def describe_comparison(one: Measurement | Availability) -> tuple[str, str]:

@@ -26,6 +26,7 @@ def format_table(
         return format_number(value) if isinstance(value, int | float) else str(value or "")
 
     rows = list(records)
-    columns = tuple(", ".join(filter(None, split_unit(name))) for name in (rows[0] if rows else ()))
+    names = list(rows[0]) if rows else []
+    columns = tuple(", ".join(filter(None, split_unit(name))) for name in names)
     cells = tuple(tuple(map(format_cell, row.values())) for row in rows)
     return TextTable(title, description, columns, cells)

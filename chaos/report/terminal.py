@@ -115,7 +115,7 @@ def _body(recording: Recording, judgement: RunJudgement) -> Iterator[RenderableT
 
 def _cap_map(judgement: RunJudgement) -> Iterator[RenderableType]:
     for found in make_cap_tables(judgement.findings.cap):
-        yield _heading(found.title + " (simulated)" * judgement.simulated)
+        yield _heading(found.title + (" (simulated)" if judgement.simulated else ""))
         table = Table(*found.columns, box=None, pad_edge=False, header_style="dim")
         for row in found.rows:
             table.add_row(*map(Text, row))
@@ -163,7 +163,9 @@ def _figures(figures: Sequence[Measurement], *, several: bool) -> Table:
     for title in ("measured", "predicted", "difference"):
         table.add_column(title, justify="right", no_wrap=True)
     for figure in figures:
-        name = label_of(figure) + f" ({figure.trial})" * bool(figure.trial and several)
+        name = label_of(figure)
+        if figure.trial and several:
+            name += f" ({figure.trial})"
         table.add_row(
             _held(figure),
             Text(make_printable(name)),

@@ -123,7 +123,7 @@ class Application:
             tap = self.watch(address, beside) if self.watch else None
         else:
             raise self._world.loop.seal.record_violation(
-                f"a {'TLS ' * bool(ssl)}connection to {host}:{port}"
+                f"a {'TLS ' if ssl else ''}connection to {host}:{port}"
             )
         try:
             end = await self._world.network.connect(self._host(), address, protocol_factory)

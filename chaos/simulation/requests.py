@@ -264,7 +264,9 @@ class _RedisTap(RequestTap):
                 not {*(row.needs or ())} <= {Permission.GET},
             )
         key = Key(REDIS_TYPE, self._database, keys[0]) if len(keys) == 1 else None
-        text = " ".join(_shown(word) or "..." for word in words[:4]) + " ..." * (len(words) > 4)
+        text = " ".join(_shown(word) or "..." for word in words[:4])
+        if len(words) > 4:
+            text += " ..."
         request = self._seen(text, self._log.now_s())
         request.is_write, request.is_blocking = is_write, bool(_BLOCKING_COMMANDS.fullmatch(name))
         options = [word.lower() for word in words[3:]] if name == b"set" else []

@@ -145,12 +145,13 @@ class DatatypeService:
         view = self._node.view
         if len(update.operations) > 1:
             require_scripts_within_size(update.operations)
-        for operation in update.operations if view.level < Feature.ORDERING.level else ():
-            view.require_feature(Feature.DATA_TYPES)
-            if feature := feature_needing_ordered_db(operation):
-                view.require_feature(Feature.ORDERING, feature)
-            if feature := feature_needing_level_3(operation):
-                view.require_feature(Feature.SORTED_SETS, feature)
+        if view.level < Feature.ORDERING.level:
+            for operation in update.operations:
+                view.require_feature(Feature.DATA_TYPES)
+                if feature := feature_needing_ordered_db(operation):
+                    view.require_feature(Feature.ORDERING, feature)
+                if feature := feature_needing_level_3(operation):
+                    view.require_feature(Feature.SORTED_SETS, feature)
         read, write = _update_quorums(self._properties(key.bucket_type, key.bucket), asked)
         # In an ordered (linearizable) Redis database, the coordinator itself decides whether the
         # update must go through the key's first primary.

@@ -134,13 +134,15 @@ class DumpService:
                 work_counter.steps += len(encoded) // DECODED_BYTES_PER_STEP
                 if work_counter.is_pause_due:
                     await work_counter.pause()
-            for key in given.keys if self._view.regions.fenced else ():
-                self._view.regions.check_bucket_is_served(key)
+            if self._view.regions.fenced:
+                for key in given.keys:
+                    self._view.regions.check_bucket_is_served(key)
             generations = self._view.generations
             keys = [*map(generations.add_generation_tag, given.keys)]
-            for key in keys if self._view.regions.region_config.prefixes else ():
-                self._view.regions.check_bucket_is_served(key)
-                self._node.regions.channels.request_comparison_for_key(key)
+            if self._view.regions.region_config.prefixes:
+                for key in keys:
+                    self._view.regions.check_bucket_is_served(key)
+                    self._node.regions.channels.request_comparison_for_key(key)
             if given.pieces:
                 self._view.require_feature(Feature.LARGE_COLLECTIONS)
                 await self._node.dump_reader.chunks.restore_chunks(

@@ -234,7 +234,9 @@ class LoginChecker:
         user = credentials and self._recognised_user(credentials)
         grants = user.channels if user else self.allowed_channels(credentials)
         if not grants.allows_channel(permission, name, is_prefix=is_prefix):
-            on = name[:128].decode(errors="replace") + "*" * is_prefix
+            on = name[:128].decode(errors="replace")
+            if is_prefix:
+                on += "*"
             denied = PermissionDenied(
                 f"Permission denied: User '{self.known_user_name(credentials)}' does not have"
                 f" '{permission}' on redis '{on}'"

@@ -153,17 +153,18 @@ def _link_text(link: Link) -> str:
 def _parse_links(text: str) -> tuple[Link, ...]:
     """The links in a `Link` header, without the one to the bucket (`rel="up"`)."""
     links = []
-    for entry in text.split(",") if text else ():
-        match = _LINK.fullmatch(entry)
-        if match is None:
-            raise BadAnswer(f"Link cannot be read: {entry[:80]!r}")
-        path, kind, tag = match.groups()
-        names = path.split("/")
-        if kind == "rel":
-            continue
-        if len(names) != 5 or (names[1], names[3]) != ("buckets", "keys"):
-            raise BadAnswer(f"Link cannot be read: {entry[:80]!r}")
-        links.append((_unquote_name(names[2]), _unquote_name(names[4]), _unquote_name(tag)))
+    if text:
+        for entry in text.split(","):
+            match = _LINK.fullmatch(entry)
+            if match is None:
+                raise BadAnswer(f"Link cannot be read: {entry[:80]!r}")
+            path, kind, tag = match.groups()
+            names = path.split("/")
+            if kind == "rel":
+                continue
+            if len(names) != 5 or (names[1], names[3]) != ("buckets", "keys"):
+                raise BadAnswer(f"Link cannot be read: {entry[:80]!r}")
+            links.append((_unquote_name(names[2]), _unquote_name(names[4]), _unquote_name(tag)))
     return tuple(links)
 
 

@@ -72,7 +72,8 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
     if not is_cluster and not (source / FORMAT_FILE).exists():
         raise StorageError(f"{source} is neither a node's data directory nor a local cluster's")
     if any(is_own_pid_in_use(source / node / ENGINE) for node in _nodes_in(source)):
-        options = ["--data-dir", source, *["--compact"] * compact, "--", copy]
+        flags = ["--compact"] if compact else []
+        options = ["--data-dir", source, *flags, "--", copy]
         # A process in another container has the store open under our process id, and LMDB cannot
         # tell the two apart. So rerun the backup in a child process, which has another id.
         sys.exit(subprocess.call([*dynamo_command(), "backup", *map(str, options)]))

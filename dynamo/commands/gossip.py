@@ -136,7 +136,8 @@ def _opinion_summary(reports: _Reports) -> str:
     for node, report in reports.items():
         lost = _in_order(one.node for one in report.members if one.opinion != "up")
         description = f"{len(report.members) - len(lost)} of {len(report.members)} up"
-        sides.setdefault(description + f", but not {','.join(lost)}" * bool(lost), []).append(node)
+        exceptions = f", but not {','.join(lost)}" if lost else ""
+        sides.setdefault(description + exceptions, []).append(node)
     return "\n".join(
         f"{','.join(side) if len(sides) > 1 else 'all that report'}: {description}"
         for description, side in sides.items()

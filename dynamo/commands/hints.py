@@ -78,7 +78,9 @@ async def _hints_of_node(url: str) -> Hints | None:
 def _print(each: _HintsByNode) -> None:
     table = new_table("held by", "for", "hints", "bytes", "oldest", "target is")
     for node, of in each.items():
-        for row in () if of is None else of.hints:
+        if of is None:
+            continue
+        for row in of.hints:
             oldest = "?" if row.oldest_age_s is None else f"{row.oldest_age_s:.0f} s"
             opinion = "removed" if row.removed else "up" if row.reachable else "down"
             table.add_row(node, row.target, str(row.hints), str(row.size_bytes), oldest, opinion)

@@ -76,16 +76,13 @@ def _nodes_in_state(status: MoveStatus, state: State) -> list[str]:
 def _print(headline: str, nodes: Sequence[NodeShare], notes: list[tuple[str, str]]) -> None:
     sizes = ("replicas now", "replicas after", "data after", "free space")
     has_machines = any(node.machine for node in nodes)
-    table = new_table("node", *["machine"] * has_machines, "state", "zone", "weight", *sizes)
+    name_columns = ["node", "machine"] if has_machines else ["node"]
+    table = new_table(*name_columns, "state", "zone", "weight", *sizes)
     for node in group_by_machine(nodes):
         numbers = map(str, (node.weight, node.copies_now, node.copies_then))
         free_space = "?" if node.room_bytes is None else decimal(node.room_bytes)
-        names = (
-            node.node,
-            *[node.machine or node.node] * has_machines,
-            _state_text(node),
-            node.zone,
-        )
+        machine = [node.machine or node.node] if has_machines else []
+        names = (node.node, *machine, _state_text(node), node.zone)
         table.add_row(
             *map(escape_unprintable, names), *numbers, decimal(node.bytes_then), free_space
         )
@@ -105,8 +102,11 @@ def _state_text(node: NodeShare) -> str:
 def _zone_lines(nodes: Sequence[NodeShare]) -> list[tuple[str, str]]:
     zones = sorted({node.zone for node in nodes})
     lines = []
-    for zone in zones if len(zones) > 1 else ():
-        now = sum(node.copies_now for node in nodes if node.zone == zone)
-        then = sum(node.copies_then for node in nodes if node.zone == zone)
-        lines.append((f"zone {zone}" if zone else "no zone", f"{now} replicas now, {then} after"))
+    if len(zones) > 1:
+        for zone in zones:
+            now = sum(node.copies_now for node in nodes if node.zone == zone)
+            then = sum(node.copies_then for node in nodes if node.zone == zone)
+            lines.append(
+                (f"zone {zone}" if zone else "no zone", f"{now} replicas now, {then} after")
+            )
     return lines

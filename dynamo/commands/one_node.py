@@ -57,12 +57,15 @@ async def connect_to_one_node(urls: Sequence[str]) -> AsyncIterator[ReportingNod
     Raises:
         DynamoError: none answers.
     """
-    for url in urls if len(urls) > 1 else ():
-        with suppress(DynamoError):
-            async with Client([url], timeout_s=PING_S_MAX, **given_credential_options()) as client:
-                await client.ping()
-            urls = [url]
-            break
+    if len(urls) > 1:
+        for url in urls:
+            with suppress(DynamoError):
+                async with Client(
+                    [url], timeout_s=PING_S_MAX, **given_credential_options()
+                ) as client:
+                    await client.ping()
+                urls = [url]
+                break
     async with Client(urls, timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
         yield ReportingNode(client, await fetch_member_list(client))
 

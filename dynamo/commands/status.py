@@ -173,16 +173,19 @@ def _print(seen: _StatusReports) -> None:
     machines = {member.machine or member.node for member in members.present_members}
     has_machines = any(member.machine for member in members.present_members)
     counts = pluralize(len(members.present_members), "node")
-    counts += f" on {pluralize(len(machines), 'machine')}" * has_machines
+    if has_machines:
+        counts += f" on {pluralize(len(machines), 'machine')}"
     counts += f", {pluralize(len(seen.vitals) or 1, 'answers', 'answer')}"
     level = members.level or 1  # a release that reports no level supports only level 1
     console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {members.node}")
     nodes = {} if health is None else {one.node: one for one in health.nodes}
-    table = new_table("node", *["machine"] * has_machines, *_COLUMNS, "HTTP", "peer address")
+    name_columns = ["node", "machine"] if has_machines else ["node"]
+    table = new_table(*name_columns, *_COLUMNS, "HTTP", "peer address")
     for member in group_by_machine(members.present_members):
         one = nodes.get(member.node)
+        machine = [member.machine or member.node] if has_machines else []
         cells = (
-            *[member.machine or member.node] * has_machines,
+            *machine,
             _state_text(member, one, seen),
             _UNKNOWN if one is None else str(one.partitions),
             *_usage_cells(seen.vitals.get(member.node), seen.hint_usages.get(member.node)),

@@ -171,8 +171,9 @@ async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Even
                 for line in state_change_lines(node, before.get(node.node_id), now[node.node_id]):
                     console.print(line)
             answering = [cluster.nodes[name] for name in now if now[name].load is not None]
-            for line in await _move_lines(moves, answering[0]) if answering else ():
-                console.print(line)
+            if answering:
+                for line in await _move_lines(moves, answering[0]):
+                    console.print(line)
             if live is not None:
                 live.update(node_table(cluster, now, console), refresh=True)
             if all(view.process_state == ProcessState.DIED for view in now.values()):
@@ -288,8 +289,9 @@ def _node_table(
     table = Table(box=None, pad_edge=False)
     for title in ("node", "HTTP", *(["pid"] if with_pid else []), "process", "others say"):
         table.add_column(title, no_wrap=True, overflow="fold")
-    for title in ("reads/min", "writes/min") if with_load else ():
-        table.add_column(title, justify="right", no_wrap=True)
+    if with_load:
+        for title in ("reads/min", "writes/min"):
+            table.add_column(title, justify="right", no_wrap=True)
     for node in nodes:
         view = now[node.node_id]
         load = ("", "") if view.load is None else (view.load.node_gets, view.load.node_puts)

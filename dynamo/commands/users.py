@@ -101,7 +101,7 @@ def password(
         changed = users.set_password(name, chosen, keep_old=keep_old)
     _output_password(name, changed, chosen, save)
     _report_change(
-        f"{name} has a new password{'; the old one still works' * keep_old}", changed, save
+        f"{name} has a new password{'; the old one still works' if keep_old else ''}", changed, save
     )
 
 
@@ -282,13 +282,13 @@ def _report_change(done: str, changed: UserChanged, save: Path | None = None) ->
 def _describe_user(info: UserInfo | None) -> str:
     if info is None:
         return "the user was removed meanwhile"
-    old = ", and its old password still works" * info.has_old_password
+    old = ", and its old password still works" if info.has_old_password else ""
     lines = [f"{info.name} has {_limit_text(info.requests_per_s)}{old}. Its grants:"]
     for _, group in groupby(sorted(info.grants, key=lambda g: g.scope), key=lambda g: g.scope):
         grants = list(group)
         on = shlex.join(filter(None, (grants[0].bucket_type, grants[0].bucket))) or "any"
         lines.append(f"  {','.join(one.permission for one in grants)} on {escape_unprintable(on)}")
-    return "\n".join(lines) + " none" * (not info.grants)
+    return "\n".join(lines) + ("" if info.grants else " none")
 
 
 def _limit_text(requests_per_s: int) -> str:

@@ -52,5 +52,6 @@ def _requirement(direct_url: str, extra: str) -> list[str]:
                 return [f"{name} @ {url}"]
             case {"url": str(url)} as origin if Path(path := unquote(urlsplit(url).path)).exists():
                 is_editable = origin.get("dir_info", {}).get("editable", False)
-                return [*["-e"] * is_editable, f"{path}[{extra}]"]
+                target = f"{path}[{extra}]"
+                return ["-e", target] if is_editable else [target]
     return [name]  # installers resolve the bare name to the installed version

@@ -172,8 +172,9 @@ class ObjectPrefetcher:
         return [key for key in large if self.would_wait(key, clock_only)]
 
     def _require_rows(self, keys: Sequence[bytes]) -> None:
-        for table, rows in self._small_rows(keys, ()).items() if self.steps.may_restart else ():
-            self.steps.require_cached(table, [*rows])
+        if self.steps.may_restart:
+            for table, rows in self._small_rows(keys, ()).items():
+                self.steps.require_cached(table, [*rows])
 
     def require_tree_index_cached(self, keys: Iterable[bytes]) -> None:
         """In a restartable read, raise `PageMiss` unless the keys' hash tree rows are cached."""

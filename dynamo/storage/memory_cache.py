@@ -29,19 +29,21 @@ class SimulatedPageCache:
         """The keys whose pages are not in memory. The pages of the others count as used."""
         now_s, stored = asyncio.get_running_loop().time(), self._sorted_keys[table]
         missing = []
-        for key in keys if stored else ():
-            page = table, stored[max(bisect_right(stored, key) - 1, 0)]
-            if now_s < self._used_at_s.get(page, -math.inf) + CACHED_S:
-                self._used_at_s[page] = now_s
-            else:
-                missing.append(key)
+        if stored:
+            for key in keys:
+                page = table, stored[max(bisect_right(stored, key) - 1, 0)]
+                if now_s < self._used_at_s.get(page, -math.inf) + CACHED_S:
+                    self._used_at_s[page] = now_s
+                else:
+                    missing.append(key)
         return missing
 
     def load(self, table: Table, keys: Iterable[bytes]) -> None:
         """Bring the pages of some keys into memory."""
         now_s, stored = asyncio.get_running_loop().time(), self._sorted_keys[table]
-        for key in keys if stored else ():
-            self._used_at_s[table, stored[max(bisect_right(stored, key) - 1, 0)]] = now_s
+        if stored:
+            for key in keys:
+                self._used_at_s[table, stored[max(bisect_right(stored, key) - 1, 0)]] = now_s
 
     def load_changed(self, batch: Batch) -> None:
         """Cache the rows that a batch has changed, as the real engine keeps them in a memtable."""

@@ -223,12 +223,13 @@ class ObjectReader:
             for storage_key in storage_keys
             if len(storage_key) < KEY_BYTES_MAX
         ]
-        for storage_key in storage_keys if len(keys) < len(storage_keys) else ():
-            with suppress(Corrupted):
-                if len(storage_key) == KEY_BYTES_MAX and (
-                    key := self.key_at_storage_key(storage_key)
-                ):
-                    keys.append(key)
+        if len(keys) < len(storage_keys):
+            for storage_key in storage_keys:
+                with suppress(Corrupted):
+                    if len(storage_key) == KEY_BYTES_MAX and (
+                        key := self.key_at_storage_key(storage_key)
+                    ):
+                        keys.append(key)
         return keys
 
     async def fetch_key_at(self, storage_key: bytes) -> bytes | None:

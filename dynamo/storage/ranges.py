@@ -59,9 +59,10 @@ def drop_page_of_objects(
     keys = objects.keys_at(found)
     rows = zip(keys, trees.index.digests_in_partition(partition, keys), strict=True)
     digests = {key: digest for key, digest in rows if digest}
-    for key in keys if len(digests) < len(keys) else ():
-        if key not in digests:
-            trees.recheck_entry_if_stale(key, objects.get(key))
+    if len(digests) < len(keys):
+        for key in keys:
+            if key not in digests:
+                trees.recheck_entry_if_stale(key, objects.get(key))
     dropped = objects.drop_unread_objects(digests, on_done)
     rest = StorageKeyRange(next_storage_key(found[-1]), storage_keys.stop) if found else None
     return DroppedPage(dropped, len(found) - dropped, rest)

@@ -107,9 +107,10 @@ def unseal(storage_key: bytes, prefix_bytes: int, record: bytes) -> tuple[bytes,
     body = record[_CHECKSUM_BYTES:]
     hashed = hash_bytes(body, crc32(storage_key))
     if hashed[:_CHECKSUM_BYTES] != record[:_CHECKSUM_BYTES]:
-        for form in FORMS if hashed[_CHECKSUM_BYTES:] == record[:_CHECKSUM_BYTES] else ():
-            if found := form.match_short(body):
-                return storage_key[prefix_bytes:], form.layout % form.repeated(found.groups())
+        if hashed[_CHECKSUM_BYTES:] == record[:_CHECKSUM_BYTES]:
+            for form in FORMS:
+                if found := form.match_short(body):
+                    return storage_key[prefix_bytes:], form.layout % form.repeated(found.groups())
         raise Corrupted(f"the record of {storage_key[:64]!r} does not match its checksum")
     if len(storage_key) < KEY_BYTES_MAX:
         return storage_key[prefix_bytes:], body

@@ -155,7 +155,9 @@ class TreeJournal:
     def _remember(self, changes: Sequence[IndexChange], error: StorageError | None = None) -> None:
         """Let reads see the entries of a row, if it has become durable."""
         sections = self._sections
-        for storage_key, record, _ in changes if error is None else ():
+        if error is not None:
+            return
+        for storage_key, record, _ in changes:
             try:
                 sections[storage_key[:_SECTION_BYTES]][storage_key] = record
             except KeyError:

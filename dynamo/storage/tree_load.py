@@ -67,6 +67,7 @@ class PartitionTreeBuilder:
             if key is None or digest is None:
                 raise Corrupted(f"an entry of the index of partition {self._partition} is damaged")
             self._toggle(self.trees, key, entry.position, digest, digest)
-        for key, position, digest in () if more else self._changed.values():
-            self._toggle(self.trees, key, position, digest, digest)
+        if not more:
+            for key, position, digest in self._changed.values():
+                self._toggle(self.trees, key, position, digest, digest)
         return more

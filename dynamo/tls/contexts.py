@@ -189,5 +189,6 @@ def _explain_errors(setting: str, files: CertificateFiles) -> Iterator[None]:
         if files.authority:
             path = path.parent
             remedy = f"it needs {CA_FILE} and {NODE_FILE}, or {', '.join(_SEPARATE_FILES)}; {RENEW}"
-            remedy += ", with --processes one for each process" * path.name.isdecimal()
+            if path.name.isdecimal():
+                remedy += ", with --processes one for each process"
         raise ConfigError(f"[node] {setting}: {path} cannot be used ({why}); {remedy}") from error

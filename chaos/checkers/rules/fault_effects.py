@@ -280,7 +280,9 @@ def _silent_links(trial: Trial) -> Iterator[str]:
     known = [sample.link_bytes for sample in trial.samples if sample.link_bytes]
     nodes = frozenset(trial.head.nodes)
     targets = {_ends(target) for fault in trial.head.faults for target in fault.targets}
-    for ends in sorted(targets) if known else ():
+    if not known:
+        return
+    for ends in sorted(targets):
         link = ">".join(ends)
         if len(ends) == 2 and nodes.issuperset(ends) and not known[-1].get(link):
             yield f"{link} was to be broken, but never carried a byte: there is a way past it"

@@ -51,8 +51,13 @@ class KeyRequest(KeyName, frozen=True, kw_only=True):
     def command(self) -> str:
         """The same request as a line for the shell."""
         names = [self.bucket, self.key, *([self.value] if self.action == "put" else [])]
-        options = ["--node", self.node, *["--strict"] * self.strict]
-        options += ["--if-absent"] * self.if_absent + ["--type", CONSISTENT_TYPE] * self.consistent
+        options = ["--node", self.node]
+        if self.strict:
+            options.append("--strict")
+        if self.if_absent:
+            options.append("--if-absent")
+        if self.consistent:
+            options += ["--type", CONSISTENT_TYPE]
         if self.action != "get":
             options += ["-w", str(self.w)] if self.w else []
             options += ["--context", self.context] if self.context else []

@@ -136,7 +136,8 @@ def _carts(trial: Trial, mode: ConsistencyMode) -> CartTotals:
         back=sum(len(one.returned) for one in outcomes.values()),
         returned=[
             one
-            for place in (objects if mode.conflicts is Conflicts.SIBLINGS else ())
+            for place in objects
+            if mode.conflicts is Conflicts.SIBLINGS
             for one in explain_returned_items(
                 objects[place], values[place], outcomes[place].returned
             )

@@ -55,7 +55,9 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
         "by_anti_entropy": counters.counter_increase(trial, counters.KEYS_REPAIRED),
         "by_read_repair": counters.counter_increase(trial, counters.READ_REPAIRS),
     }
-    yield ALONE.judge(trial, numbers=helped, unknown="others helped" * any(helped.values()))
+    yield ALONE.judge(
+        trial, numbers=helped, unknown="others helped" if any(helped.values()) else ""
+    )
     uncounted = "the hints that were left were not counted" if left is None else ""
     yield AT_ONCE.judge(trial, numbers={"undelivered": left}, holds=not left, unknown=uncounted)
     yield SURVIVE.judge(trial, int(kept), {"delivered": delivered}, holds=delivered == kept)

@@ -253,8 +253,11 @@ class Matrix(Experiment):
     @property
     def command(self) -> str:
         chosen = "" if self._faults == FAULTS else "".join(f" --fault {f}" for f in self._faults)
-        chosen += f" --rounds {self._rounds}" * (self._rounds > 1)
-        return f"dynamo chaos matrix{chosen}{' --light' * self._is_light}"
+        if self._rounds > 1:
+            chosen += f" --rounds {self._rounds}"
+        if self._is_light:
+            chosen += " --light"
+        return f"dynamo chaos matrix{chosen}"
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         kind = CutKind(preferred_cut(cuts))  # all three kinds of cut would triple the run

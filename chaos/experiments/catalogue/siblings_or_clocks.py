@@ -33,7 +33,8 @@ class SetVariant(NamedTuple):
 
     @property
     def name(self) -> str:
-        return additions.describe_mode(self.mode) + ", with a perfect lock" * self.is_locked
+        mode = additions.describe_mode(self.mode)
+        return f"{mode}, with a perfect lock" if self.is_locked else mode
 
     @property
     def quorum(self) -> str:

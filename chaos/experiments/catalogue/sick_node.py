@@ -41,7 +41,9 @@ LATENCY_RULE: Final = "requests are about as quick as beside a dead node"
 @conclude_from_all_trials
 def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
     """Compare the trial with a slow node to the trial with a dead node, for HTTP and for Redis."""
-    for protocol, mode in (("HTTP", SLOPPY), ("Redis", REDIS)) if len(trials) > 1 else ():
+    if len(trials) <= 1:
+        return
+    for protocol, mode in (("HTTP", SLOPPY), ("Redis", REDIS)):
         (sick, dead), asked = trials, _requests(trials[0], mode)
         answered = percent_answered(asked) or 0.0
         sick_ms, dead_ms = (

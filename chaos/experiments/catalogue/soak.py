@@ -186,7 +186,7 @@ class Soak(Experiment):
                 modes=tuple(
                     dict.fromkeys(
                         [flow.mode for flow in drawn.load]
-                        + [SLOPPY_ONE] * (drawn.clock_fault_count > 0)
+                        + ([SLOPPY_ONE] if drawn.clock_fault_count > 0 else [])
                     )
                 ),
                 nodes=(*NODES, SPARE) if drawn.change else NODES,

@@ -329,7 +329,7 @@ def _disturbances(rng: Random, kind: str, clients: Sequence[str]) -> list[Fault]
         "reset-links": {"delay_ms": rng.randint(0, 300)},
     }[kind]
     only = rng.choice(("requests", "replies", ""))
-    slices = [Fault.of("slice", *groups, only=only)] * (kind == "tear")
+    slices = [Fault.of("slice", *groups, only=only)] if kind == "tear" else []
     return [Fault.of(kind, *groups, only=only, **options), *slices]
 
 

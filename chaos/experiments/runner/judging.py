@@ -64,7 +64,7 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
     run, tables = recording.run, filter(None, [reads.tabulate_stale_reads(recording.trials)])
     return RunJudgement(
         experiment=experiment.name,
-        title=f"{experiment.id}: {experiment.title}{' (simulated)' * run.simulated}",
+        title=f"{experiment.id}: {experiment.title}{' (simulated)' if run.simulated else ''}",
         hypothesis=experiment.hypothesis,
         faults=f"{experiment.faults}{_cuts(recording)}",
         must_hold=experiment.must_hold,

@@ -151,9 +151,10 @@ class TrialContext(Nemesis):
         self.say("waiting until no partition moves")
         if await self.deployment.wait_for_moves(self.plan.convergence_s_max):
             self.record_event("moved")
-            for node in self.plan.change.leave if self.plan.change else ():
-                self.members = tuple(member for member in self.members if member != node)
-                self._sampler.drop_hint_counters_of(node)
+            if self.plan.change:
+                for node in self.plan.change.leave:
+                    self.members = tuple(member for member in self.members if member != node)
+                    self._sampler.drop_hint_counters_of(node)
         await self._locate(list(self.placements))
         self._watch(self._sampler.watched)
 

@@ -130,7 +130,7 @@ def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tool
     tips.attach(box, _row(cell))
     # Cells keep their colours in the dark, so their texts must, too.
     colour = "#ffffff" if cell.measured < _DARK_PERCENT else "#10161d"
-    above = f"{format_number(cell.measured)}{' ✘' * off}"
+    above = f"{format_number(cell.measured)}{' ✘' if off else ''}"
     below = NOTHING if cell.predicted is None else f"pred. {format_number(cell.predicted)}"
     for text, up_pt, size in ((above, 4, 9.2), (below, -6.5, 7.6)):
         place = (column + 0.5, row + 0.5)

@@ -66,7 +66,8 @@ class PlacedFault:
     lasts_s: float = 0.0
 
     def __str__(self) -> str:
-        return f"{self.fault} at {self.at_request}" + f" for {self.lasts_s:g}s" * bool(self.lasts_s)
+        text = f"{self.fault} at {self.at_request}"
+        return f"{text} for {self.lasts_s:g}s" if self.lasts_s else text
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,7 +100,7 @@ def parse_replay(text: str, nodes: Sequence[str]) -> tuple[FaultCase, str]:
 def _parse_placed_fault(words: str, at: int, lasts_s: float, nodes: Sequence[str]) -> PlacedFault:
     if words in [*CallerFault]:
         if not at or bool(lasts_s) != (words == CallerFault.PAUSE):
-            duration = " for 5s" * (words == CallerFault.PAUSE)
+            duration = " for 5s" if words == CallerFault.PAUSE else ""
             raise SettingError(f"write this fault as '{words} at 1{duration}'")
         return PlacedFault(CallerFault(words), at, lasts_s)
     (fault := Fault.parse(words)).resolve_nodes(nodes)

@@ -44,7 +44,9 @@ def _read_run_times(root: int) -> list[bytes] | None:
     """For each thread, how long and how often it has run. None if one is busy."""
     found = []
     for pid in walk_processes([root]):
-        for task in _list_tasks(pid) if pid != os.getpid() else ():
+        if pid == os.getpid():
+            continue
+        for task in _list_tasks(pid):
             state = _read(f"{task}/stat").rpartition(b") ")[2][:1]
             if state and state in _BUSY_STATES:
                 return None

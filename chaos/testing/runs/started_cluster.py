@@ -34,12 +34,12 @@ class StartedCluster:
         self.seed, self.ports = seed, ports
         self.world = World(VirtualLoop(IoGuard(), limit_s=0), seed, options)
         serve_clients(self.world)
-        for name, machine in self.world.machines.items() if ports else ():
-            assert ports is not None
-            machine.settings = {  # what Sentinel tells its clients
-                "redis_advertise_host": HOST,
-                "redis_advertise_port": ports.redis[name],
-            }
+        if ports:
+            for name, machine in self.world.machines.items():
+                machine.settings = {  # what Sentinel tells its clients
+                    "redis_advertise_host": HOST,
+                    "redis_advertise_port": ports.redis[name],
+                }
         self.run(self.world.start_all(), limit_s=_START_S_MAX)
 
     def run(self, main: Coroutine[Any, Any, T], *, limit_s: float, is_sealed: bool = True) -> T:

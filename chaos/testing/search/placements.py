@@ -173,20 +173,23 @@ def _choose_faults(target: _Target, kinds: frozenset[str]) -> list[tuple[_Choice
     if writes and target.next_node:  # the write succeeds, and the next reader's side lacks it
         opposite = target.list_two_node_splits(target.next_node, node)
         splits += opposite[:1] or [target.split_off([target.next_node])]
-    notice = [_Choice(CallerFault.PAUSE, _NOTICE_S)] * (CallerFault.PAUSE in kinds)
+    notice = [_Choice(CallerFault.PAUSE, _NOTICE_S)] if CallerFault.PAUSE in kinds else []
     lagging = target.next_node if target.next_node in others else others[-1]
-    loses_replies = writes or CallerFault.LOSE_REQUEST not in kinds
-    choices: list[tuple[_Choice, ...]] = [
-        *[(_Choice(Fault.of("lose-replies", node)),)] * loses_replies,
-        (lost,),
-        (killed,),
-        *[(killed, lost)] * writes,
+    choices: list[tuple[_Choice, ...]] = []
+    if writes or CallerFault.LOSE_REQUEST not in kinds:
+        choices.append((_Choice(Fault.of("lose-replies", node)),))
+    choices += [(lost,), (killed,)]
+    if writes:
+        choices.append((killed, lost))
+    choices += [
         (_Choice(CallerFault.PAUSE, target.pause_s),),
         *((_Choice(split, _NOTICE_S + _LONG_S), *notice) for split in splits),
         (_Choice(Fault.of("kill", node), _LONG_S),),
+    ]
+    if writes or "split" not in kinds:
         # The other primaries carry out the request, but their acknowledgements are lost.
-        *[(_Choice(Fault.of("cut", others, node, one_way=True)),)]
-        * (writes or "split" not in kinds),
+        choices.append((_Choice(Fault.of("cut", others, node, one_way=True)),))
+    choices += [
         (_Choice(target.split_off([node])),),
         (_Choice(Fault.of("delay", lagging if writes else node, delay_ms=_DELAY_MS), 1.0),),
         (_Choice(_skew_clock(target, is_ahead=not writes), _LONG_S),),

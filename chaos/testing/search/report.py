@@ -61,9 +61,8 @@ def format_progress(coverage: SearchCoverage) -> str:
 
 
 def _count(progress: PhaseProgress, noun: str) -> str:
-    return f"{progress.done} of " * (progress.done < progress.planned) + pluralize(
-        progress.planned, noun
-    )
+    planned = pluralize(progress.planned, noun)
+    return f"{progress.done} of {planned}" if progress.done < progress.planned else planned
 
 
 def format_failure(
@@ -86,7 +85,7 @@ def format_failure(
 def describe_replay(run: RunResult, digest: str) -> str:
     """A note on whether a replay's trace matches the original's `digest`; "" without a digest."""
     if digest in ("", run.digest):
-        return "Its trace is the recorded one." * bool(digest)
+        return "Its trace is the recorded one." if digest else ""
     return wrap_text(
         "Its trace is not the recorded one. That is expected if the code, a library or the marker"
         f" has changed. If not: {WHY_RUNS_DIFFER}"
@@ -108,12 +107,12 @@ def _headline(finding: ShrunkFailure, coverage: SearchCoverage, is_known: bool) 
     count, original = len(finding.run.case.faults), len(finding.original.faults)
     if not count:
         passed = coverage.runs - coverage.failed
-        others = f" Before it, {pluralize(passed, 'run')} passed." * bool(passed)
-        return f"The test fails without any {'further ' * bool(finding.run.spans)}fault.{others}"
+        others = f" Before it, {pluralize(passed, 'run')} passed." if passed else ""
+        return f"The test fails without any {'further ' if finding.run.spans else ''}fault.{others}"
     text = f"The test fails under {'this fault' if count == 1 else f'these {count} faults'}"
     if not coverage.failed:
-        return f"{text}{', as in the last session' * is_known}:"
-    shrunk = f"shrunk from {original}; " * (original > count)
+        return f"{text}{', as in the last session' if is_known else ''}:"
+    shrunk = f"shrunk from {original}; " if original > count else ""
     return f"{text} ({shrunk}{coverage.failed} of {pluralize(coverage.runs, 'run')} failed):"
 
 
@@ -158,7 +157,8 @@ def _describe_effect(span: FaultInterval, run: RunResult) -> str:
     failed = sum(not request.is_answered for request in affected)
     how = f"of which {failed or 'none'} failed"
     how = how if len(affected) > 1 else f"which {'failed' if failed else 'succeeded'}"
-    return f" It affected {pluralize(len(affected), 'request')}{f', {how}' * bool(affected)}."
+    count = pluralize(len(affected), "request")
+    return f" It affected {count}, {how}." if affected else f" It affected {count}."
 
 
 def _seconds(seconds: float) -> str:
@@ -177,14 +177,14 @@ def _timeline(run: RunResult) -> Iterator[str]:
     rows = sorted([*_event_rows(run), *_request_rows(run)], key=lambda row: row[:2])
     shown = [row.request for row in rows if row.request]
     width = min(max((len(request.text) for request in shown), default=0), 48)
-    marks = " (* affected by a fault)" * any(row.mark.startswith("*") for row in rows)
+    marks = " (* affected by a fault)" if any(row.mark.startswith("*") for row in rows) else ""
     yield f"Timeline{marks}:\n"
     for row in rows:
         at = f"{row.at_s - run.began_s:9.3f} s"
         if request := row.request:
-            node = f"{request.beside}>" * bool(request.beside) + request.node
+            node = f"{request.beside}>{request.node}" if request.beside else request.node
             waited_s = (request.ended_s or run.ended_s) - request.sent_s
-            slow = f", after {waited_s:.1f} s" * (waited_s >= 0.5)
+            slow = f", after {waited_s:.1f} s" if waited_s >= 0.5 else ""
             yield f"{at}  {row.mark:5} {node}  {request.text:{width}}  -> {request.answer}{slow}"
         else:
             yield f"{at}  {row.text}" if row.rank != 1 else f"{'':19}{row.text}"
@@ -203,9 +203,12 @@ def _event_rows(run: RunResult) -> Iterator[_Row]:
             yield _Row(span.until_s, 0, f"ENDS  {span.fault}")
     if any(each.at_request == 0 for each in run.case.faults) and run.work_intervals_s:
         yield _Row(run.work_intervals_s[0][0], 0, "WORK  begins, once the nodes have noticed")
-    for at_s, hints in run.recoveries if run.spans else ():
-        delivered = f"{pluralize(hints, 'hint was', 'hints were')} delivered, and " * bool(hints)
-        yield _Row(at_s, 0, f"EQUAL {delivered}all replicas are equal")
+    if run.spans:
+        for at_s, hints in run.recoveries:
+            delivered = ""
+            if hints:
+                delivered = f"{pluralize(hints, 'hint was', 'hints were')} delivered, and "
+            yield _Row(at_s, 0, f"EQUAL {delivered}all replicas are equal")
     summary = str(run.error).partition("\n")[0]
     yield _Row(run.ended_s, 2, f"FAILS {run.outcome.signature[0]}: {summary:.70}".rstrip(": "))
 
@@ -241,9 +244,8 @@ def _request_rows(run: RunResult) -> Iterator[_Row]:
 
 def _left_out(requests: Sequence[SeenRequest]) -> str:
     failed = sum(not request.is_answered for request in requests)
-    return (
-        f"... {pluralize(len(requests), 'request')}{f', of which {failed} failed' * bool(failed)}"
-    )
+    text = f"... {pluralize(len(requests), 'request')}"
+    return f"{text}, of which {failed} failed" if failed else text
 
 
 def _advice(run: RunResult) -> str:
@@ -294,9 +296,10 @@ def format_real_cluster_recipe(finding: ShrunkFailure, *, is_async: bool) -> str
         if finding.fails_throughout
         else f"only {which} of the timeline"
     )
+    plugin = ", with a plugin such as pytest-asyncio" if is_async else ""
     return (
-        f"Try it on real nodes{', with a plugin such as pytest-asyncio' * is_async}:\n\n"
-        f"    {'async ' * is_async}with {calls}:\n"
+        f"Try it on real nodes{plugin}:\n\n"
+        f"    {'async ' if is_async else ''}with {calls}:\n"
         f"        ...  # {what}\n"
-        f"    {'await ' * is_async}dynamo_cluster.recover()"
+        f"    {'await ' if is_async else ''}dynamo_cluster.recover()"
     )

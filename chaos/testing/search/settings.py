@@ -105,7 +105,9 @@ class SearchSettings:
     @property
     def kinds(self) -> frozenset[str]:
         """All kinds of fault to try."""
-        return frozenset([*self.faults, *[CallerFault.KILL.kind] * self.kill_caller])
+        if self.kill_caller:
+            return frozenset([*self.faults, CallerFault.KILL.kind])
+        return frozenset(self.faults)
 
     @property
     def node_names(self) -> list[str]:

@@ -56,7 +56,9 @@ def _smaller_faults(fault: Fault | CallerFault) -> Iterator[Fault]:
         return
     shrinkable = {"split": 1, "ring": 0}.get(fault.kind)  # a split's second side takes the rest
     for index, group in enumerate(fault.groups[:shrinkable]):
-        for node in group if len(group) > 1 else ():
+        if len(group) <= 1:
+            continue
+        for node in group:
             groups = list(fault.groups)
             groups[index] = tuple(other for other in group if other != node)
             if fault.kind == "split":

@@ -204,9 +204,12 @@ def _next_steps(
         newest = Address(site.nodes[written.nodes[-1]].host, site.fixed["http_port"])
         steps += [admin, f"dynamo status --wait-s 60 --node {shlex.quote(f'https://{newest}')}"]
     touched = {Path(file).parent.name for file in (*written.files, *written.edited)}
-    folders = [*["logins"] * is_new, "haproxy", "prometheus", "dump"]
+    folders = ["haproxy", "prometheus", "dump"]
+    if is_new:
+        folders.insert(0, "logins")
     steps += [path(folder, INSTALL) for folder in folders if folder in touched]
     if not steps:
         return []
-    steps += [admin] * (admin not in steps)
+    if admin not in steps:
+        steps.append(admin)
     return ["", "What is left to do, as root:", *(f"  {step}" for step in steps)]

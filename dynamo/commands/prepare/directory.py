@@ -207,7 +207,7 @@ def _fill_draft(
             continue
         is_edited = there not in (None, site.digests.get(path))
         (written.edited if is_edited else written.files).append(path)
-        _write(draft / f"{path}{'.new' * is_edited}", text)
+        _write(draft / f"{path}{'.new' if is_edited else ''}", text)
     record = msgspec.json.encode(msgspec.structs.replace(site, digests=digests))
     write_atomically(draft / SITE_FILE, msgspec.json.format(record) + b"\n")
     return written

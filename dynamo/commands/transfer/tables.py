@@ -168,7 +168,7 @@ def _data_rows(
             note(f"line {row.line} counts the rows, and is skipped")
         elif texts == header.names:
             if (repeats := repeats + 1) <= _REPEATS_NAMED_MAX:
-                more = "; so are further ones" * (repeats == _REPEATS_NAMED_MAX)
+                more = "; so are further ones" if repeats == _REPEATS_NAMED_MAX else ""
                 note(f"line {row.line} repeats the header, and is skipped{more}")
         elif row.is_ended:
             yield row
@@ -241,9 +241,10 @@ def _record(row: dict[str, str], separator: str) -> Record:
         )
     more = row.pop("more", "")
     try:
+        encoded = split_record_fields(more) if more.strip() else {}
         fields = {
             name: from_json(bytes(field), _ANY if len(field) <= SHORT_CHARS_MAX else _TEXT)
-            for name, field in (split_record_fields(more).items() if more.strip() else ())
+            for name, field in encoded.items()
         }
     except ValueError as error:
         raise ValueError(f"the column more must hold a JSON object: {error}") from None

@@ -246,9 +246,10 @@ class Properties:
             for name, count in counts.items()
             if count is not None and quorum_to_replica_count(count, n) < majority(n)
         ]
-        weak += ["n_val"] * (self._effective_n(asked) < n) + ["sloppy_quorum"] * bool(
-            asked.sloppy_quorum
-        )
+        if self._effective_n(asked) < n:
+            weak.append("n_val")
+        if asked.sloppy_quorum:
+            weak.append("sloppy_quorum")
         if weak:
             raise BadRequest(
                 f"a consistent bucket always asks a majority of its {n} primaries:"

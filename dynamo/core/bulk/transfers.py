@@ -77,7 +77,11 @@ class BucketLimits(Struct, frozen=True):
     @property
     def why_too_many_members(self) -> str:
         """Why a collection with more than `members_max` members is refused."""
-        needs = " (more need level 4, and sloppy_quorum false)" * (self.members_max == MEMBERS_MAX)
+        needs = (
+            " (more need level 4, and sloppy_quorum false)"
+            if self.members_max == MEMBERS_MAX
+            else ""
+        )
         return f"more than {self.members_max} members{needs}"
 
 

@@ -194,9 +194,10 @@ class Ring:
     def partition_counts(self, n: int) -> dict[NodeId, int]:
         """The number of partitions that each node serves as a primary."""
         loads = dict.fromkeys(self.nodes, 0)
-        for nodes in self.placement.replicas if self.placement else ():
-            for node in nodes[:n]:
-                loads[node] += 1
+        if self.placement:
+            for nodes in self.placement.replicas:
+                for node in nodes[:n]:
+                    loads[node] += 1
         return loads
 
     def partitions_of(self, node: NodeId, n: int) -> frozenset[int]:

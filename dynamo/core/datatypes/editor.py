@@ -183,10 +183,11 @@ class ContentEditor:
 
     def _remove(self, remove: Remove) -> int:
         children = self._find(remove.kind, remove.path).children
-        for name in remove.names if remove.must_exist else ():
-            if name not in children:
-                shown = name.decode(errors="replace")
-                raise OperationRefused(Refusal.NOT_PRESENT, f"{shown!r:.80} is not present")
+        if remove.must_exist:
+            for name in remove.names:
+                if name not in children:
+                    shown = name.decode(errors="replace")
+                    raise OperationRefused(Refusal.NOT_PRESENT, f"{shown!r:.80} is not present")
         present = [name for name in dict.fromkeys(remove.names) if name in children]
         self._remove_expired(remove.kind, remove.path, remove.names)
         if self.content is not None:
@@ -239,11 +240,12 @@ class ContentEditor:
 
     def _trim(self, trim: Trim) -> int:
         order = self._order(self._find(Kind.ZSET), Kind.ZSET)
-        for incarnation in self.expired if isinstance(trim.span, Scores) else ():
-            if incarnation.kind is Kind.ZSET:
-                its = self._order(incarnation.root, Kind.ZSET)
-                if not self._cut(incarnation.root, its, ranks := its.ranks_in_span(trim.span)):
-                    self._remove_from(incarnation.root, (), its.names(ranks.start, ranks.stop))
+        if isinstance(trim.span, Scores):
+            for incarnation in self.expired:
+                if incarnation.kind is Kind.ZSET:
+                    its = self._order(incarnation.root, Kind.ZSET)
+                    if not self._cut(incarnation.root, its, ranks := its.ranks_in_span(trim.span)):
+                        self._remove_from(incarnation.root, (), its.names(ranks.start, ranks.stop))
         return self._remove_ranks(Kind.ZSET, order, order.ranks_in_span(trim.span))
 
     def _pop(self, pop: Pop) -> Result:

@@ -35,7 +35,7 @@ def add_float_texts(one: bytes, other: bytes) -> bytes | None:
     first, second = (_rounded(Fraction(Decimal(text.decode()))) for text in (one, other))
     scaled = round(_rounded(first + second) * 10**_PLACES)
     text = b"%d.%017d" % divmod(abs(scaled), 10**_PLACES)
-    return b"-" * (scaled < 0) + text.rstrip(b"0").rstrip(b".")
+    return (b"-" if scaled < 0 else b"") + text.rstrip(b"0").rstrip(b".")
 
 
 def _rounded(number: Fraction) -> Fraction:

@@ -105,6 +105,7 @@ def check_join_cost(values: Sequence[Value]) -> None:
             raise CodecError(f"its {len(versions)} siblings have too many members to be merged")
         children: dict[bytes, list[ContentNode]] = {}
         for node in nodes:
-            for name, child in () if is_chunked(node) else node.children.items():
-                children.setdefault(name, []).append(child)
+            if not is_chunked(node):
+                for name, child in node.children.items():
+                    children.setdefault(name, []).append(child)
         unvisited += children.values()

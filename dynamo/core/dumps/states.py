@@ -196,7 +196,9 @@ def _check_headers(headers: str, entries: Sequence[tuple[str, str]]) -> None:
 
 def _check_value(value: Value) -> None:
     _check_headers(value.content_type + value.content_encoding, (*value.meta, *value.indexes))
-    for incarnation in decode_version(value).incarnations if value.datatype_state else ():
+    if not value.datatype_state:
+        return
+    for incarnation in decode_version(value).incarnations:
         if is_chunked(incarnation.root):
             continue
         try:

@@ -145,9 +145,11 @@ def require_in_each_replica_set(
     For a sloppy quorum, a set needs no more answers than it has nodes or stand-ins in
     `sloppy_slots`.
     """
+    if not sets:
+        return []
     return [
         replace(one, count=min(scaled_quorum(one.count, len(nodes), n), most), among=nodes)
-        for nodes, most in (_counted(sets, sloppy_slots) if sets else ())
+        for nodes, most in _counted(sets, sloppy_slots)
         for one in requirements
     ]
 

@@ -372,4 +372,4 @@ def _notes(after: Placement) -> list[str]:
 
 
 def _describe_domains(level: str, domains: Set[str]) -> str:
-    return f"{level}{'s' * (len(domains) > 1)} {' and '.join(map(repr, sorted(domains)))}"
+    return f"{level}{'s' if len(domains) > 1 else ''} {' and '.join(map(repr, sorted(domains)))}"

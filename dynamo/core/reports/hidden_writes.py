@@ -129,4 +129,4 @@ def _describe_bucket(one: BucketHiddenWrites) -> str:
 
 def _quote(name: str) -> str:
     """A user's name in quotes, shortened, and with all that is not printable escaped."""
-    return repr(name[:_NAME_CHARS_MAX]) + "..." * (len(name) > _NAME_CHARS_MAX)
+    return repr(name[:_NAME_CHARS_MAX]) + ("..." if len(name) > _NAME_CHARS_MAX else "")

@@ -104,7 +104,9 @@ def _cause(seen: HealthSummary, n: int) -> tuple[str, str]:
         return refills, "Wait: the data is being copied back from the other replicas."
     gateways = seen.nodes_in_state("gateway")
     if (count := len(situation.nodes) - len(gateways)) < n:
-        nodes = pluralize(count, "node") + " besides gateways" * bool(gateways)
+        nodes = pluralize(count, "node")
+        if gateways:
+            nodes += " besides gateways"
         return f"The cluster has only {nodes}", f"Run {n} nodes or more, or lower n_val."
     return "Replicas have yet to be copied", "Follow the move with `dynamo cluster status`."
 

@@ -57,7 +57,9 @@ def _files() -> dict[tuple[bytes, bytes], tuple[str, HttpReply]]:
     """The ETag and the prepared reply for each console file, by (folder, file name)."""
     found = {}
     for folder in (files("dynamo.http") / "console").iterdir():
-        for file in folder.iterdir() if folder.is_dir() else ():
+        if not folder.is_dir():
+            continue
+        for file in folder.iterdir():
             if media_type := _TYPES.get(file.name.rpartition(".")[2]):
                 body = file.read_bytes()
                 tag = f'W/"{hashlib.blake2b(body, digest_size=8).hexdigest()}"'

@@ -46,7 +46,9 @@ class LostKeyVerifier(Part):
         keys, added = self._unverified.keys, self._unverified.added
         await (wait_for_event(added, RETRY_S) if keys else added.wait())
         added.clear()
-        for key in [*keys] if self._is_serving() else ():
+        if not self._is_serving():
+            return
+        for key in [*keys]:
             with suppress(DynamoError):
                 await self._verify(key)
 

@@ -152,10 +152,9 @@ class ClusterView:
             self.regions.apply(fact)
             self.facts.replace(fact)
             self._members_hash = b""
-            for restart in (
-                self.generations.generation_reset_facts() if fact.name == REGION_CONFIG else ()
-            ):
-                self.merge_fact(restart)
+            if fact.name == REGION_CONFIG:
+                for restart in self.generations.generation_reset_facts():
+                    self.merge_fact(restart)
         elif kind == GENERATION:
             self.facts.replace(fact := self.generations.apply(fact))
         elif kind == LEVEL:

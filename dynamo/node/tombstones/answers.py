@@ -189,13 +189,14 @@ class TombstoneRequestHandler(Part):
             objects.steps.require_cached(
                 Table.HINTS, [*self._hints.possible_hint_storage_keys(keys)]
             )
-        for at, storage_key in enumerate(storage_keys) if unquiet or hinted else ():
-            if states[at] != _SETTLED:
-                continue
-            if storage_key.startswith(hinted) and self._hints.has_hint(keys[at]):
-                states[at] = TombstoneState.HINT
-            elif storage_key in unquiet:
-                states[at] = TombstoneState.SETTLING
+        if unquiet or hinted:
+            for at, storage_key in enumerate(storage_keys):
+                if states[at] != _SETTLED:
+                    continue
+                if storage_key.startswith(hinted) and self._hints.has_hint(keys[at]):
+                    states[at] = TombstoneState.HINT
+                elif storage_key in unquiet:
+                    states[at] = TombstoneState.SETTLING
         return TombstoneStates(states)
 
     def _mismatch_state(self, key: bytes, wanted: bytes, state: bytes) -> TombstoneState:

@@ -83,8 +83,11 @@ def _user(client: RedisClient) -> str | None:
 def _client_line(client: RedisClient, backlog: ConnectionBacklog) -> bytes:
     socket, now_s = client.socket, client.api.stopwatch_s()
     patterns = sum(one.is_pattern for one in client.subscriptions)
-    flags = "P" * bool(client.subscriptions) + "x" * (backlog.queued >= 0)
-    flags += "b" * (client.waiter is not None)
+    flags = "P" if client.subscriptions else ""
+    if backlog.queued >= 0:
+        flags += "x"
+    if client.waiter is not None:
+        flags += "b"
     user = _user(client) or ("" if client.api.logins.is_required else "default")
     return (
         f"id={client.number} addr={socket.peer} laddr={socket.local} fd={socket.descriptor}"

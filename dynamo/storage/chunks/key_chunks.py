@@ -426,8 +426,9 @@ class KeyChunks:
             self.sweep_later()
             # After a failed removal, unpin all tries, so that its retry can free the chunks that it
             # replaces.
-            for roots in [*self.pins] if batch.is_removal else ():
-                self.unpin(roots)
+            if batch.is_removal:
+                for roots in [*self.pins]:
+                    self.unpin(roots)
         if not self._pending_heads():
             self._unconfirmed = {}
         elif error is None and batch.roots is not None:

@@ -81,8 +81,9 @@ class ChunkStore:
         """Unpin the chunks of evicted keys (encoded), and wait until they are deleted."""
         keys = [*filter(None, map(self.busy.get, map(self._storage_key_of, evicted)))]
         for chunks in keys:
-            for roots in () if chunks.newest_roots() else [*chunks.pins]:
-                chunks.unpin(roots)
+            if not chunks.newest_roots():
+                for roots in [*chunks.pins]:
+                    chunks.unpin(roots)
         for _ in range(int(timeout_s / _POLL_S)):
             if not (keys := [chunks for chunks in keys if chunks.has_chunks_to_delete]):
                 return

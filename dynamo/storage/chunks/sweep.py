@@ -63,10 +63,9 @@ def sweep_rows(
                 batch = ChunkBatch(None, deletes=garbage)
                 # Queue their children too: a walk from the root stops at a deleted chunk, and the
                 # sweep may already have passed the children.
-                for data in (
-                    () if chunks.is_idle else filter(None, map(chunks.stored_chunk, garbage))
-                ):
-                    batch.retired += child_chunk_ids(data)
+                if not chunks.is_idle:
+                    for data in filter(None, map(chunks.stored_chunk, garbage)):
+                        batch.retired += child_chunk_ids(data)
                 batches.append((chunks, batch))
     # All reads come before the first commit, after which a `PageMiss` could not restart this.
     for own in [own for name, own in by_key if name is None]:

@@ -4,7 +4,7 @@ One seed draws a cluster (3 to 9 nodes, N, settings, latencies), clients (quorum
 and a few kinds of trouble out of many: a world with everything in it is an average world, and
 hides what shows only where something is missing (Groce et al., "Swarm Testing", 2012).
 
-What a seed draws is in `plans`, what then happens and is judged in `trial`.
+`cluster/plans.py` turns a seed into a plan, and `cluster/trial.py` runs and checks it.
 
     python -m tests.simulation.swarm --seconds 60 [--first-seed N]     fresh seeds, and counts
     python -m tests.simulation.swarm --seeds 2000 [--first-seed N]     the same, by number
@@ -66,7 +66,10 @@ def run(
         Exception: something failed that is no rule; its notes hold the trace and the replay.
     """
     replay = f"python -m tests.simulation.swarm --seed {seed}"
-    replay += " --regions" * regions + f" --only {only}" * bool(only)
+    if regions:
+        replay += " --regions"
+    if only:
+        replay += f" --only {only}"
     try:
         with chunks_of_seed(seed), trees_of_seed(seed) as trees_judge:
             result = trees_judge.add_to(_run(seed, regions=regions, only=only, keep_all=keep_all))

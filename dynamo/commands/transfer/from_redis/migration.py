@@ -277,7 +277,9 @@ def _warn_of_empty_database(source: SourceReader, named: int) -> None:
 
 def _require_complete_source(topology: SourceTopology, outcome: str, *, allows_gaps: bool) -> None:
     if topology.gaps and not (allows_gaps and topology.shards):
-        insist = " To import what there is anyway, give --allow-incomplete." * bool(topology.shards)
+        insist = (
+            " To import what there is anyway, give --allow-incomplete." if topology.shards else ""
+        )
         gaps = (f"  {escape_unprintable(gap).rstrip('.')}." for gap in topology.gaps)
         raise click.ClickException("\n".join(["the source lacks data:", *gaps, outcome + insist]))
     for text in (*topology.gaps, *topology.warnings):

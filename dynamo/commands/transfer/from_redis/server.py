@@ -183,5 +183,5 @@ class SourceServer:
         elif isinstance(error, redis.TimeoutError) and self._url.is_tls:
             remedy = "If it has no TLS, begin the URL with redis://"
         elif "reset" in str(error) or "closed" in str(error):
-            remedy = "If it needs TLS, begin the URL with rediss://" * (not self._url.is_tls)
+            remedy = "" if self._url.is_tls else "If it needs TLS, begin the URL with rediss://"
         return self.make_error(f"{str(error).rstrip('.')}. {remedy}".strip())

@@ -234,7 +234,7 @@ def _parsed(pairs: list[tuple[str, str]], warnings: list[str]) -> Iterator[tuple
             which = "an option after the password" if follows_password else repr(shown)
             raise click.UsageError(
                 f"--from does not know {which}: remove it from the URL"
-                + ", or write an & in the password as %26" * follows_password
+                + (", or write an & in the password as %26" if follows_password else "")
             )
         elif name in seen:
             if text not in ("", seen[name]):

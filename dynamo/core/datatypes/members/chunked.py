@@ -102,8 +102,9 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
     def flush(self) -> None:
         """Write all changes so far into new chunks, and release the members that were looked up."""
-        for _ in self.flush_in_steps() if self._open else ():
-            pass
+        if self._open:
+            for _ in self.flush_in_steps():
+                pass
 
     def copy(self) -> "ChunkedMembers":
         """An independent copy, which shares the immutable chunks."""

@@ -117,7 +117,9 @@ class ResetFinder:
             if is_chunked(incarnation.root) and incarnation.kind not in _WITHOUT_RUNS
         ]
         self._complete = set(self._resets)
-        for version in versions if self._resets else ():
+        if not self._resets:
+            return
+        for version in versions:
             runs, own = actor_totals_in(version.incarnations, names), latest_resets([version])
             self._complete &= {
                 name

@@ -129,8 +129,9 @@ def _publish_names(part: object) -> None:
                 path, slash, name = text.rpartition("/")
                 part[field] = path + slash + _PUBLISHED_NAMES.get(name, name)
         part = [*part.values()]
-    for inner in part if isinstance(part, list) else ():
-        _publish_names(inner)
+    if isinstance(part, list):
+        for inner in part:
+            _publish_names(inner)
 
 
 def _with_field_descriptions(schema: dict[str, Any]) -> dict[str, Any]:

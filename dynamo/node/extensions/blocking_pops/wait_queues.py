@@ -129,9 +129,10 @@ class WaitQueues(Part):
 
         This is safe, because a pop builds on the queued state and then waits for its own commit.
         """
-        for change in changes if self._queues else ():
-            if change.key in self._queues:
-                self._schedule_check(change.key)
+        if self._queues:
+            for change in changes:
+                if change.key in self._queues:
+                    self._schedule_check(change.key)
         return None
 
     def proves_object_exists(self, key: bytes) -> bool:
@@ -227,10 +228,9 @@ class WaitQueues(Part):
         numbers = defaultdict[NodeId, list[int]](list)
         for key in keys:
             del self._due_keys[key]
-            for turn in (
-                self._tickets_to_wake(key, self._queues[key]) if key in self._queues else ()
-            ):
-                numbers[turn.node].append(turn.number)
+            if key in self._queues:
+                for turn in self._tickets_to_wake(key, self._queues[key]):
+                    numbers[turn.node].append(turn.number)
         if self._due_keys or self._are_all_due:
             self._check_soon()
         for node, some in numbers.items():

@@ -240,7 +240,8 @@ def _held(reports: Mapping[NodeId, Hints | None]) -> set[tuple[NodeId, NodeId]]:
     return {
         (holder, kept.target)
         for holder, report in reports.items()
-        for kept in (report.hints if report else ())
+        if report
+        for kept in report.hints
         if kept.hints
     }
 

@@ -122,7 +122,9 @@ class DumpRestorer:
                     updates.append((key, kind(states[key].encoded, may_run, undelete, replace)))
                     continue
                 clock = clock_of(state)
-                for node in group.reachable if state else ():
+                if not state:
+                    continue
+                for node in group.reachable:
                     if copies.clocks.get(node) != clock:
                         lacking[node][key] = state
             # Do not write back a read that is this old. Its keys may since have been deleted and

@@ -52,7 +52,9 @@ class ShareJoiner:
         self._tickets = {
             one: self._tickets.get(one) or 1 + self._rng.getrandbits(62) for one in filling
         }
-        for share, ticket in self._tickets.items() if self._local.is_lowest_reachable_node else ():
+        if not self._local.is_lowest_reachable_node:
+            return
+        for share, ticket in self._tickets.items():
             barrier = RegionBarrier(share.origin, ticket)
             try:
                 answers = [

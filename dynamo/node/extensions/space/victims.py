@@ -191,9 +191,9 @@ class VictimSelector:
                 yield row.key, at_ms or math.inf, len(state)
             if state is not None or not row.sequence % _PAGE:
                 await asyncio.sleep(0)
-        for partition in (
-            () if only_hints else await self._steps.read_items(expiring.partitions_with_entries())
-        ):
+        if only_hints:
+            return
+        for partition in await self._steps.read_items(expiring.partitions_with_entries()):
             after, more = b"", True
             while more:
                 entries, after = await run(expiring.page, partition, after, _PAGE)

@@ -159,9 +159,9 @@ class LargeKeySender:
     def _due_keys(self, keys: dict[bytes, _UnsentKey]) -> Iterator[bytes]:
         """The next key that is due, and as many more as fit the current congestion window."""
         now_s, free_bytes, count = self._ctx.clock_s(), self._contact.window.size_bytes, 0
-        for key, one in (
-            keys.items() if self._link.can_replicate_to(self._origin, self._region) else ()
-        ):
+        if not self._link.can_replicate_to(self._origin, self._region):
+            return
+        for key, one in keys.items():
             if one.due_s <= now_s:
                 free_bytes, count = free_bytes - one.size_bytes, count + 1
                 if count > KEYS_MAX or (free_bytes < 0 and count > 1):
