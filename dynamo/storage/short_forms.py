@@ -4,7 +4,7 @@ That state has its actor, counter and time four times each, and its expiry three
 has each field once, and none of the constant bytes. It exists only on disk: `records.py` restores
 the exact state, so replicas, digests, hints and dumps know nothing of it.
 
-A form is a template of the state's bytes (`core/encoding/codec.py`, `core/datatypes/versions.py`).
+A form is a template of the state's bytes (`core/encoding/codec/`, `core/datatypes/versions.py`).
 A state that matches no template is stored as it is, so a change of those encodings can only cost
 space. Stored records depend on the forms: add new ones, and never change one.
 """

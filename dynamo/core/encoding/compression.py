@@ -1,4 +1,4 @@
-"""Compresses the body of a value with Zstandard (RFC 8878). Only `codec.py` uses this.
+"""Compresses the body of a value with Zstandard (RFC 8878). Only `codec/` uses this.
 
     compressed body   a frame that states its content size | zeros | u32 bytes saved
 

@@ -127,7 +127,8 @@ def test_the_swarm_finds_nothing_while_compression_begins_amid_splits(seed, monk
     plan = with_troubles(with_quorums(draw_steady(seed), 2, sloppy=True), "split", "isolate")
     troubles = replace(plan.troubles, at_once=1, pause_s=2.0, lasts_s=1.0)  # an upgrade needs all
     plan = replace(plan, troubles=troubles, trouble_s=12.0)
-    monkeypatch.setattr(codec, "decompress_body", decompressed := Mock(wraps=codec.decompress_body))
+    decompressed = Mock(wraps=codec.values.decompress_body)
+    monkeypatch.setattr(codec.values, "decompress_body", decompressed)
 
     async def upgrade_soon(world):
         await asyncio.sleep(2)

@@ -41,7 +41,7 @@ def test_an_object_shown_in_steps_is_the_same_as_one_shown_at_once(writes, confl
     encoded = encoded_state(writes)
     at_once = object_view_of(decode_siblings(encoded), conflicts, lambda: NOW_MS)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(codec, "VIEWED_BYTES_MIN", 0)
+        patch.setattr(codec.siblings, "VIEWED_BYTES_MIN", 0)
         patch.setattr(large_reads, "_STEP_BYTES", 3)
         viewed = decode_siblings(encoded)
         in_steps = asyncio.run(decode_view_in_steps(viewed, conflicts, lambda: NOW_MS, False))

@@ -1,0 +1,96 @@
+"""The head of an encoded value: its metadata, as a msgpack array."""
+
+from collections.abc import Callable
+from typing import Annotated, Final
+
+import msgpack
+import msgspec
+
+from dynamo.core.encoding.packed_items import count_msgpack_items
+from dynamo.core.values import VALUE_ENTRIES_MAX, Link
+from dynamo.errors import CodecError
+
+_TIME_MS_MAX = 2**53  # 285,000 years
+_METADATA_ITEMS_MAX = 16 * VALUE_ENTRIES_MAX  # a link is 4 items, a pair 3
+
+# Texts hold header bytes decoded with surrogateescape.
+TEXT_ERRORS: Final = "surrogateescape"
+_Pairs = tuple[tuple[str, str], ...]
+_ShortHead = tuple[str, str, _Pairs, tuple[Link, ...], _Pairs, int, bool | None]
+Head = tuple[str, str, _Pairs, tuple[Link, ...], _Pairs, int, int | None, int, bool | None]
+_HEAD_TYPES = [
+    (str, str, tuple, tuple, tuple, int, expiry, int, deleted)
+    for expiry in (int, type(None))
+    for deleted in (bool, type(None))
+]
+_SHORT_FIELDS = 7
+LONG_HEAD = 0x99  # msgpack's tag for a head of 9 fields, which has an expiry and a state length
+# One Packer for all values: creating one costs more than packing a head.
+pack_head = msgpack.Packer(unicode_errors=TEXT_ERRORS).pack
+# Most value heads are valid UTF-8 and have no metadata, links or indexes. msgspec decodes and
+# validates such a head in one call.
+_Number = Annotated[int, msgspec.Meta(ge=0, le=_TIME_MS_MAX)]
+_decode_plain_short: Callable[[bytes], _ShortHead] = msgspec.msgpack.Decoder(
+    tuple[str, str, tuple[()], tuple[()], tuple[()], _Number, bool | None]
+).decode
+_decode_plain_long: Callable[[bytes], Head] = msgspec.msgpack.Decoder(
+    tuple[str, str, tuple[()], tuple[()], tuple[()], _Number, _Number | None, _Number, bool | None]
+).decode
+MSGPACK_TRUE, MSGPACK_NIL = 0xC3, 0xC0  # in msgpack
+STR_8, STR_16 = 0xD9, 0xDA
+
+
+def decode_head(data: bytes) -> Head:
+    """Decode a head, with a fast path for one that has no metadata, links or indexes."""
+    try:
+        if data[0] == LONG_HEAD:
+            return _decode_plain_long(data)
+        content_type, encoding, _, _, _, time_ms, deleted = _decode_plain_short(data)
+    except (msgspec.DecodeError, UnicodeDecodeError, IndexError):
+        return decode_any_head(data)
+    return content_type, encoding, (), (), (), time_ms, None, 0, deleted
+
+
+def decode_any_head(data: bytes) -> Head:
+    """Decode and validate a head of any form."""
+    if (
+        len(data) > _METADATA_ITEMS_MAX
+        and count_msgpack_items(data, _METADATA_ITEMS_MAX) > _METADATA_ITEMS_MAX
+    ):
+        raise CodecError(f"the head of an encoded value has more than {_METADATA_ITEMS_MAX} items")
+    try:
+        # A header has no maps or extensions; the limits of 0 refuse them before they are built.
+        fields = msgpack.unpackb(
+            data,
+            use_list=False,
+            unicode_errors=TEXT_ERRORS,
+            max_array_len=VALUE_ENTRIES_MAX,
+            max_map_len=0,
+            max_ext_len=0,
+        )
+    except ValueError as error:
+        raise CodecError(f"the head of an encoded value is not msgpack: {error}") from error
+    if type(fields) is tuple and len(fields) == _SHORT_FIELDS:
+        fields = (*fields[:-1], None, 0, fields[-1])
+    if type(fields) is not tuple or tuple(map(type, fields)) not in _HEAD_TYPES:
+        raise CodecError(f"not the fields of a value: {fields!r:.80}")
+    head: Head = fields
+    _, _, meta, links, indexes, time_ms, expires_at_ms, state_bytes, _ = head
+    for number in (time_ms, expires_at_ms or 0, state_bytes):
+        if not 0 <= number <= _TIME_MS_MAX:
+            raise CodecError(f"a time or length of a value is out of its limits: {number}")
+    if (
+        (meta and not all(map(_is_pair, meta)))
+        or (links and not all(map(_is_link, links)))
+        or (indexes and not all(map(_is_pair, indexes)))
+    ):
+        raise CodecError("an entry of metadata, links or indexes has the wrong form")
+    return head
+
+
+def _is_pair(entry: object) -> bool:
+    return type(entry) is tuple and len(entry) == 2 and type(entry[0]) is type(entry[1]) is str
+
+
+def _is_link(entry: object) -> bool:
+    return type(entry) is tuple and len(entry) == 3 and all(type(name) is bytes for name in entry)
