@@ -2,9 +2,3 @@
 
 PYTEST_DONT_REWRITE: without this word, pytest warns if the package was imported before it started.
 """
-
-import sys
-
-from chaos.aliases import AliasFinder
-
-sys.meta_path.append(AliasFinder())

@@ -1,0 +1,1 @@
+"""The import path of `chaos.testing.breakable` in release 0.5.0, kept for compatibility."""
