@@ -42,6 +42,7 @@ PAGE_S: Final = 5.0
 
 UPDATES_AT_ONCE: Final = 128
 _UPDATE_HEADER_BYTES: Final = 64
+_UPDATE_BYTES_PER_S_MIN: Final = 2**20  # gives the largest value about as long as its PUT had
 
 
 class _RestoreGroup(NamedTuple):
@@ -169,7 +170,7 @@ class DumpRestorer:
                 Update((one,)),
                 groups[key].read,
                 groups[key].quorum,
-                timeout_s=PAGE_S,
+                timeout_s=PAGE_S + len(one.state) // _UPDATE_BYTES_PER_S_MIN,
             )
             for key, one in operations.items()
         ]
