@@ -104,8 +104,8 @@ class RedisKeys:
     async def write(self, store, key, members):
         arguments = [self.arguments_of(*numbered) for numbered in enumerate(members)]
         for at in range(0, len(arguments), 1000):
-            await store.redis.ask(self.command, key, *chain(*arguments[at : at + 1000]))
-        assert await store.redis.ask("EXISTS", key) == 1
+            reply = await store.redis.ask(self.command, key, *chain(*arguments[at : at + 1000]))
+        assert await store.redis.ask("EXISTS", key) == 1, reply
 
     async def read(self, store, key):
         return await store.redis.ask(*self.query.format(key).split())

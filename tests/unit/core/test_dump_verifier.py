@@ -1,0 +1,28 @@
+"""The memory use of dump verification."""
+
+import tracemalloc
+
+from dynamo.core.dumps.contents import DumpCursor, DumpPage
+from dynamo.core.dumps.verifying import DumpVerifier
+from dynamo.core.encoding.codec import encode_siblings, encode_value
+from dynamo.core.ids import Key, encode_key
+from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY
+
+STATE = encode_siblings(EMPTY.write(b"a" * 8, encode_value(Value(body=b"v")), {}, 0))
+
+
+def peak_bytes(pages):
+    verifier = DumpVerifier()
+    tracemalloc.start()
+    try:
+        for page in range(pages):
+            keys = [encode_key(Key(b"t", b"b", b"%d-%d" % (page, at))) for at in range(200)]
+            verifier.verify_page(DumpPage(keys, [STATE] * len(keys), DumpCursor()))
+        return tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+
+
+def test_verifier_memory_does_not_grow_with_the_number_of_keys():
+    assert 2 * peak_bytes(2) > peak_bytes(30)
